@@ -6,6 +6,7 @@ appear anywhere on the command line.
 
 import importlib
 import os
+import shutil
 import signal
 import traceback
 from collections.abc import Iterator, Mapping
@@ -64,6 +65,14 @@ _SECTIONS = {
     "doctor": "Other",
 }
 """The sections of the command list in `--help`, keyed by the command in `COMMANDS` that starts each."""
+_FIRST_COMMANDS = (
+    "up", "status", "dashboard", "kill", "pause", "cut", "heal", "restart", "timeline", "exercise", "scenario", "down",
+)  # fmt: skip
+"""The commands in the short help."""
+_SHORT_EPILOG = """\b
+Start with `brokerdemo up`, and run `brokerdemo kill 2` in a second terminal.
+Options of a command: brokerdemo COMMAND --help
+All commands, global options and exit codes: brokerdemo --help --all"""
 
 
 class _SectionedGroup(TyperGroup):
@@ -83,13 +92,22 @@ class _SectionedGroup(TyperGroup):
                 formatter.write_dl(rows)
 
 
-def build(command: str | None) -> typer.Typer:
+class _ShortHelpGroup(TyperGroup):
+    """The top-level command group with a help that fits a screen of 80x24."""
+
+    def format_options(self, ctx: Any, formatter: Any) -> None:
+        width = formatter.width - max(map(len, _FIRST_COMMANDS)) - 4
+        with formatter.section("Common Commands"):
+            formatter.write_dl([(name, self.commands[name].get_short_help_str(width)) for name in _FIRST_COMMANDS])
+
+
+def build(command: str | None, *, short_help: bool = False) -> typer.Typer:
     """Build the typer app with only the module of `command`, or with all modules if the command is unknown."""
     app = typer.Typer(
         name="brokerdemo",
-        cls=_SectionedGroup,
+        cls=_ShortHelpGroup if short_help else _SectionedGroup,
         help="Run a Kafka-style cluster on a ZooKeeper-compatible service, inject faults, and measure how it recovers.",
-        epilog=screen.typeable(EPILOG),
+        epilog=screen.typeable(_SHORT_EPILOG if short_help else EPILOG),
         no_args_is_help=True,
         rich_markup_mode=None,
         pretty_exceptions_enable=False,
@@ -115,9 +133,10 @@ def _globals(
     ascii_only: Annotated[bool, typer.Option("--ascii", help="Use only ASCII characters in the output.")] = False,
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Suppress progress messages and hints.")] = False,
 ) -> None:
+    is_usual = cluster == (os.environ.get("BROKERDEMO_CLUSTER") or "default")
     if cluster:
         os.environ["BROKERDEMO_CLUSTER"] = cluster
-    screen.set_look(no_colour=no_color, ascii_only=ascii_only, quiet=quiet)
+    screen.set_look(no_colour=no_color, ascii_only=ascii_only, quiet=quiet, cluster="" if is_usual else cluster)
 
 
 def globals_first(argv: list[str]) -> list[str]:
@@ -169,7 +188,9 @@ def _run(words: list[str]) -> int:
     try:
         line = ["version"] if words == ["--version"] else globals_first(words)
         completing = any(name.endswith("_COMPLETE") and "BROKERDEMO" in name for name in os.environ)
-        app = build(None if completing else command_of(line))
+        app = build(None if completing else command_of(line), short_help=_wants_short_help(line))
+        if set(line) in ({"--help", "--all"}, {"-h", "--all"}):
+            line = ["--help"]
         signal.signal(signal.SIGINT, _interrupt)
         app(args=line, prog_name=screen.program())
     except SystemExit as end:
@@ -192,6 +213,12 @@ def _run(words: list[str]) -> int:
             screen.emit({"error": error.to_json()}, schema="brokerdemo.error/1")
         return error.code
     return Code.OK
+
+
+def _wants_short_help(words: list[str]) -> bool:
+    """Return True without arguments, and for `--help` on a screen. A pipe gets the full help."""
+    has_screen = shutil.get_terminal_size(fallback=(0, 0)).lines > 0
+    return not words or (words in (["--help"], ["-h"]) and has_screen)
 
 
 def _deleted_working_directory(error: Exception) -> ClusterError | None:

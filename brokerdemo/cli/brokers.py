@@ -23,6 +23,7 @@ def add(app: typer.Typer) -> None:
     app.command(
         epilog=opt.examples(
             "brokerdemo restart 2               # restart broker 2, wait until in sync",
+            "brokerdemo restart dead            # start only the dead brokers",
             "brokerdemo restart all --rolling   # one broker at a time",
             "brokerdemo restart coordination    # SIGKILL and restart; sessions survive",
         )
@@ -61,6 +62,8 @@ def restart(
     if as_json:
         screen.emit(found, schema="brokerdemo.restart/1")
         return
+    if not found["restarted"]:
+        screen.out("no broker is dead")
     for one in sorted(found["restarted"], key=lambda one: one.get("broker", 0)):
         name = f"broker {one['broker']}" if "broker" in one else one["process"]
         parts = [f"pid {one['pid']}"] + [

@@ -133,7 +133,7 @@ def unset(
 def _write(
     scope: str, wanted: Mapping[str, str | None], within: str, bootstrap: str, client_config: str, as_json: bool
 ) -> None:
-    within_ms = opt.duration_ms(within, "--within") or 10_000
+    within_ms = opt.duration_ms(within, "--within")
     found: ConfigSetReply = ask(
         "config_set", bootstrap, client_config, scope=scope, settings=dict(wanted), within_ms=within_ms
     )

@@ -6,10 +6,10 @@ After `down` they read events.ndjson in the cluster's state directory. The next 
 import os
 import re
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import datetime
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -18,6 +18,9 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe import event_line
+
+if TYPE_CHECKING:
+    from brokerdemo.observe.fault_report import FaultReport
 
 
 def add(app: typer.Typer) -> None:
@@ -112,12 +115,16 @@ def timeline(
     as_json: opt.Json = False,
 ) -> None:
     """Show and explain each stage of a recovery."""
+    from brokerdemo.observe.joint_report import joint_report
+
     recorded = _recorded_events()
-    found = opt.client().call("timeline", fault=fault) if recorded is None else _recorded_fault(fault, recorded)
+    report_of = live_report if recorded is None else _recorded_reports(recorded)
+    found = report_of(fault)
+    reports = of_same_command(found, report_of)
     if svg:
         from brokerdemo.observe.waterfall import draw
 
-        _write(svg, draw(found), "brokerdemo timeline --svg ./timeline.svg")
+        _write(svg, draw(joint_report(reports)), "brokerdemo timeline --svg ./timeline.svg")
     if html:
         from brokerdemo.dashboard.recording import Recording, page_with
 
@@ -134,11 +141,24 @@ def timeline(
         return
     look = screen.look()
     if events:
-        for event in found["events"]:
-            since = f"{(event['t_ns'] - found['t_ns']) / 1e6:+.1f} ms".rjust(11)
+        by_seq = {event["seq"]: event for report in reports for event in report["events"]}
+        for _seq, event in sorted(by_seq.items()):
+            since = f"{(event['t_ns'] - reports[0]['t_ns']) / 1e6:+.1f} ms".rjust(11)
             screen.out(look.paint(event_line.line(event, clock=since), event_line.role_of(event)))
         screen.out()
-    kill.show([found], explain=True)
+    kill.show(reports, explain=True)
+
+
+def live_report(fault: str) -> "FaultReport":
+    """Return the report of a fault of the selected running cluster."""
+    report: FaultReport = opt.client().call("timeline", fault=fault)
+    return report
+
+
+def of_same_command(report: "FaultReport", report_of: Callable[[str], "FaultReport"]) -> list["FaultReport"]:
+    """Return the reports of all faults that were injected together with this one, including itself."""
+    own = report["fault"]
+    return [report if fault == own else report_of(fault) for fault in report.get("injected_with", [own])]
 
 
 def _write(name: str, text: str, do: str) -> None:
@@ -154,16 +174,20 @@ def _write(name: str, text: str, do: str) -> None:
     screen.say(f"wrote {name}")
 
 
-def _recorded_fault(name: str, events: list[dict[str, Any]]) -> dict[str, Any]:
-    """Build the response to `timeline` from the recorded events of a stopped cluster."""
+def _recorded_reports(events: list[Any]) -> Callable[[str], "FaultReport"]:
+    """Return a function that builds the response to `timeline` from the recorded events of a stopped cluster."""
     from brokerdemo.observe.recovery_stages import faults_in
 
     recorded = faults_in(events)
-    found = next(reversed(recorded.values()), None) if name == "last" else recorded.get(name)
-    if found is None:
-        known = ", ".join(recorded) or "none"
-        raise ClusterError(Code.NOT_FOUND, f"no fault {name!r}", f"recorded faults: {known}", "brokerdemo events")
-    return {**found.report(), "events": found.events_of(events)}
+
+    def report_of(name: str) -> "FaultReport":
+        found = next(reversed(recorded.values()), None) if name == "last" else recorded.get(name)
+        if found is None:
+            known = ", ".join(recorded) or "none"
+            raise ClusterError(Code.NOT_FOUND, f"no fault {name!r}", f"recorded faults: {known}", "brokerdemo events")
+        return {**found.report(), "events": found.events_of(events), "repair": []}
+
+    return report_of
 
 
 # --- stopped clusters

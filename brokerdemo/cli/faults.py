@@ -6,10 +6,11 @@ import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
+from brokerdemo.cluster.health import brokers_are
 from brokerdemo.observe.fault_kinds import lasting_fault
 
 if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import ActiveFault, HealReply
+    from brokerdemo.cluster.replies import ActiveFault, HealReply, Status
     from brokerdemo.observe.fault_report import FaultReport
 
 
@@ -182,9 +183,11 @@ def _inject(verb: str, for_: str, as_json: bool, **args: Any) -> None:
     if as_json:
         screen.emit({"faults": faults}, schema="brokerdemo.faults/1")
         return
-    for fault in faults:
-        more = screen.typeable(f"brokerdemo timeline {fault['fault']}")
-        screen.out(f"{fault['fault']}  {lasting_fault(fault)}   {more}")
+    lines = [f"{fault['fault']}  {lasting_fault(fault)}" for fault in faults]
+    if faults:  # they share one timeline
+        lines[-1] += screen.typeable(f"   brokerdemo timeline {faults[0]['fault']}")
+    for line in lines:
+        screen.out(line)
 
 
 def heal(
@@ -196,10 +199,16 @@ def heal(
 ) -> None:
     """Remove network, disk and request faults.
 
-    Killed and paused brokers are not affected; use `restart` or `resume` for them.
+    Killed and paused brokers are not affected; use `restart dead` or `resume all` for them.
     """
     found: HealReply = opt.client().call("heal", faults=faults or None)
     if as_json:
         screen.emit(found, schema="brokerdemo.heal/1")
-    else:
-        screen.out(f"healed: {', '.join(found['healed'])}" if found["healed"] else "there was nothing to heal")
+        return
+    screen.out(f"healed: {', '.join(found['healed'])}" if found["healed"] else "there was nothing to heal")
+    status: Status = opt.client().call("status")
+    local = [broker for broker in status["brokers"] if broker.get("local", True)]
+    if dead := [broker["id"] for broker in local if broker["pid"] is None]:
+        screen.say(f"  {brokers_are(dead)} still dead: brokerdemo restart dead")
+    if paused := [broker["id"] for broker in local if broker["state"] == "paused"]:
+        screen.say(f"  {brokers_are(paused)} still paused: brokerdemo resume all")

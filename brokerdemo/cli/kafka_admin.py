@@ -4,6 +4,7 @@
 `--client-config`. Their results have the same shape as the supervisor's responses, so the same code prints both.
 """
 
+import math
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, TypeVar
 
@@ -12,6 +13,7 @@ import trio
 from brokerdemo.cli import kafka_client
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.client.admin import CHANGED_WITHIN_S, AdminClient
+from brokerdemo.cluster.waiting import Timeout, wait_until
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import administration
 from brokerdemo.kafka.api.configs import (
@@ -27,7 +29,7 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 
 T = TypeVar("T")
 
-RECHECK_S = 0.05
+LED_WITHIN_MS = 30_000
 SOURCES = {
     ConfigSource.TOPIC: "the topic", ConfigSource.BROKER: "the broker", ConfigSource.ALL_BROKERS: "the cluster",
     ConfigSource.BROKER_FILE: "the broker's file", ConfigSource.GROUP: "the group",
@@ -42,14 +44,28 @@ EXIT_CODES = {
 }
 
 
-def ask(bootstrap: str, client_config: str, what: str, do: str, work: Callable[[AdminClient], Awaitable[T]]) -> T:
-    """Run `work` with an admin client. Convert a KafkaError to a ClusterError with the given `what` and `do`."""
+def ask(
+    bootstrap: str,
+    client_config: str,
+    what: str,
+    do: str,
+    work: Callable[[AdminClient], Awaitable[T]],
+    within_ms: float | None = None,
+) -> T:
+    """Run `work` with an admin client. Convert a KafkaError to a ClusterError with the given `what` and `do`.
+
+    `within_ms` limits work that consists of requests for which the brokers themselves wait.
+    """
     cluster = kafka_client.find(bootstrap, client_config)
 
     async def main() -> T:
         async with kafka_client.connected(cluster) as (connections, _):
             try:
-                answer = await work(AdminClient(connections))
+                with trio.fail_after(math.inf if within_ms is None else within_ms / 1000):
+                    answer = await work(AdminClient(connections))
+            except trio.TooSlowError:
+                why = f"still waiting for the brokers after {within_ms} ms; the request may yet take effect"
+                raise ClusterError(Code.TIMED_OUT, what, why, do) from None
             except KafkaError as error:
                 raise failure(what, error, do) from None
         return answer
@@ -69,7 +85,8 @@ def answer(verb: str, bootstrap: str, client_config: str, args: Mapping[str, Any
     work = _VERBS[verb]
     subject = f"topic {args['name']}" if "name" in args else args.get("scope", "the topics")
     what = f"{subject}: {verb.replace('_', ' ')} failed"
-    return ask(bootstrap, client_config, what, "brokerdemo topics list", lambda admin: work(admin, args))
+    within_ms = args["within_ms"] if verb == "topics_delete" else None
+    return ask(bootstrap, client_config, what, "brokerdemo topics list", lambda admin: work(admin, args), within_ms)
 
 
 async def _partitions(admin: AdminClient) -> dict[str, list[dict[str, Any]]]:
@@ -106,12 +123,15 @@ async def _create(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]
     request = administration.create_topic_request(args["name"], args["partitions"], args["rf"], args["configs"])
     await admin.ask(CREATE_TOPICS, request, lambda answer: answer.topics, CHANGED_WITHIN_S)
     found: list[dict[str, Any]] = []
-    with trio.move_on_after(args["within_ms"] / 1000) as scope:
-        while not found or any(one["leader"] < 0 for one in found):
-            await trio.sleep(RECHECK_S if found else 0)
-            found = (await _partitions(admin)).get(args["name"], [])
-    if scope.cancelled_caught:
-        raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, "the topic was created, but some partitions have no leader")
+
+    async def check() -> str:
+        nonlocal found
+        found = (await _partitions(admin)).get(args["name"], [])
+        return "" if found and all(one["leader"] >= 0 for one in found) else "a leader for each partition"
+
+    if unmet := await wait_until(None, check, Timeout(args["within_ms"], LED_WITHIN_MS)):
+        what = f"topic {args['name']} is created, but some partitions got no leader"
+        raise unmet.error(what, "brokerdemo topics list")
     return {"name": args["name"], "partitions": found, "ms": round((trio.current_time() - began) * 1000, 3)}
 
 

@@ -127,18 +127,13 @@ def still_down_text(verb: str, targets: list[str], signal: str | None, for_ms: i
     return f"\nStopped waiting; the fault stays: {', '.join(targets)} is still {state}.   brokerdemo {do}"
 
 
-def show(faults: Sequence[Mapping[str, Any]], *, explain: bool = False) -> None:
-    """Print the chart of the slowest recovery, after a line for each other fault. `explain` adds the explanations."""
-    from brokerdemo.observe import fault_chart, waterfall  # slow to import, and most commands do not need them
+def show(faults: Sequence["FaultReport"], *, explain: bool = False) -> None:
+    """Print one chart for the faults of one command. `explain` adds the explanations."""
+    from brokerdemo.observe import waterfall  # slow to import, and most commands do not need it
+    from brokerdemo.observe.joint_report import joint_report
 
-    look = screen.look()
-    charts = [(fault_chart.chart_of(fault), fault) for fault in faults]
-    *others, (_, slowest) = sorted(charts, key=lambda pair: (not pair[0].recovered, pair[0].total_ms))
-    for chart, _ in others:
-        screen.out(f"{chart.fault}  {chart.headline}: {chart.result}")
-    if others:
-        screen.out()
-    for line in waterfall.render(slowest, width=look.width, paint=look.paint, unicode=look.unicode, brief=not explain):
+    look, fault = screen.look(), joint_report(faults)
+    for line in waterfall.render(fault, width=look.width, paint=look.paint, unicode=look.unicode, brief=not explain):
         screen.out(screen.typeable(line))
 
 

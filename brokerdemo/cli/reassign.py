@@ -8,24 +8,26 @@ import sys
 from collections.abc import Collection, Mapping
 from typing import Annotated
 
-import trio
 import typer
 
 from brokerdemo.cli import kafka_admin, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.client.admin import AdminClient, TopicPartition
+from brokerdemo.cluster.health import brokers_are
 from brokerdemo.cluster.up_options import parse_broker_ids
+from brokerdemo.cluster.waiting import Obstacle, Timeout, wait_until
 from brokerdemo.controller.placement import MovePlan
 from brokerdemo.controller.replica_moves import spread_evenly
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.kafka.api.metadata import MetadataResponsePartition
+from brokerdemo.kafka.api.reassignments import OngoingPartitionReassignment
 from brokerdemo.kafka.errors import KafkaError
-from brokerdemo.observe.events import partition_name
+from brokerdemo.observe.events import partition_name, some
 from brokerdemo.plurals import plural
 from coordination.text_files import TextFileError, decode, parse_json, read_bytes, read_stream
 
 APPLY = "brokerdemo reassign plan | brokerdemo reassign apply -"
 STATUS = "brokerdemo reassign status"
-RECHECK_S = 0.1
 WITHIN_MS = 600_000
 
 Partitions = Annotated[
@@ -170,7 +172,7 @@ def apply(
         wanted = read_plan(read_stream(sys.stdin.buffer).encode()) if file == "-" else read_plan(read_bytes(file), file)
     except TextFileError as error:
         raise ClusterError(Code.USAGE, "the plan cannot be read", str(error), APPLY) from None
-    within_ms = opt.duration_ms(within, "--within") or WITHIN_MS
+    within_ms = opt.duration_ms(within, "--within")
 
     async def work(admin: AdminClient) -> None:
         await _move(admin, wanted, "cannot move", within_ms)
@@ -180,24 +182,66 @@ def apply(
 
 
 async def _move(
-    admin: AdminClient, wanted: Mapping[TopicPartition, list[int] | None], cannot: str, within_ms: int = WITHIN_MS
+    admin: AdminClient, wanted: Mapping[TopicPartition, list[int] | None], cannot: str, within_ms: int | None
 ) -> None:
     """Reassign partitions and wait until that is complete. A replica list of None cancels a reassignment."""
     if wanted and (rejected := await admin.move(wanted)):
         raise _rejection(rejected, cannot, STATUS)
-    left: int | None = None
-    with trio.move_on_after(within_ms / 1000):
-        while left != 0:
-            moving = len(wanted.keys() & (await admin.moving()).keys())
-            if moving != left and (moving or left):
-                screen.say(f"  {moving} not yet in sync" if moving else "  complete")
-            left = moving
-            if left:
-                await trio.sleep(RECHECK_S)
-    if left != 0:
-        raise ClusterError(
-            Code.TIMED_OUT, f"the replicas have not all moved within {within_ms} ms", "the move continues", STATUS
-        )
+    progress = _Progress(admin, wanted.keys())
+    if unmet := await wait_until(None, progress.check, Timeout(within_ms, WITHIN_MS), progress.obstacle):
+        raise unmet.error("the replicas have not all moved", STATUS, "the move continues")
+
+
+class _Progress:
+    """Follows the reassignment of some partitions, and reports what it is waiting for."""
+
+    def __init__(self, admin: AdminClient, partitions: Collection[TopicPartition]) -> None:
+        self._admin = admin
+        self._partitions = set(partitions)
+        self._reported = ""
+        self._seen_live: set[int] = set()
+        self._absent: set[int] = set()
+        """The brokers that the moves need, and that are not registered."""
+
+    async def check(self) -> str:
+        """Return what the moves are waiting for, or an empty string once they are complete."""
+        moving = {where: one for where, one in (await self._admin.moving()).items() if where in self._partitions}
+        if not moving:
+            self._report("complete" if self._reported else "")
+            return ""
+        metadata, partitions = await self._admin.cluster()
+        live = {broker.node_id for broker in metadata.brokers}
+        self._seen_live |= live
+        self._absent = set()
+        for where in moving.keys() & partitions.keys():
+            self._absent |= _needed_and_absent(partitions[where], moving[where], live)
+        absent = f"; {brokers_are(self._absent)} not live" if self._absent else ""
+        self._report(f"{plural(len(moving), 'partition')} not yet in sync{absent}")
+        return f"the replicas of {some(partition_name(*where) for where in sorted(moving))} to be in sync"
+
+    def obstacle(self) -> Obstacle | None:
+        """Return the needed brokers that have been down all along. One that has just left may be restarting."""
+        if down := self._absent - self._seen_live:
+            return Obstacle(f"{brokers_are(down)} needed, but not live", "brokerdemo status")
+        return None
+
+    def _report(self, text: str) -> None:
+        if text != self._reported:
+            screen.say(f"  {text}")
+        self._reported = text
+
+
+def _needed_and_absent(
+    partition: MetadataResponsePartition, move: OngoingPartitionReassignment, live: set[int]
+) -> set[int]:
+    """Return the brokers that are not live, and without which the reassignment of a partition cannot finish."""
+    isr = set(partition.isr_nodes)
+    if partition.leader_id < 0:
+        return set() if isr & live else isr
+    if copying := set(move.adding_replicas) - isr:
+        return copying - live
+    behind = set(move.replicas) - set(move.removing_replicas) - isr
+    return set() if behind & live else behind
 
 
 def status(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False) -> None:
@@ -233,15 +277,17 @@ def cancel(
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
+    within: Annotated[str, opt.timeout("10m")] = "",
 ) -> None:
     """Cancel reassignments in progress.
 
-    The partitions revert to their original replicas.
+    Waits until the partitions have reverted to their original replicas.
     """
+    within_ms = opt.duration_ms(within, "--within")
 
     async def work(admin: AdminClient) -> list[TopicPartition]:
         chosen = _chosen(partitions, await admin.moving())
-        await _move(admin, dict.fromkeys(chosen), "cannot be cancelled")
+        await _move(admin, dict.fromkeys(chosen), "cannot be cancelled", within_ms)
         return chosen
 
     found = kafka_admin.ask(bootstrap, client_config, "the moves cannot be cancelled", STATUS, work)
@@ -260,6 +306,7 @@ def elect(
             help="Run an unclean election for offline partitions instead. This may lose records.",
         ),
     ] = False,
+    within: opt.Within = "",
 ) -> None:
     """Move leadership back to the preferred replicas.
 
@@ -280,7 +327,8 @@ def elect(
             raise _rejection(rejected, what, f"brokerdemo topics describe {topic}")
         return list(errors)
 
-    found = kafka_admin.ask(bootstrap, client_config, "no leader was elected", "brokerdemo status", work)
+    within_ms = opt.duration_ms(within, "--within")
+    found = kafka_admin.ask(bootstrap, client_config, "no leader was elected", "brokerdemo status", work, within_ms)
     _done(
         "brokerdemo.elected/1", found, "has a leader again" if unclean else "led by its first replica", as_json=as_json
     )

@@ -45,6 +45,8 @@ class Look:
     width: int
     quiet: bool
     interactive: bool
+    cluster: str = ""
+    """The cluster that `--cluster` has selected, if a suggested command would not select it without that option."""
 
     def paint(self, text: str, role: str) -> str:
         """Return `text` marked with the colour for `role`, or unchanged if colours are off."""
@@ -56,7 +58,7 @@ _output_error: OSError | None = None
 _stops_with_output = False
 
 
-def set_look(*, no_colour: bool = False, ascii_only: bool = False, quiet: bool = False) -> Look:
+def set_look(*, no_colour: bool = False, ascii_only: bool = False, quiet: bool = False, cluster: str = "") -> Look:
     """Set this process's output style from the options, the environment and the terminal, and return it."""
     global _look, _output_error, _stops_with_output
     _output_error, _stops_with_output = None, False
@@ -69,6 +71,7 @@ def set_look(*, no_colour: bool = False, ascii_only: bool = False, quiet: bool =
         width=max(80, min(140, shutil.get_terminal_size((100, 24)).columns)),
         quiet=quiet,
         interactive=tty and sys.stdin.isatty(),
+        cluster=cluster,
     )
     return _look
 
@@ -92,10 +95,21 @@ def program() -> str:
 
 
 def typeable(text: str) -> str:
-    """Replace `brokerdemo` with `program()` in each suggested command in `text`, so the user can paste it."""
+    """Complete each suggested command in `text` with `program()` and the user's `--cluster`, so it can be pasted."""
+    if cluster := look().cluster:
+        text = _ON_A_CLUSTER.sub(lambda match: match[0] + _cluster_option(match[0], cluster), text)
     return _COMMAND.sub(lambda _: program(), text)
 
 
+def _cluster_option(command: str, cluster: str) -> str:
+    return "" if " --cluster " in command else f" --cluster {shlex.quote(cluster)}"
+
+
+_ON_A_CLUSTER = re.compile(
+    r"brokerdemo (?:add|elect|events|heal|kill|restart|resume|status|timeline|topics)\b"
+    rf"(?: [\w./:,=-]*[\w])*(?=$|  |, |{_PLAIN})"
+)
+"""A complete suggested command that acts on a running cluster."""
 _COMMAND = re.compile(rf"(?:(?<![\w/])|(?<={_PLAIN}))brokerdemo(?= (?:{'|'.join(COMMANDS)})\b)")
 
 

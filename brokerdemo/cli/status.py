@@ -16,14 +16,13 @@ from brokerdemo.cli.topics import cells_of
 from brokerdemo.cluster import health
 from brokerdemo.durations import clock
 from brokerdemo.errors import Code
-from brokerdemo.observe.events import some
 from coordination.connect_string import host_and_port
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import BrokerProcess, BrokerStatus, MemberStatus, Status
 
 
-_STATE_ROLE = {"live": "good", "suspect": "warn", "paused": "warn", "dead": "bad"}
+_STATE_ROLE = {"live": "good", "suspect": "warn", "fenced": "warn", "paused": "warn", "dead": "bad"}
 _ALTERNATE_SCREEN, _MAIN_SCREEN = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l"
 
 
@@ -111,11 +110,12 @@ def _lines(found: "Status", *, wide: bool) -> list[str]:
     """Format the status as lines. `wide` adds broker columns and the partition table."""
     paint = screen.look().paint
     controller, service, prober = found["controller"], found["coordination"], found.get("prober")
-    states: list[str] = [broker["state"] for broker in found["brokers"]]
+    states = [health.state_of(broker) for broker in found["brokers"]]
+    always = ("live", "dead") if "fenced" in states else ("live", "suspect", "dead")
     counts = "  ".join(
         paint(f"{states.count(state)} {state}", role if state in states else "dim")
         for state, role in _STATE_ROLE.items()
-        if state != "paused" or "paused" in states
+        if state in states or state in always
     )
     who = f"controller {controller['id']} (epoch {controller['epoch']})"
     if controller["id"] is None:
@@ -137,6 +137,8 @@ def _lines(found: "Status", *, wide: bool) -> list[str]:
         reached = prober.get("reached_per_s")
         limited = "" if reached is None else paint(f"   only {reached:g}/s are reached; the rest is skipped", "warn")
         lines.append(f"prober {prober['rate_per_s']:g} writes/s to {prober['topic']}{limited}")
+        if stalled := health.stalled_writes(found):
+            lines.append(paint(stalled, "bad"))
     lines += [paint(f"UNSAFE  {text}", "bad") for text in found.get("unsafe", ())]
     lines += _broker_lines(found["brokers"], controller["id"], wide=wide)
     partitions |= health.partitions_of(found.get("internal_topics", []))
@@ -158,35 +160,19 @@ def _role(member: "MemberStatus") -> str:
 
 
 def _moves(found: "Status") -> list[str]:
-    """Describe the replica moves that are scheduled or in progress."""
+    """Describe the replica moves, and suggest how to bring back a lost broker before its replicas move."""
     paint = screen.look().paint
-    lines = []
-    for one in found.get("replica_moves_due", ()):
-        broker, due = one["broker"], f"in {one['in_ms'] / 1000:.0f} s"
-        if one["reason"] == "broker_joined":
-            lines.append(paint(f"  broker {broker} gets its share of the replicas {due}", "accent"))
-        else:
-            moves = paint(f"  replicas of broker {broker} move to other brokers {due}", "accent")
-            lines.append(f"{moves}, unless it returns: {_repair(found, broker)}")
-    draining = [one["id"] for one in found["brokers"] if one.get("draining")]
-    lines += [paint(f"  broker {broker} is being drained, and receives no replicas", "accent") for broker in draining]
-    moving = [
-        f"{name} to {screen.ids(one['adding'])}"
-        for name, one in health.partitions_of(found["topics"]).items()
-        if one.get("adding")
-    ]
-    if moving:
-        lines.append(paint(f"  moving replicas: {some(moving)}", "accent"))
+    lines = [paint(f"  {text}", "accent") for text in health.replica_moves(found)]
+    for number, due in enumerate(found.get("replica_moves_due", ())):  # these are the first lines
+        if due["reason"] == "broker_lost" and (commands := _repairs(found, due["broker"])):
+            lines[number] += screen.typeable(f": {', then '.join(commands)}")
     return lines
 
 
-def _repair(found: "Status", broker: int) -> str:
-    """Return the commands that would bring a lost broker back."""
-    is_dead = any(one["id"] == broker and one["state"] == "dead" for one in found["brokers"])
-    commands = ["brokerdemo heal"] if any(fault["target"] == broker for fault in found.get("faults", ())) else []
-    if is_dead or not commands:
-        commands.append(f"brokerdemo restart {broker}")
-    return ", then ".join(commands)
+def _repairs(found: "Status", broker: int) -> list[str]:
+    """Return the commands that would bring a lost broker back. There are none for a broker of another host."""
+    local = [one for one in found["brokers"] if one["id"] == broker and one.get("local", True)]
+    return health.repairs([broker], {one["id"]: one["state"] for one in local}, found.get("faults", ()))
 
 
 def _broker_lines(brokers: list["BrokerStatus"], controller: int | None, *, wide: bool) -> list[str]:
@@ -196,7 +182,7 @@ def _broker_lines(brokers: list["BrokerStatus"], controller: int | None, *, wide
     rows = []
     for b in brokers:
         row = [
-            b["id"], b["state"], "controller" if b["id"] == controller else "-", b["leads"], b["follows"],
+            b["id"], health.state_of(b), "controller" if b["id"] == controller else "-", b["leads"], b["follows"],
             b["pid"] or "-", host_and_port(b["host"], b["port"]) if b["port"] else "-",
             clock(b["uptime_ms"]) if "uptime_ms" in b else "-",
         ]  # fmt: skip
@@ -206,8 +192,6 @@ def _broker_lines(brokers: list["BrokerStatus"], controller: int | None, *, wide
     paint, lines = screen.look().paint, []
     for head, *drawn in screen.tables(header, rows, right=(0, 3, 4, 5)):
         lines += ["", paint(head, "dim")]
-        lines += [
-            line.replace(f"  {b['state']} ", f"  {paint(b['state'], _STATE_ROLE[b['state']])} ", 1)
-            for line, b in zip(drawn, brokers, strict=True)
-        ]
+        for line, state in zip(drawn, map(health.state_of, brokers), strict=True):
+            lines.append(line.replace(f"  {state} ", f"  {paint(state, _STATE_ROLE[state])} ", 1))
     return lines

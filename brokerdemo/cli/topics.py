@@ -8,7 +8,7 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.config import ask
-from brokerdemo.cluster.health import degraded
+from brokerdemo.cluster.health import brokers_are, degraded
 from brokerdemo.plurals import plural
 
 if TYPE_CHECKING:
@@ -71,7 +71,7 @@ def create(
         partitions=opt.whole(partitions, "--partitions", 1, opt.INT32_MAX),
         rf=opt.whole(rf, "--replication-factor", 1, INT16_MAX),
         configs=opt.pairs(config or [], "brokerdemo topics create orders -c reassign.delay.ms=0"),
-        within_ms=opt.duration_ms(within, "--within") or 30_000,
+        within_ms=opt.duration_ms(within, "--within"),
     )
     if as_json:
         screen.emit(found, schema="brokerdemo.topic/1")
@@ -131,7 +131,7 @@ def describe(
         missing = [broker for broker in one["replicas"] if broker not in one["isr"]]
         trouble = "offline " if one["leader"] < 0 else ""
         if missing:
-            trouble += f"not in sync: {screen.ids(missing)}"
+            trouble += f"{brokers_are(missing)} not in sync"
         rows.append((one["partition"], *cells_of(one), trouble))
     screen.print_table(("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC", ""), rows, right=(0, 1, 2))
     for setting in config:
@@ -170,6 +170,7 @@ def alter(
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
+    within: opt.Within = "",
 ) -> None:
     """Add partitions to a topic or change its settings."""
     example = opt.command("topics", "alter", name, "-p", "12", "-c", "retention=10m")
@@ -177,16 +178,19 @@ def alter(
     settings: dict[str, str | None] = {**opt.pairs(config or [], example), **dict.fromkeys(unset or ())}
     if not count and not settings:
         raise opt.usage("nothing to change", example)
+    within_ms = opt.duration_ms(within, "--within")
     found: dict[str, Any] = {"name": name}
     if settings:
-        asked = {"scope": f"topic:{name}", "settings": settings, "within_ms": 10_000}
+        asked = {"scope": f"topic:{name}", "settings": settings, "within_ms": within_ms}
         found["settings"] = ask("config_set", bootstrap, client_config, **asked)["settings"]
     if count:
         from brokerdemo.cli import kafka_admin  # imported lazily because trio is slow to import
 
         found["partitions"] = count
         what, do = f"topic {name} cannot get more partitions", opt.command("topics", "describe", name)
-        kafka_admin.ask(bootstrap, client_config, what, do, lambda admin: admin.create_partitions(name, count))
+        kafka_admin.ask(
+            bootstrap, client_config, what, do, lambda admin: admin.create_partitions(name, count), within_ms
+        )
     if as_json:
         screen.emit(found, schema="brokerdemo.topic_altered/1")
         return
@@ -207,7 +211,7 @@ def delete(
     """Delete a topic and all its records."""
     if not yes:
         opt.confirm(f"Delete topic {name}?", opt.command("topics", "delete", name, "-y"))
-    within_ms = opt.duration_ms(within, "--within") or 30_000
+    within_ms = opt.duration_ms(within, "--within")
     found: DeletedTopic = ask("topics_delete", bootstrap, client_config, name=name, within_ms=within_ms)
     if as_json:
         screen.emit(found, schema="brokerdemo.topic_deleted/1")

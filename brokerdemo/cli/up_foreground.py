@@ -5,33 +5,25 @@ second one kills it. A single `select` waits for the control socket, the keyboar
 if this process is in the foreground of a terminal, whose settings are restored on exit.
 """
 
+import fcntl
 import os
 import select
 import signal
+import stat
 import sys
 import termios
 import tty
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from types import FrameType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from brokerdemo.cli import kill, screen
-from brokerdemo.cli.events import clock_of
+from brokerdemo.cli import screen
 from brokerdemo.cli.screen import ReaderGone
+from brokerdemo.cli.up_events import EventPrinter
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import Answers, ControlClient, decode
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe import event_line
-
-if TYPE_CHECKING:
-    from brokerdemo.observe.event_types import Event
-
-
-# These events are too frequent to show: some occur once per partition. `brokerdemo events` lists them.
-_UNINTERESTING = {
-    "leader_started", "follower_started", "isr_changed", "process_started", "config_written", "assignment_planned",
-}  # fmt: skip
 
 
 def watch(name: str, announce: Callable[[], None], *, as_json: bool) -> int:
@@ -45,12 +37,15 @@ def watch(name: str, announce: Callable[[], None], *, as_json: bool) -> int:
         keys = stack.enter_context(_keyboard())
         answers = stack.enter_context(client.request("events", follow=True, since=client.call("events")["last_seq"]))
         announce()
-        lines, stopping = _Lines(answers), False
+        pipes = _output_pipe()
+        lines, printer, stopping = _Lines(answers), EventPrinter(client), False
         while True:
-            ready, _, _ = select.select([wake, answers.fileno(), *keys], [], [])
+            ready, _, _ = select.select([wake, answers.fileno(), *keys, *pipes], [], [])
             if wake in ready:
                 os.read(wake, 64)
                 return _stop(name, client, wake, as_json)
+            if pipes and pipes[0] in ready:
+                raise ReaderGone  # an idle cluster prints nothing, so no failed write would reveal this
             if keys and keys[0] in ready:
                 try:
                     typed = os.read(keys[0], 16).lower()
@@ -66,7 +61,10 @@ def watch(name: str, announce: Callable[[], None], *, as_json: bool) -> int:
             for answer in lines.arrived():
                 if event := answer.get("event"):
                     stopping = stopping or event["event"] == "cluster_stopping"
-                    _print(event, client, as_json)
+                    if as_json:
+                        screen.emit({"event": event})
+                    else:
+                        printer.show(event)
             if lines.ended:
                 how = "was stopped" if stopping else "has ended: its supervisor is gone"
                 screen.say(f'Cluster "{name}" {how}.')
@@ -90,19 +88,6 @@ class _Lines:
         self.ended = not chunk
         *whole, self._buffer = (self._buffer + chunk).split(b"\n")
         return [decode(line) for line in whole]
-
-
-def _print(event: "Event", client: ControlClient, as_json: bool) -> None:
-    if as_json:
-        screen.emit({"event": event})
-    elif event["event"] == "fault_recovered":
-        screen.out()
-        with suppress(ClusterError):
-            kill.show([client.call("timeline", fault=event["fault"])])
-        screen.out()
-    elif event["event"] not in _UNINTERESTING:
-        line = event_line.line(event, clock=clock_of(event), numbered=False)
-        screen.out(screen.look().paint(line, event_line.role_of(event)))
 
 
 def _stop(name: str, client: ControlClient, wake: int, as_json: bool) -> int:
@@ -130,6 +115,16 @@ def _stop(name: str, client: ControlClient, wake: int, as_json: bool) -> int:
         if error.code != Code.NOT_FOUND:
             raise
     return Code.INTERRUPTED
+
+
+def _output_pipe() -> list[int]:
+    """Return `[fd]` if stdout is the writing end of a pipe, which `select` reports as readable once it is broken."""
+    try:
+        fd = sys.stdout.fileno()
+        is_pipe = stat.S_ISFIFO(os.fstat(fd).st_mode)
+        return [fd] if is_pipe and fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_ACCMODE == os.O_WRONLY else []
+    except (OSError, ValueError):
+        return []
 
 
 @contextmanager

@@ -40,6 +40,8 @@ def _parameter(option: UpOption) -> inspect.Parameter:
     elif option.name == "topic":
         kind, default = list[str] | None, None
     names = [option.short, flag] if option.short else [flag]
+    if option.name == "wait":
+        names.append("--within")  # the name that all other commands use
     info = typer.Option(*names, metavar=option.metavar or None, help=option.does)
     name = option.name.replace("-", "_")
     return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=Annotated[kind, info])

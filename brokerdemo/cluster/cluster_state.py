@@ -106,6 +106,8 @@ class ClusterState:
     """The topics to which the controller has not given partitions yet."""
     assigned_ms: dict[str, int] = field(default_factory=dict)
     """When each topic's replica assignment last changed, in milliseconds since the Unix epoch."""
+    created_zxid: dict[str, int] = field(default_factory=dict)
+    """The czxid of each topic's znode, which tells a topic from an earlier one with the same name."""
 
     @property
     def racks(self) -> dict[int, str]:
@@ -210,6 +212,7 @@ async def read(zk: coordination.Client, after_read: Callable[[], None] = lambda:
     live, intact_since = reader.view.live, reader.view.intact_since
     for name, topic in reader.view.topics.items():
         state.assigned_ms[name] = reader.topic_stats[name].mtime_ms
+        state.created_zxid[name] = reader.topic_stats[name].czxid
         if topic.topic.request is not None and not topic.topic.partitions:
             state.unplaced[name] = topic.topic.request
         for number, assigned in topic.topic.partitions.items():
@@ -235,6 +238,8 @@ class StateFromEvents:
     def __init__(self) -> None:
         self.controller: Leadership | None = None
         self._roles: dict[Key, Leadership] = {}
+        self.led_at_seq: dict[Key, int] = {}
+        """For each partition, the `seq` of the latest event in which a leader began to serve it."""
         self._following: dict[Key, set[int]] = {}
         self._moves_due: dict[int, _MoveDue] = {}
         self.fencings: dict[int, deque[BrokerFenced]] = {}
@@ -274,6 +279,8 @@ class StateFromEvents:
                 elif key not in self._roles or epoch >= self._roles[key].epoch:
                     self._roles[key] = Leadership(broker, epoch)
                     following.discard(broker)
+                if name == "leader_started":
+                    self.led_at_seq[key] = event.get("seq", 0)
             case "replica_moves_scheduled":
                 self._moves_due[event["broker"]] = _MoveDue(event["t_ns"] + event["in_ms"] * NS_PER_MS, event["reason"])
             case "broker_fenced":
@@ -295,6 +302,7 @@ class StateFromEvents:
                 for key in [(topic, number) for topic, number in self._roles if topic == event["topic"]]:
                     self._roles.pop(key)
                     self._following.pop(key, None)
+                    self.led_at_seq.pop(key, None)
 
     def state(self) -> ClusterState:
         """Return the tracked state. A partition's replicas are taken to be the brokers that lead or follow it."""

@@ -11,7 +11,6 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
@@ -34,7 +33,7 @@ from brokerdemo.cluster.processes.prober import ProberProcess
 from brokerdemo.cluster.replies import DownReply
 from brokerdemo.cluster.request_faults import RequestFaults
 from brokerdemo.cluster.state_dir import StateDir
-from brokerdemo.cluster.targets import ELECTION_S, Candidates, Target, VacantRoleError
+from brokerdemo.cluster.targets import Candidates, Target
 from brokerdemo.cluster.up_options import SECURE_PORT_DISTANCE, UpOptions
 from brokerdemo.errors import ClusterError
 from brokerdemo.observe.events import NO_FENCE, SafetyOff
@@ -131,11 +130,6 @@ class ClusterContext:
         self.brokers.by_id[broker_id] = broker
         return broker
 
-    async def find_fault_targets(self, texts: list[str | int]) -> tuple[list[Target], ClusterState]:
-        """Resolve the targets of a fault. If the holder of a role has just died, wait for its successor."""
-        find = partial(self.find_targets, texts, successors=True)
-        return await self.log.retry(find, VacantRoleError, self.faults.session_timeout_ms / 1000 + ELECTION_S)
-
     async def find_targets(
         self, texts: list[str | int], *, successors: bool = False
     ) -> tuple[list[Target], ClusterState]:
@@ -150,8 +144,7 @@ class ClusterContext:
                 coordinators = await self._coordinators(names)
         candidates = self.candidates(state, coordinators)
         if successors:
-            dead = (b.broker_id for b in self.brokers.by_id.values() if not b.alive or b.doomed)
-            candidates = replace(candidates, dead=frozenset(dead))
+            candidates = replace(candidates, dead=candidates.stopped)
         return targets.find(texts, candidates, self.rng), state
 
     def candidates(self, state: ClusterState, coordinators: Mapping[str, int] = MappingProxyType({})) -> Candidates:
@@ -160,6 +153,7 @@ class ClusterContext:
         return Candidates(
             brokers=tuple(sorted(brokers)),
             live=frozenset(b.broker_id for b in brokers.values() if b.alive and not b.paused and not b.doomed),
+            stopped=frozenset(b.broker_id for b in brokers.values() if not b.alive or b.doomed),
             controller=state.controller.broker if state.controller else None,
             leaders={key: p.leader for key, p in state.partitions.items()},
             followers={key: tuple(b for b in p.isr if b != p.leader) for key, p in state.partitions.items()},

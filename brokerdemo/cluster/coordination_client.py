@@ -4,7 +4,7 @@ The supervisor has one session. It owns no ephemeral znode, so its timeout is lo
 Losing and regaining the connection emit `coordination_suspended` and `coordination_resumed`.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from contextlib import asynccontextmanager
 from typing import TypeVar
 
@@ -123,11 +123,6 @@ class CoordinationClient:
         """How long to wait between two reads of the state, so that reading does not slow a large cluster down."""
         return REREAD_PAUSE_S * max(0, len(self.last_known.partitions) - SMALL_CLUSTER_PARTITIONS)
 
-    async def wait_for_change(self, after: int) -> None:
-        """Wait until the state is worth reading again, given the log's `last_seq` from before the last read."""
-        await self._log.wait_change(after=after)
-        await trio.sleep(self.reread_pause_s)
-
     async def read(self) -> cluster_state.ClusterState:
         """Read the cluster's current state. Raise ClusterError (UNHEALTHY) if the service is silent for a second."""
         state, fresh = await self.read_or_last_known()
@@ -137,12 +132,12 @@ class CoordinationClient:
             )
         return state
 
-    async def read_or_last_known(self) -> tuple[cluster_state.ClusterState, bool]:
-        """Return the current state and True, or the last known state and False if the service does not respond."""
-        patience = trio.move_on_at(trio.current_time() + READ_WITHIN_S)
+    async def read_or_last_known(self, silent_s: float = READ_WITHIN_S) -> tuple[cluster_state.ClusterState, bool]:
+        """Return the current state and True, or the last known one and False if the service is silent too long."""
+        patience = trio.move_on_at(trio.current_time() + silent_s)
 
         def extend() -> None:
-            patience.deadline = max(patience.deadline + READ_EXTENSION_S, trio.current_time() + READ_WITHIN_S)
+            patience.deadline = max(patience.deadline + READ_EXTENSION_S, trio.current_time() + silent_s)
 
         with patience:
             try:
@@ -160,7 +155,7 @@ class CoordinationClient:
 
 
 class RemoteBrokers:
-    """Watches the brokers that run on other hosts and share this cluster's ensemble.
+    """Watches the brokers that have joined this cluster with `up --connect`, usually from other hosts.
 
     Changes of /workers, /master and /topics are converted to the events that a local broker would have sent, so that
     the recovery from a local fault can be followed on other hosts. These events have `source: znodes` and `certainty:
@@ -175,6 +170,8 @@ class RemoteBrokers:
         """The remote brokers that were seen earlier and are no longer registered."""
         self._brokers = brokers
         self._controller: int | None = None
+        self._has_joined = trio.Event()
+        self._stored: Container[int] = ()
 
     def forget(self, broker: int) -> None:
         """Stop reporting a remote broker as dead, because it was removed from the cluster."""
@@ -193,16 +190,22 @@ class RemoteBrokers:
         self._brokers.add_cause_of_loss(event)
         self._brokers.log.emit(event, SOURCE)
 
-    async def run(self, client: CoordinationClient) -> None:
-        """Watch the znodes until cancelled, and set the watches again in each new session."""
+    async def run(self, client: CoordinationClient, stored: Container[int] = ()) -> None:
+        """Watch the znodes until cancelled, and set the watches again in each new session.
+
+        Only /workers is watched until a remote broker appears there, so that a cluster on one host pays for no other
+        watch. `stored` are the brokers in this host's stored data, whose old registrations may outlast a crash.
+        """
+        self._stored = stored
         zk, log = await client.session(), self._brokers.log
         while True:
             since = log.last_seq
             try:
                 await zk.wait_for(coordination.ConnectionState.CONNECTED)
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._master, zk)
                     nursery.start_soon(self._workers, zk)
+                    await self._has_joined.wait()
+                    nursery.start_soon(self._master, zk)
                     nursery.start_soon(self._children, zk, znodes.TOPICS, self._topic)
             except* coordination.CoordinationError:
                 pass  # the session ended, and its watches with it
@@ -240,7 +243,7 @@ class RemoteBrokers:
                 before = now
 
     async def _remember(self, zk: coordination.Client, broker: int) -> None:
-        if self._is_here(broker):
+        if self._is_here(broker) or broker in self._stored:
             return
         try:
             worker = _decoded(znodes.Worker.decode, await zk.get(znodes.worker_path(broker)))
@@ -248,6 +251,7 @@ class RemoteBrokers:
             return  # the broker's registration was deleted in the meantime
         if worker is not None:
             self.seen[broker] = worker
+            self._has_joined.set()
 
     async def _children(
         self, zk: coordination.Client, parent: str, follow: Callable[[coordination.Client, str], Awaitable[None]]

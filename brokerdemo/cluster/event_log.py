@@ -11,9 +11,9 @@ import os
 import sys
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from pathlib import Path
-from typing import Protocol, Self, TypeVar, cast
+from typing import Protocol, Self, cast
 
 import trio
 
@@ -25,7 +25,6 @@ from brokerdemo.observe.events import JSON, matches
 from brokerdemo.observe.fault_report import FaultReport
 
 CAPACITY = 10_000
-_T = TypeVar("_T")
 _to_json = json.JSONEncoder(separators=(",", ":"), default=str).encode
 
 
@@ -148,19 +147,6 @@ class EventLog:
             after = self.last_seq
         while self.last_seq <= after:
             await self._lot.park()
-
-    async def retry(self, call: Callable[[], Awaitable[_T]], error: type[Exception], within_s: float) -> _T:
-        """Await `call()`. While it raises `error`, retry after each new event, for at most `within_s`."""
-        end_s = trio.current_time() + within_s
-        while True:
-            seen = self.last_seq
-            try:
-                return await call()
-            except error:
-                with trio.move_on_at(end_s) as wait:
-                    await self.wait_change(after=seen)
-                if wait.cancelled_caught:
-                    raise
 
     async def write(self) -> None:
         """Write appended events to the file until cancelled."""

@@ -11,7 +11,7 @@ restarted broker is still cut off.
 import os
 import signal
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any
 
@@ -28,7 +28,6 @@ from brokerdemo.cluster.targets import COORDINATION, Target
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import CoordinationLeader, Event, FaultCause, FaultInjected
 from brokerdemo.observe.fault_kinds import kind_of
-from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.timeline import FaultTimeline
 
 SIGNALS = {"KILL": signal.SIGKILL, "TERM": signal.SIGTERM, "INT": signal.SIGINT, "STOP": signal.SIGSTOP}
@@ -38,7 +37,7 @@ _NO_DETAILS: FaultCause = {}
 
 
 class FaultInjector:
-    """Injects and heals the faults of one cluster, and waits for the recovery from them."""
+    """Injects and heals the faults of one cluster, and follows the recovery from them."""
 
     def __init__(
         self,
@@ -62,7 +61,6 @@ class FaultInjector:
         self._session_timeout_ms = session_timeout_ms
         self._granted_ms: dict[int, int] = {}
         """The session timeout that the coordination service granted to each broker. `config set` can change it."""
-        self._progress = trio.lowlevel.ParkingLot()
 
     @property
     def session_timeout_ms(self) -> int:
@@ -105,9 +103,11 @@ class FaultInjector:
                 # The failover continues where the exit is detected: in `_watch_end` of processes/broker_processes.py or
                 # processes/coordination_server.py.
                 self._child(target).send(signum)
-        started = []
-        for event, t_ns in zip(events, times, strict=True):
-            event["fault"], event["t_ns"] = self._registry.new_id(), t_ns
+        started, ids = [], [self._registry.new_id() for _ in targets]
+        for event, fault_id, t_ns in zip(events, ids, times, strict=True):
+            event["fault"], event["t_ns"] = fault_id, t_ns
+            if len(ids) > 1:
+                event["injected_with"] = ids
             self._prober.watch(event["fault"], t_ns)
             started.append(self._registry.add(self._log.emit(event)))
         return started
@@ -204,8 +204,6 @@ class FaultInjector:
                     self._begin_exit(broker, event["t_ns"], {"exit": {"kind": "disk", "reason": event["reason"]}})
                 else:
                     self._begin_exit(broker, event["t_ns"], {"signal": "TERM"})
-        if news.moved:
-            self._progress.unpark_all()
 
     async def _report_unnoticed(self, fault: FaultTimeline) -> None:
         """Emit `fault_unnoticed` for a healed fault, once it is certain that the fault caused no failover.
@@ -216,21 +214,6 @@ class FaultInjector:
         await trio.sleep(self.session_timeout_ms / 2000)
         if not fault.settled and fault.detected_by is None:
             self._log.emit({"event": "fault_unnoticed", "fault": fault.fault})
-
-    async def wait(
-        self, faults: Sequence[FaultTimeline], within_ms: float, on_progress: Callable[[], None] = lambda: None
-    ) -> bool:
-        """Wait until these faults are settled and their records checked. Return False if one is unsettled at the
-        timeout.
-
-        `follow_recoveries` wakes this task whenever an event advances a timeline.
-        """
-        with trio.move_on_after(within_ms / 1000):
-            while not all(fault.settled and fault.fault not in self._registry.unchecked for fault in faults):
-                on_progress()
-                await self._progress.park()
-        on_progress()
-        return all(fault.settled for fault in faults)
 
     # --- network and disk faults
 
@@ -280,6 +263,14 @@ class FaultInjector:
                 rows = network_rows(present, ports | {s.name: s.ports for s in self._coordination_servers})
             await self._table.announce(part, rows)
 
+    # --- paused processes
+
+    def pause_of(self, target: Target) -> FaultTimeline | None:
+        """Return the latest fault that has sent a signal to the current process of a paused target."""
+        pid = self._child(target).pid
+        signals = (f for f in reversed(self._registry.all.values()) if f.target == target and "signal" in f.injected)
+        return next((fault for fault in signals if fault.injected["pid"] == pid), None)
+
     def resume(self, target: Target, pause: FaultTimeline | None = None) -> FaultTimeline | None:
         """Send SIGCONT to a paused process. Return the fault that paused it, or None if nothing was resumed.
 
@@ -289,25 +280,10 @@ class FaultInjector:
         child = None if process is None else process.running
         if child is None or not child.stopped:
             return None
-        signals = (f for f in reversed(self._registry.all.values()) if f.target == target and "signal" in f.injected)
-        fault = next((fault for fault in signals if fault.injected["pid"] == child.pid), None)
+        fault = self.pause_of(target)
         if pause is not None and fault is not pause:
             return None
         child.send(signal.SIGCONT)
         if fault is not None:
             self._log.emit(healed(fault.injected))
         return fault
-
-
-def overdue(faults: Sequence[FaultTimeline], reports: list[FaultReport], within_ms: float) -> ClusterError:
-    """Return the timeout error for a recovery that took too long. Its `result` has the reports so far."""
-    late = [fault for fault in faults if not fault.settled]
-    names = ", ".join(str(fault.target) for fault in late)
-    waited = "; ".join(f"{fault.target}: {', '.join(fault.missing())}" for fault in late)
-    return ClusterError(
-        Code.TIMED_OUT,
-        f"not recovered from losing {names} within {within_ms:.0f} ms",
-        f"still waiting for {waited}",
-        "brokerdemo status, brokerdemo events --since last-fault",
-        result={"faults": reports},
-    )

@@ -26,8 +26,6 @@ KEPT_MAX = 1_000
 class News:
     """The actions that the supervisor must take after an event was fed to the fault registry."""
 
-    moved: bool = False
-    """True if a recovery has advanced, so tasks that wait for one should be woken."""
     to_check: list[FaultTimeline] = field(default_factory=list)
     """The faults for which the prober should now check its records."""
     recovered: list[FaultRecovered] = field(default_factory=list)
@@ -72,10 +70,8 @@ class FaultRegistry:
             case "records_checked" if (name := event.get("fault", "")) in self.all:
                 self.all[name].feed(event)
                 self.unchecked.discard(name)
-                news.moved = True
             case "process_exited" if event.get("process") == "prober":
                 self.unchecked.clear()
-                news.moved = True
             case "fault_healed" if name := event.get("fault", ""):
                 self.present.pop(name, None)
                 if (over := self.all.get(name)) is not None:
@@ -92,10 +88,8 @@ class FaultRegistry:
             was_settled, was_recovered = fault.settled, fault.settled and fault.recovered
             if fault.feed(event):
                 event.setdefault("fault", fault.fault)
-                news.moved = True
             recovers = fault.settled and fault.recovered and not was_recovered
             if recovers or (fault.settled and not was_settled):
-                news.moved = True
                 news.to_check.append(fault)
             if recovers:
                 serving_ns = fault.stages_ns()["serving"]

@@ -5,15 +5,15 @@ with `get`.
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from brokerdemo.observe.events import partition_name, some
-from brokerdemo.observe.fault_kinds import lasting_fault
+from brokerdemo.observe.events import JSON, partition_name, some
+from brokerdemo.observe.fault_kinds import are_cut, lasting_fault
 from brokerdemo.plurals import noun_for
 
 if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import PartitionStatus, Status, TopicStatus
+    from brokerdemo.cluster.replies import BrokerStatus, PartitionStatus, Status, TopicStatus
 
 NAMED_MAX = 6
 """The maximum number of partitions listed in a suggested command. Above it, their topics are listed instead."""
@@ -37,6 +37,7 @@ def problems(status: "Status") -> list[str]:
         *_of_processes(status),
         *waits(status),
         *_offline(status),
+        *(f"clients cannot write to {some(names)}: {why}" for why, names in unwritable(status).items()),
         *status.get("stalls", ()),
         *_rejected_settings(status),
     ]
@@ -47,8 +48,61 @@ def under_replicated(status: "Status") -> list[str]:
     by_missing = defaultdict(list)
     for name, partition in partitions_of(status["topics"]).items():
         if partition["leader"] >= 0 and (missing := set(partition["replicas"]) - set(partition["isr"])):
-            by_missing[_ids(missing)].append(name)
+            by_missing[brokers_are(missing)].append(name)
     return [f"{_are(names)} under-replicated: {missing} not in sync" for missing, names in by_missing.items()]
+
+
+def unwritable(status: "Status") -> dict[str, list[str]]:
+    """Return the partitions that have a leader, but do not acknowledge a write with acks=all, grouped by the reason."""
+    by_reason = defaultdict(list)
+    for name, partition in partitions_of(status["topics"]).items():
+        if partition["leader"] >= 0 and (why := _why_unwritable(partition, status)):
+            by_reason[why].append(name)
+    return by_reason
+
+
+def _why_unwritable(partition: "PartitionStatus", status: "Status") -> str:
+    leader, faults = partition["leader"], status.get("faults", ())
+    if are_cut(faults, leader, "clients"):
+        return "the leader is cut from them"
+    if len(partition["isr"]) < (min_isr := partition.get("min_isr", 0)):
+        return f"fewer replicas than min.insync.replicas={min_isr} are in sync"
+    if any(are_cut(faults, leader, follower) for follower in partition["isr"]):
+        return "the leader waits for an in-sync replica from which it is cut"
+    return ""
+
+
+def stalled_writes(status: "Status") -> str:
+    """Describe the prober's writes that are stuck, if there are any. The cause is among the `problems`.
+
+    This is no problem of its own, because the prober may still be backing off just after a repair.
+    """
+    prober = status.get("prober")
+    if not prober or not prober.get("stalled"):
+        return ""
+    return f"the prober cannot write to {len(prober['stalled'])} of its partitions"
+
+
+def replica_moves(status: "Status") -> list[str]:
+    """Describe the replica moves that are scheduled or in progress. They are no problems."""
+    lines = []
+    for due in status.get("replica_moves_due", ()):
+        broker, when = due["broker"], f"in {due['in_ms'] / 1000:.0f} s"
+        if due["reason"] == "broker_joined":
+            lines.append(f"broker {broker} gets its share of the replicas {when}")
+        else:
+            lines.append(f"replicas of broker {broker} move to other brokers {when}, unless it returns")
+    draining = [one["id"] for one in status["brokers"] if one.get("draining")]
+    lines += [f"broker {broker} is being drained, and receives no replicas" for broker in draining]
+    partitions = partitions_of(status["topics"])
+    if moving := [f"{name} to {_ids(one['adding'])}" for name, one in partitions.items() if one.get("adding")]:
+        lines.append(f"moving replicas: {some(moving)}")
+    return lines
+
+
+def state_of(broker: "BrokerStatus") -> str:
+    """Return the word for a broker's state. In JSON, the state of a fenced broker is `suspect`."""
+    return "fenced" if broker.get("fenced") else broker["state"]
 
 
 def waits(status: "Status") -> list[str]:
@@ -72,13 +126,24 @@ def waits(status: "Status") -> list[str]:
     return lines
 
 
+def repairs(targets: Collection[int | str], states: Mapping[int | str, str], faults: Sequence[JSON]) -> list[str]:
+    """Return the commands that bring `targets` back, given the processes' states and the active faults."""
+    commands = []
+    if healable := [fault["fault"] for fault in faults if fault["target"] in targets]:
+        commands.append("brokerdemo heal" if len(healable) == len(faults) else f"brokerdemo heal {' '.join(healable)}")
+    for state, verb in (("paused", "resume"), ("dead", "restart")):
+        if names := [str(process) for process in states if states[process] == state]:
+            commands.append(f"brokerdemo {verb} {','.join(names)}")
+    return commands
+
+
 def _of_processes(status: "Status") -> Iterator[str]:
     by_state = defaultdict(list)
     for broker in status["brokers"]:
         if broker["state"] != "live":
-            by_state[broker["state"]].append(broker["id"])
+            by_state[state_of(broker)].append(broker["id"])
     for state, ids in by_state.items():
-        yield f"{_brokers(ids)} {noun_for(len(ids), 'is', 'are')} {state}"
+        yield f"{brokers_are(ids)} {state}"
     members = status["coordination"].get("members", {})
     yield from (f"{name} is {member['state']}" for name, member in members.items() if member["state"] != "live")
     roles = [member.get("role") for member in members.values()]
@@ -93,10 +158,17 @@ def _of_processes(status: "Status") -> Iterator[str]:
 def _offline(status: "Status") -> Iterator[str]:
     """Describe the offline partitions that `waits` does not."""
     live, by_reason = _live(status), defaultdict(list)
+    fenced = {broker["id"] for broker in status["brokers"] if broker.get("fenced")}
     for name, partition in partitions_of(status["topics"]).items():
-        if partition["leader"] < 0 and not _awaited(partition, live):
-            why = "no other leader was chosen yet" if live & set(partition["isr"]) else "no live replica in sync"
-            by_reason[why].append(name)
+        if partition["leader"] >= 0 or _awaited(partition, live):
+            continue
+        if partition.get("elected_leader") in fenced:
+            why = "the leader is fenced"
+        elif live & set(partition["isr"]):
+            why = "no other leader was chosen yet"
+        else:
+            why = "no live replica in sync"
+        by_reason[why].append(name)
     return (f"{_are(names)} offline: {why}" for why, names in by_reason.items())
 
 
@@ -117,6 +189,11 @@ def _awaited(partition: "PartitionStatus", live: set[int]) -> frozenset[int]:
 
 def _live(status: "Status") -> set[int]:
     return {broker["id"] for broker in status["brokers"] if broker["state"] == "live"}
+
+
+def brokers_are(ids: Collection[int]) -> str:
+    """Return the subject and verb of a sentence about these brokers, such as `brokers 1,2 are`."""
+    return f"{_brokers(ids)} {noun_for(len(ids), 'is', 'are')}"
 
 
 def _ids(brokers: Iterable[int]) -> str:

@@ -28,6 +28,10 @@ class PartitionStatus(TypedDict):
     """The replicas that a running reassignment removes."""
     waiting_for: list[int]
     """For an offline partition: the brokers whose return it waits for. One of them may be enough."""
+    elected_leader: NotRequired[int]
+    """From `status`, if `leader` is -1 because the elected leader is dead or fenced: that broker."""
+    min_isr: NotRequired[int]
+    """From `status`, if a replica is out of sync: the effective `min.insync.replicas`."""
 
 
 class TopicStatus(TypedDict):
@@ -60,6 +64,8 @@ class BrokerStatus(BrokerSummary):
 
     epoch: int | None
     """The broker epoch; null if the broker is not registered."""
+    fenced: bool
+    """Whether it is running, but rejects requests because it may have lost its session. Its state is `suspect`."""
     rack: str
     leads: int
     """The number of user partitions that it leads."""
@@ -112,6 +118,8 @@ class ProberStatus(TypedDict):
     rate_per_s: float
     reached_per_s: float | None
     """The actual rate while the prober cannot keep up; otherwise null."""
+    stalled: list[int]
+    """The partitions of `topic` in which a write has been waiting for more than a second."""
     pid: int
     rss_mib: float | None
 

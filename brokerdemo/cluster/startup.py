@@ -1,10 +1,11 @@
 """Starts a cluster: first the coordination service, then all brokers at once, then the topics.
 
-Ports and directories are checked before anything is changed. Each step waits for the event that confirms it. The first
+Ports and directories are checked before anything is changed. Each step waits for its effect. The first
 error aborts the start, and the supervisor then stops the processes that were started.
 """
 
 import datetime
+import math
 import os
 import shlex
 import signal
@@ -23,7 +24,7 @@ from brokerdemo.cluster.cluster_state import Leadership
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.data_directories import up_arguments
 from brokerdemo.cluster.operations import drain, load, topics
-from brokerdemo.cluster.operations.brokers import wait_registered
+from brokerdemo.cluster.operations.conditions import wait_registered
 from brokerdemo.cluster.processes import host, security_files
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer, Ensemble
@@ -31,6 +32,7 @@ from brokerdemo.cluster.replies import InitialTopic, UpReply
 from brokerdemo.cluster.stored_data import check_coordination_data
 from brokerdemo.cluster.targets import COORDINATION
 from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT
+from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import partition_name, some
 from brokerdemo.plurals import plural
@@ -168,7 +170,8 @@ class Startup:
             async with context.coordination.client("up"):
                 await self._step("coordination", f"external, {context.brokers.connect}")
             context.log.emit({"event": "coordination_started", "connect": context.brokers.connect, "mode": "external"})
-            context.nursery.start_soon(context.remote_brokers.run, context.coordination)
+        stored = context.data.stored_brokers() if context.embedded else []
+        context.nursery.start_soon(context.remote_brokers.run, context.coordination, stored)
 
     async def _start_brokers(self, brokers: list[LocalBroker], since: int) -> Leadership:
         """Start the brokers, wait until they are registered and a controller is elected, and return the controller."""
@@ -179,8 +182,9 @@ class Startup:
                 await self._controller(since)
         self._marks["forked"] = time.monotonic_ns()
         self._context.write_cluster_json()
-        registered = await wait_registered(self._context.log, brokers, since)
-        self._marks |= {"first_registered": min(registered.values()), "registered": max(registered.values())}
+        await wait_registered(self._context, brokers, Timeout(math.inf))  # the supervisor limits the whole start
+        registered = [broker.registered_ns for broker in brokers if broker.registered_ns is not None]
+        self._marks |= {"first_registered": min(registered), "registered": max(registered)}
         await self._step(f"brokers {ids_text(options.ids)}", self._addresses())
         controller = await self._controller(since)
         await self._step("controller", f"broker {controller.broker}, epoch {controller.epoch}")
@@ -310,7 +314,7 @@ class Startup:
             async with trio.open_nursery() as nursery:
                 if topic.name in existed and self._context.embedded:
                     nursery.start_soon(self._fail_if_brokers_are_missing, topic.name)
-                await topics.wait_led(self._context, topic.name, partitions, since)
+                await topics.wait_led(self._context, topic.name, partitions, since, Timeout(math.inf))
                 nursery.cancel_scope.cancel()
             self._marks["led"] = time.monotonic_ns()
             made.append(entry)

@@ -73,7 +73,7 @@ HANDLERS: dict[str, Handler] = {
     "remove": brokers.remove,
     "down": brokers.down,
     "events": event_log.events,
-    "timeline": event_log.timeline,
+    "timeline": faults.timeline,
     "await": event_log.await_event,
     "emit": event_log.emit,
     "config_get": settings.config_get,

@@ -3,7 +3,7 @@
     target  := ["!"] part ("," ["!"] part)*
     part    := ID | ID "-" ID | "controller" | "master" | "leader" [":" TOPIC "/" N] | "follower:" TOPIC "/" N
              | "coordinator:" (GROUP | TRANSACTIONAL_ID) | "random" | "coordination" [":" N] | "coordination-leader"
-             | "coordination-follower" | "all"
+             | "coordination-follower" | "dead" | "all"
 
 The command line, scenarios and the Python API share this grammar. `find` resolves an expression to the processes of a
 running cluster, without duplicates and in the order written. `all` means every broker, but no coordination server. `!`
@@ -25,7 +25,7 @@ Target: TypeAlias = int | Coordination
 COORDINATION: Coordination = "coordination"
 
 Kind: TypeAlias = Literal[
-    "ids", "controller", "leader", "follower", "random", "all",
+    "ids", "controller", "leader", "follower", "random", "all", "dead",
     "coordination", "coordination-leader", "coordination-follower", "coordinator",
 ]  # fmt: skip
 _WORDS: dict[str, Kind] = {
@@ -34,6 +34,7 @@ _WORDS: dict[str, Kind] = {
     "leader": "leader",
     "random": "random",
     "all": "all",
+    "dead": "dead",
     "coordination": "coordination",
     "coordinator": "coordination",
     "coordination-leader": "coordination-leader",
@@ -86,6 +87,8 @@ class Candidates:
     """The coordinator's broker id for each consumer group or transactional id that the expression names."""
     dead: frozenset[int] = frozenset()
     """Dead brokers. A role that one of them still holds counts as vacant, so that the caller waits for a successor."""
+    stopped: frozenset[int] = frozenset()
+    """The brokers that the target `dead` selects: their process has exited, or is exiting."""
 
     def valid(self) -> list[str]:
         """Return every target that currently selects a process, for error messages and shell completion."""
@@ -94,6 +97,8 @@ class Candidates:
             names.append("controller")
         if self.live:
             names.append("random")
+        if self.stopped:
+            names.append("dead")
         if self.leaders:
             names.append("leader")
         for (topic, partition), leader in sorted(self.leaders.items()):
@@ -126,6 +131,10 @@ class VacantRoleError(UnknownTargetError):
     """No broker currently holds the role. A successor is expected within the session timeout plus `ELECTION_S`."""
 
 
+class NoDeadBrokerError(UnknownTargetError):
+    """The target `dead` selects nothing, because every broker is running."""
+
+
 def parse(text: str | int | Iterable[str | int]) -> list[Part]:
     """Parse one or several target expressions. Raise ClusterError (NOT_FOUND) naming the invalid part."""
     text = [text] if isinstance(text, str | int) else list(text)
@@ -141,7 +150,7 @@ def _unreadable(piece: str) -> ClusterError:
         Code.NOT_FOUND,
         f"{piece!r} is not a target" + (f"; did you mean {near[0]}?" if near else ""),
         "a target is 3, 1-3, controller, leader, leader:TOPIC/0, follower:TOPIC/0,"
-        " coordinator:GROUP, random, coordination or all;"
+        " coordinator:GROUP, random, coordination, dead or all;"
         " !controller after it excludes one",
         "brokerdemo kill controller",
     )
@@ -193,9 +202,11 @@ def resolve(parts: Sequence[Part], view: Candidates, rng: Chooser) -> list[Targe
         choice = part.kind in ("random", "follower") or (part.kind == "leader" and not part.topic)
         named = _resolve_part(part, others if choice else view, rng, selected)
         left = [target for target in named if target not in excluded]
-        if not left:
+        if named and not left:
             raise UnknownTargetError(f"{', '.join(map(str, named))} is excluded, and nothing is left", view.valid())
         selected += [target for target in left if target not in selected]
+    if not selected:
+        raise NoDeadBrokerError("no broker is dead", view.valid())
     return selected
 
 
@@ -212,6 +223,8 @@ def _resolve_part(part: Part, view: Candidates, rng: Chooser, taken: Sequence[Ta
             return part.ids
         case "all":
             return view.brokers
+        case "dead":
+            return sorted(view.stopped)
         case "coordination":
             if not view.coordination:
                 raise UnknownTargetError(

@@ -37,7 +37,13 @@ def headline(values: Mapping[str, Any], status: Status | None) -> Headline:
         title, detail = _NOT_UP.get(state, ("Waiting for the cluster's status.", ""))
         return {"title": title, "detail": detail, "more": []}
     problems = [problem.strip() for problem in health.problems(status) + health.under_replicated(status)]
-    title = _title(status, is_healthy=not problems)
+    stalled = health.stalled_writes(status)
+    title = _title(status, is_healthy=not problems and not stalled)
+    if stalled:
+        title, problems = f"{title} Writes fail.", [*problems, stalled]
+    # The reason why clients cannot write comes first, so that it always fits.
+    problems.sort(key=lambda problem: not problem.startswith("clients cannot write"))
+    problems += health.replica_moves(status)
     if not problems:
         detail = "Kill a broker, and see how long that stays true." if status["topics"] else ""
         return {"title": title, "detail": detail, "more": []}
@@ -56,12 +62,15 @@ def _title(status: Status, *, is_healthy: bool) -> str:
     partitions = health.partitions_of(status["topics"])
     if offline := health.degraded(partitions.values())[1]:
         return f"{offline} of {plural(len(partitions), 'partition')} {noun_for(offline, 'is', 'are')} offline."
+    if blocked := sum(map(len, health.unwritable(status).values())):
+        return f"{blocked} of {plural(len(partitions), 'partition')} {noun_for(blocked, 'is', 'are')} not writable."
     # A broker that hangs or has died keeps its registration, and its partitions, until its session ends.
     if silent := [one["id"] for one in status["brokers"] if one["state"] != "live" and one["epoch"] is not None]:
-        return f"{noun_for(len(silent), 'Broker')} {listed(silent)} {noun_for(len(silent), 'is', 'are')} silent."
+        is_fenced = all(one.get("fenced") for one in status["brokers"] if one["id"] in silent)
+        who = f"{noun_for(len(silent), 'Broker')} {listed(silent)} {noun_for(len(silent), 'is', 'are')}"
+        return f"{who} fenced." if is_fenced else f"{who} silent."
     if not partitions:
         return "The cluster has no topic yet."
-    # A leader may be cut from its clients, or reject writes because too few replicas are in sync.
     return "Every partition is served." if is_healthy else "Every partition has a leader."
 
 

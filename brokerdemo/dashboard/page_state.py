@@ -14,9 +14,9 @@ deleted.
 
 A broker's `session` is None while it sends heartbeats. Otherwise it is {until_ms, timeout_ms}, where `until_ms` is the
 latest monotonic time at which the session expires. `faults` has a label for each of its network and disk faults, by
-fault id. A broker is `away` if it is dead, paused or cut off. It is `stale` if it has just been resumed and believes
-that it still leads the partitions in `led`. A partition's `serving` is false while its new leader is elected but has
-not taken over yet.
+fault id. A broker is `away` if it is dead, paused or cut off. It is `stale` if it was replaced, is not fenced, and
+believes that it still leads the partitions in `led`: it has just been resumed, or it is cut from the coordination
+service. A partition's `serving` is false while its new leader is elected but has not taken over yet.
 
 Znodes are also derived from events. That needs no session with the coordination service, so it works for recordings.
 Some changes have no event, for example when no controller is left to report them. The live page therefore corrects the
@@ -100,7 +100,9 @@ class PageState:
         return self._changes
 
     def _correct_broker(self, broker: BrokerStatus) -> None:
-        if broker["state"] != "suspect":  # for a suspect broker, events know more: starting, fenced or dead
+        if broker.get("fenced"):
+            self._broker(broker["id"], state="fenced")
+        elif broker["state"] != "suspect":  # for a suspect broker, events know more: starting, stale or dead
             self._broker(broker["id"], state=broker["state"], port=broker["port"])
         if broker["epoch"] is None:
             self._forget_session(broker["id"])
@@ -136,7 +138,7 @@ class PageState:
 
     def _broker(self, broker: int, **fields: Any) -> None:
         now = {**self.values.get(f"broker {broker}", _NEW_BROKER), **fields}
-        if now["state"] == "live":
+        if now["state"] == "live" and now["session"] is None:
             now.pop("led", None)
         now["away"] = now["state"] in ("dead", "paused") or CUT_OFF in now["faults"].values()
         self._set(f"broker {broker}", now)
@@ -225,7 +227,7 @@ class PageState:
             if fields:
                 self._update(f"server {target}", **fields)
             return
-        if fields.get("state") == "paused" and event.get("led"):
+        if is_silenced(event) and fields.get("state") != "dead" and event.get("led"):
             fields["led"] = sorted(event["led"])
         fault = fault_label(event)
         if fault is not None:
@@ -276,10 +278,17 @@ class PageState:
     def _forget_session(self, broker: int) -> None:
         """Record that a broker's session has ended, and delete its ephemeral znodes."""
         if f"broker {broker}" in self.values:
+            self._replaced(broker)
             self._broker(broker, session=None)
         self._set(f"znode /workers/{broker}", None)
         if self.values.get("controller", {}).get("broker") == broker:
             self._no_controller()
+
+    def _replaced(self, broker: int) -> None:
+        """Record that a broker has lost its leaderships. If it cannot hear of that and still serves, it is stale."""
+        known = self.values.get(f"broker {broker}", _NEW_BROKER)
+        if known["state"] == "live" and known.get("led"):
+            self._broker(broker, state="stale")
 
     def _controller(self, broker: int, epoch: int) -> None:
         if epoch < self.values.get("controller", {}).get("epoch", 0):
@@ -320,6 +329,8 @@ class PageState:
         if topic in OWN_TOPICS:
             return
         now = {**self._known(name), **fields}
+        if now["leader"] != (previous := self._known(name)["leader"]):
+            self._replaced(previous)
         self._set(f"partition {name}", now)
         leader = "no leader" if now["leader"] == OFFLINE else f"leader {now['leader']}"
         isr = ",".join(map(str, sorted(now["isr"])))

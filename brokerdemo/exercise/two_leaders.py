@@ -73,7 +73,7 @@ async def _run(cluster: Cluster, topic: str, acks: str, report: Callable[[str], 
         nursery.start_soon(write)
         with trio.move_on_after(WITHIN_S):
             await is_writing.wait()
-        async with cluster.cut(f"leader:{topic}/0", "coordination"):
+        async with cluster.cut(f"leader:{topic}/0", "coordination") as fault:
             report(f"Broker {old} leads {topic}/0, and is cut off from the coordination service.")
             await cluster.until(lambda view: view.leader(topic, 0) not in (old, None), within=f"{WITHIN_S}s")
             report(f"Broker {cluster.view.leader(topic, 0)} is the new leader. Broker {old} does not know it.")
@@ -82,7 +82,10 @@ async def _run(cluster: Cluster, topic: str, acks: str, report: Callable[[str], 
     report(f"The link is healed. Broker {old} becomes a follower, and truncates its diverging records.")
     await cluster.steady(within=f"{WITHIN_S}s")
     producer.flush(WITHIN_S)
-    return Count(len(acknowledged), len(acknowledged - _read(settings, topic)))
+    count = Count(len(acknowledged), len(acknowledged - _read(settings, topic)))
+    figures = {"acks": acks, "acked": count.acknowledged, "lost": count.lost}
+    await cluster.emit({"event": "client_checked", "fault": fault.id, **figures})  # for the dashboard
+    return count
 
 
 def _read(settings: dict[str, Any], topic: str) -> set[bytes | None]:

@@ -34,6 +34,7 @@ from brokerdemo.cluster.replies import (
     RestartReply,
     ResumeReply,
 )
+from brokerdemo.cluster.waiting import Timeout, retry
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.administration import Administration
 from brokerdemo.external.commands import ExternalOptions, only_here
@@ -176,11 +177,8 @@ class ExternalCluster:
 
     async def _find_live(self, request: Request) -> list[int]:
         """Resolve the targets of a fault. If the holder of a role has just died, wait for its successor."""
-        return await self.log.retry(
-            lambda: self._find(request, successors=True),
-            targets.VacantRoleError,
-            self._session_timeout_ms / 1000 + targets.ELECTION_S,
-        )
+        timeout = Timeout(self._session_timeout_ms + targets.ELECTION_S * 1000)
+        return await retry(self.log, lambda: self._find(request, successors=True), targets.VacantRoleError, timeout)
 
     async def _find(self, request: Request, *, successors: bool = False) -> list[int]:
         wanted = request.targets()
@@ -190,6 +188,7 @@ class ExternalCluster:
             brokers=tuple(sorted(self._metadata.addresses)),
             live=frozenset(self._metadata.live - self._metadata.away),
             dead=frozenset(self._metadata.away if successors else ()),
+            stopped=frozenset(self._metadata.away - self._paused.keys()),
             controller=None if state.controller is None else state.controller.broker,
             leaders={key: p.leader for key, p in state.partitions.items()},
             followers={key: tuple(b for b in p.isr if b != p.leader) for key, p in state.partitions.items()},
@@ -219,11 +218,11 @@ class ExternalCluster:
         if gone := sorted(self._metadata.away & set(brokers)):
             raise ClusterError(Code.CONFLICT, f"broker {gone[0]} is already killed or paused", "", f"restart {gone[0]}")
         self._check_quorum(len((self._metadata.away | set(brokers)) & self.observer.voters))
-        reports = []
-        for broker in brokers:
+        reports, ids = [], [self.fault_registry.new_id() for _ in brokers]
+        for broker, fault_id in zip(brokers, ids, strict=True):
             injected: FaultInjected = {
                 "event": "fault_injected",
-                "fault": self.fault_registry.new_id(),
+                "fault": fault_id,
                 "kind": kind,
                 "signal": "KILL" if kind == "kill" else "STOP",
                 "session_timeout_ms": self._session_timeout_ms,
@@ -231,6 +230,8 @@ class ExternalCluster:
             }
             roles = describe(broker, brokers, self._metadata.state, has_prober=self._prober is not None)
             injected = {**injected, **roles}
+            if len(ids) > 1:
+                injected["injected_with"] = ids
             fault = self.fault_registry.add(self.log.emit(injected))
             reports.append(fault.report())
             if kind == "pause":

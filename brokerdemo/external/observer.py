@@ -9,6 +9,7 @@ import trio
 from brokerdemo.client.connection import ConnectionEnded, Connections
 from brokerdemo.cluster.cluster_state import ClusterState, Leadership, Partition
 from brokerdemo.cluster.event_log import EventLog, stamped
+from brokerdemo.cluster.waiting import Timeout, wait_until
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import PATIENCE_MS
 from brokerdemo.kafka.api.metadata import (
@@ -246,11 +247,12 @@ class Observer:
 
     async def until(self, holds: Callable[[], bool], what: str) -> None:
         """Wait until `holds()` is true. On timeout, raise a ClusterError that names `what` was awaited."""
-        with trio.move_on_after(PATIENCE_MS / 1000):
-            while not holds():
-                await self._log.wait_change()
-            return
-        raise ClusterError(Code.TIMED_OUT, f"waited {PATIENCE_MS // 1000} s for {what}")
+
+        async def check() -> str:
+            return "" if holds() else what
+
+        if await wait_until(self._log, check, Timeout(PATIENCE_MS)):
+            raise ClusterError(Code.TIMED_OUT, f"waited {PATIENCE_MS // 1000} s for {what}")
 
     async def answers(self, broker: int) -> None:
         """Wait until this broker responds to a Metadata request. Raise ClusterError on timeout."""

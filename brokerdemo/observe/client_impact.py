@@ -104,6 +104,11 @@ class ClientImpact:
             since.append(self._checked["t_ns"] - round(waiting_ms * NS_PER_MS))
         return min(since, default=None)
 
+    @property
+    def is_served(self) -> bool:
+        """True if the prober's latest check has found no client waiting."""
+        return self._checked is not None and self._waiting_since_ns() is None
+
     def report(self, now_ns: int) -> ClientReport:
         """Return the fields of a fault report that concern clients. The figures are None if no prober has reported."""
         checked = self._checked

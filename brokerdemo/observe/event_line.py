@@ -201,6 +201,8 @@ def _about_clients(e: "Event") -> str | None:
             return f"{partition_of(e)}: {plural(e['records'], 'record')}, {e['error']}"
         case "records_checked":
             return _checked(e)
+        case "client_checked":
+            return f"{e['lost']} of {plural(e['acked'], 'acknowledged record')} of a client with acks={e['acks']} lost"
         case "group_resumed":
             return f"group {e['group']} has found broker {e['broker']}, its new coordinator"
         case "group_stood_still":

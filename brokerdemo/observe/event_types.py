@@ -272,6 +272,8 @@ class FaultInjected(Stamped, TargetRoles, FaultCause):
     pid: NotRequired[int]
     for_ms: NotRequired[int]
     """The time after which the fault is healed automatically."""
+    injected_with: NotRequired[list[str]]
+    """If the command hit several processes: the ids of all its faults, including this one."""
     session_timeout_ms: NotRequired[int]
     conditions: NotRequired[Conditions]
 
@@ -816,6 +818,17 @@ class ScenarioEnded(Attributable):
     run: NotRequired[int]
 
 
+class ClientChecked(Stamped):
+    """A client other than the prober has read back the records that were acknowledged to it during a fault."""
+
+    event: Literal["client_checked"]
+    fault: str
+    acks: str
+    """The client's setting `acks`."""
+    acked: int
+    lost: int
+
+
 class Mark(Attributable):
     """A scenario or a test has called `mark()`."""
 
@@ -842,7 +855,7 @@ ControllerEvent: TypeAlias = (
     | PartitionOffline | TopicDeleted
 )  # fmt: skip
 ProberEvent: TypeAlias = FirstAck | WritesRefused | WriteFailed | LoadLimited | RecordsChecked
-RunnerEvent: TypeAlias = ScenarioStarted | ThresholdJudged | ScenarioEnded | Mark
+RunnerEvent: TypeAlias = ScenarioStarted | ThresholdJudged | ScenarioEnded | ClientChecked | Mark
 
 Event: TypeAlias = SupervisorEvent | ElectionEvent | BrokerEvent | ControllerEvent | ProberEvent | RunnerEvent
 

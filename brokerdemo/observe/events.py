@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, get_args
 
+from brokerdemo.internal_topics import OWN_TOPICS
+
 JSON: TypeAlias = Mapping[str, Any]
 """A JSON object that has no more specific type, such as a line read from a recorded event log."""
 
@@ -106,6 +108,21 @@ def partition_name(topic: str, partition: int) -> str:
 def partition_of(event: JSON) -> str:
     """Return the name of the partition that an event is about."""
     return partition_name(event["topic"], event["partition"])
+
+
+def is_internal(partition: str) -> bool:
+    """Return True if a partition, named `topic/number`, belongs to a topic that brokerdemo itself writes."""
+    return partition.rpartition("/")[0] in OWN_TOPICS
+
+
+def in_display_order(partitions: Iterable[str]) -> list[str]:
+    """Sort the names of partitions: the user's before internal ones, and `demo/2` before `demo/10`."""
+
+    def key(name: str) -> tuple[bool, str, int]:
+        topic, _, number = name.rpartition("/")
+        return is_internal(name), topic, int(number) if number.isdigit() else 0
+
+    return sorted(partitions, key=key)
 
 
 def some(names: Iterable[object], most: int = 4) -> str:

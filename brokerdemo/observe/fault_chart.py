@@ -1,6 +1,7 @@
 """Converts a fault report to the contents of its chart: the stages, their durations, and explanatory sentences.
 
-`waterfall` draws the chart as text and as SVG, and the dashboard's `waterfall.js` draws the same stages.
+`waterfall` draws the chart as text and as SVG, and the dashboard's `waterfall.js` draws the same stages. The faults
+that one command has injected get one chart, from the report that `joint_report` makes of them.
 
 Each stage starts where the previous one ended. A stage that was not observed is marked as such, and a stage that does
 not apply says why. The text names how the failure was detected, and gives the session timeout next to every figure that
@@ -11,8 +12,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, cast
 
-from brokerdemo.observe.events import JSON, some
-from brokerdemo.observe.fault_kinds import kind_of
+from brokerdemo.observe.events import JSON, in_display_order, partition_name, some
+from brokerdemo.observe.fault_kinds import POWER_CUT, kind_of, processes_name
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.timeline import GRACEFUL, STAGES
 from brokerdemo.plurals import plural
@@ -74,7 +75,7 @@ class Chart:
     remarks: tuple[str, ...]
     degraded: tuple[str, ...]
     repair: tuple[str, ...]
-    """The command that undoes the fault, unless the fault has ended or ends by itself."""
+    """The commands that bring the fault's processes back, unless they are back or return by themselves."""
     is_over: bool
     """True if the fault has ended without a failover, so there is no next step to suggest."""
     effects: tuple[str, ...]
@@ -123,7 +124,7 @@ def chart_of(report: JSON) -> Chart:
         fault=str(fault.get("fault", "?")),
         headline=_headline(fault),
         did="asked" if fault.get("signal") in GRACEFUL else kind.state or kind.name,
-        process=f"pid {fault['pid']}" if fault.get("pid") else "",
+        process=f"pid {fault['pid']}" if fault.get("pid") and "targets" not in fault else "",
         stages=tuple(stages),
         recovered=recovered,
         harmless=harmless,
@@ -142,10 +143,12 @@ def _headline(fault: FaultReport) -> str:
     signal, target = fault.get("signal"), fault.get("target")
     did = f"SIG{signal}" if signal and "damage" not in fault else kind_of(fault).name
     name = f"broker {target}" if isinstance(target, int) else f"{target} ({_server_role(fault)})"
+    if "targets" in fault:
+        name = processes_name(fault["targets"])
     known = fault.get("roles", ())
     roles = [str(role) for role in known if role not in ("leader", "follower", "broker", "coordination")]
-    if led := sorted(fault.get("led") or (), key=_natural):
-        roles.append(f"leads {some(led, 3)}")
+    if led := in_display_order(fault.get("led") or ()):
+        roles.append(f"leaders of {some(led, 1)}" if "targets" in fault else f"leads {some(led, 3)}")
     elif "leader" in known:
         roles.append("a leader")
     return f"{did} -> {name}" + (f" ({', '.join(roles)})" if roles else "")
@@ -165,12 +168,6 @@ def _new_server(fault: FaultReport) -> str:
     assert before is not None
     assert now is not None
     return f"{now['process']} leads now, epoch {before['epoch']} -> {now['epoch']}"
-
-
-def _natural(partition: object) -> tuple[str, int]:
-    """Return a sort key that puts `demo/2` before `demo/10`."""
-    topic, _, number = str(partition).rpartition("/")
-    return topic, int(number) if number.isdigit() else 0
 
 
 def _is_server(fault: FaultReport) -> bool:
@@ -198,7 +195,7 @@ def _detail(name: str, fault: FaultReport) -> str:
         return {"detected": "its parent saw it exit", "serving": serving}.get(name, "not concerned")
     if not applies and fault.get("stages_ms", {}).get("detected") is None:
         return "it went unnoticed" if fault.get("recovered") else "not concerned"
-    moved = sorted(fault.get("moved") or (), key=lambda move: (move["topic"], move["partition"]))
+    moved = {partition_name(move["topic"], move["partition"]): move["to"] for move in fault.get("moved") or ()}
     match name:
         case "detected":
             return _how_detected(fault)
@@ -206,7 +203,7 @@ def _detail(name: str, fault: FaultReport) -> str:
             return _controller(fault)
         case "reassigned":
             if moved:
-                return some((f"{move['topic']}/{move['partition']} -> {move['to']}" for move in moved), 2)
+                return some((f"{name} -> {moved[name]}" for name in in_display_order(moved)), 2)
             return "ISR without it written" if fault.get("led") == [] else "new leaders written"
         case "first_ack":
             return f"a write to {some(fault.get('probed') or (), 2)}"
@@ -217,7 +214,12 @@ def _detail(name: str, fault: FaultReport) -> str:
 
 
 def _unseen(name: str, fault: FaultReport) -> str:
-    return "writes are rejected" if name == "first_ack" and fault.get("refused") else "not seen"
+    if name != "first_ack":
+        return "not seen"
+    is_served = fault.get("unavailable_ms") is not None
+    if fault.get("refused"):
+        return "writes were rejected at first" if is_served else "writes are rejected"
+    return "not measured" if is_served and fault.get("offline") else "not seen"
 
 
 def _controller(fault: FaultReport) -> str:
@@ -225,6 +227,8 @@ def _controller(fault: FaultReport) -> str:
     if not now:
         return "not seen"
     if "controller" not in fault.get("roles", ()) and now == before:
+        if fault.get("stages_ms", {}).get("controller") is None:
+            return "not seen"  # the controller may have been lost as well
         return f"broker {now['id']} stays, epoch {now['epoch']}"
     if before and fault.get("handed_over"):
         return f"still broker {before['id']}, epoch {before['epoch']}"
@@ -235,6 +239,8 @@ def _controller(fault: FaultReport) -> str:
 def _how_detected(fault: FaultReport) -> str:
     timeout_ms = fault.get("session_timeout_ms")
     by = fault.get("detected_by")
+    if by == "certificate" and fault.get("damage") == POWER_CUT:
+        return "by a death certificate (simulated)"
     return {
         "certificate": "by a death certificate",
         "session_timeout": "by the session timeout" + (f" ({timeout_ms:.0f} ms)" if timeout_ms else ""),
@@ -278,6 +284,7 @@ def _replica_moves(fault: FaultReport) -> Iterable[str]:
     moves = fault.get("replica_moves")
     if not moves:
         return
+    several = "targets" in fault
     if moves["started_ms"] is not None:
         end = "they are not in sync yet"
         if moves["finished_ms"] is not None:
@@ -285,10 +292,12 @@ def _replica_moves(fault: FaultReport) -> Iterable[str]:
         replicas = plural(moves["moves"], "replica")
         yield f"After {moves['started_ms'] / 1000:.1f} s {replicas} moved to other brokers; {end}."
     elif moves["returned_ms"] is not None:
-        yield f"It returned after {moves['returned_ms'] / 1000:.1f} s, so its replicas stay where they were."
+        who, whose = ("They", "their") if several else ("It", "its")
+        yield f"{who} returned after {moves['returned_ms'] / 1000:.1f} s, so {whose} replicas stay where they were."
     elif moves["due_ms"] is not None:
+        whose, returns = ("their", "they return") if several else ("its", "it returns")
         yield (
-            f"{moves['due_ms'] / 1000:.0f} s after the fault its replicas move to other brokers, unless it returns"
+            f"{moves['due_ms'] / 1000:.0f} s after the fault {whose} replicas move to other brokers, unless {returns}"
             " before (reassign.delay.ms)."
         )
 
@@ -303,6 +312,11 @@ def _remarks(fault: FaultReport, total_ms: float) -> Iterable[str]:
     if by == "session_timeout" and (detected_ms := stages.get("detected")) is not None and total_ms:
         named = f" (session timeout {timeout_ms:.0f} ms, from its last heartbeat)" if timeout_ms else ""
         yield f"{detected_ms / total_ms:.0%} of this was waiting for the session to expire{named}."
+    elif by == "certificate" and fault.get("damage") == POWER_CUT:
+        yield (
+            "Only the loss of unsynced records is simulated. A machine without power cannot report its death, so a real"
+            f" power cut would first cost the session timeout ({timeout_ms} ms)."
+        )
     elif by == "certificate" and timeout_ms:
         yield f"The kernel proved the death, so there was no wait for the session timeout ({timeout_ms:.0f} ms)."
     conditions = fault.get("conditions")
@@ -322,7 +336,7 @@ def _degraded(fault: FaultReport) -> Iterable[str]:
     if not state:
         return
     of = f"of {plural(state['partitions'], 'partition')}" if state.get("partitions") else "partitions"
-    returns = f" while broker {target} is away" if isinstance(target, int) else ""
+    returns = f" while broker {target} is away" if isinstance(target, int) and "targets" not in fault else ""
     if state.get("under_replicated"):
         yield f"{state['under_replicated']} {of} under-replicated{returns}"
     if state.get("offline"):
@@ -331,6 +345,10 @@ def _degraded(fault: FaultReport) -> Iterable[str]:
 
 
 def _repair(fault: FaultReport) -> Iterable[str]:
+    """Yield the supervisor's advice. A supervisor of an earlier release gives none, so derive it from the fault."""
+    if "repair" in fault:
+        yield from fault["repair"]
+        return
     target, name = fault.get("target"), str(fault.get("fault", "last"))
     stays = fault.get("healed_ms") is None and "for_ms" not in fault
     if fault.get("kind") == "pause":

@@ -3,11 +3,12 @@
 Declare a new kind here. The code that applies network and disk faults inside a process is in `coordination.faults`.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from brokerdemo.observe.events import JSON
+from brokerdemo.plurals import noun_for
 
 if TYPE_CHECKING:
     from brokerdemo.observe.event_types import FaultDetails
@@ -47,6 +48,8 @@ class FaultKind:
 
     An empty detail is replaced by the target's former roles.
     """
+    title_for_several: str = "{who}: {kind}."
+    """The title of `caption` if the fault hits several processes."""
     part: str = ""
     """The part of the fault table that carries this fault to the processes: `network`, `disk`, or empty."""
     sentences: Mapping[str, str] = field(default_factory=dict)
@@ -63,20 +66,24 @@ class FaultKind:
 KINDS: Final = {
     "kill": FaultKind(
         name="SIGKILL", state="killed", caption=("{who} is killed.", ""),
+        title_for_several="{who} are killed.",
         request=ControlRequest("kill", {"wait": False}),
     ),
     LOSE_DISK: FaultKind(
         name="lost disk", state="killed", caption=("{who} is killed, and loses its disk.", ""),
+        title_for_several="{who} are killed, and lose their disks.",
         request=ControlRequest("kill", {"wait": False, "damage": LOSE_DISK}),
         button=Button("Lose disk", "it dies, and its records are gone"),
     ),
     POWER_CUT: FaultKind(
         name="power cut", state="killed", caption=("{who} loses power, and every record that it has not synced.", ""),
+        title_for_several="{who} lose power, and their unsynced records.",
         request=ControlRequest("kill", {"wait": False, "damage": POWER_CUT}),
         button=Button("Power cut", "it dies, and loses unsynced records"),
     ),
     "pause": FaultKind(
-        name="SIGSTOP", state="paused", caption=("{who} hangs.", ""), request=ControlRequest("pause", {"wait": False}),
+        name="SIGSTOP", state="paused", caption=("{who} hangs.", ""),
+        title_for_several="{who} hang.", request=ControlRequest("pause", {"wait": False}),
     ),
     "exit": FaultKind(name="exit", caption=("{who} ends.", "")),
     "exit disk": FaultKind(
@@ -87,7 +94,8 @@ KINDS: Final = {
         request=ControlRequest("restart", {}), button=Button("Restart", "it stops, and comes back"),
     ),
     "cut": FaultKind(
-        name="cut", part="network", caption=("{who} is {label}.", ""), label="cut from {peers}",
+        name="cut", part="network", caption=("{who} is {label}.", ""),
+        title_for_several="{who} are {label}.", label="cut from {peers}",
         sentences={
             "both": "{who} is cut from {peers}", "out": "{who} cannot send to {peers}",
             "in": "{who} cannot hear {peers}",
@@ -97,6 +105,7 @@ KINDS: Final = {
     "slow": FaultKind(
         name="slow", part="network", label="{delay_ms} ms late",
         caption=("{who} is hard to reach.", "Every message takes {delay_ms} ms longer."),
+        title_for_several="{who} are hard to reach.",
         sentences={
             "both": "{who} and {peers} hear each other {delay_ms}{jitter} ms late",
             "out": "{peers} hear {who} {delay_ms}{jitter} ms late",
@@ -108,19 +117,22 @@ KINDS: Final = {
     "disk slow": FaultKind(
         name="slow disk", state="slow", part="disk", label="disk slow",
         caption=("{who} has a slow disk.", "Every write takes {delay_ms} ms longer."),
+        title_for_several="{who} have slow disks.",
         sentences={"both": "the disk of {who} is slow by {delay_ms} ms"},
         request=ControlRequest("disk", {"kind": "slow", "delay_ms": 200}),
         button=Button("Slow disk", "every write takes 200 ms longer"),
     ),
     "disk full": FaultKind(
         name="full disk", state="full", part="disk", label="disk full", ends_process=True,
-        caption=("{who} has a full disk.", "It can store nothing more."),
+        caption=("{who} has a full disk.", "Nothing more can be stored."),
+        title_for_several="{who} have full disks.",
         sentences={"both": "the disk of {who} is full"},
         request=ControlRequest("disk", {"kind": "full"}), button=Button("Full disk", "it can store nothing more"),
     ),
     "disk failing": FaultKind(
         name="failing disk", state="failing", part="disk", label="disk fails", ends_process=True,
-        caption=("{who} has a failing disk.", "Its writes end with an error."),
+        caption=("{who} has a failing disk.", "Writes end with an error."),
+        title_for_several="{who} have failing disks.",
         sentences={"both": "the disk of {who} is failing"},
         request=ControlRequest("disk", {"kind": "failing"}), button=Button("Failing disk", "writes end with an error"),
     ),
@@ -156,6 +168,17 @@ def process_name(target: object) -> str:
     return f"broker {target}" if isinstance(target, int) else str(target)
 
 
+def processes_name(targets: Sequence[object]) -> str:
+    """Return the name of one or several targets for use in a sentence, such as `brokers 1-3 and coordination`."""
+    brokers = sorted(target for target in targets if isinstance(target, int))
+    names = [str(target) for target in targets if not isinstance(target, int)]
+    if len(brokers) > 2 and brokers[-1] - brokers[0] == len(brokers) - 1:
+        names.insert(0, f"brokers {brokers[0]}-{brokers[-1]}")
+    elif brokers:
+        names.insert(0, f"{noun_for(len(brokers), 'broker')} {','.join(map(str, brokers))}")
+    return " and ".join(names)
+
+
 def fill(text: str, fault: JSON, **more: str) -> str:
     """Fill in the placeholders in a text of a `FaultKind` with the details of this fault."""
     details = fault.get(str(fault["kind"]), fault)
@@ -168,6 +191,17 @@ def fill(text: str, fault: JSON, **more: str) -> str:
         "jitter": f" ± {fault['jitter_ms']}" if fault.get("jitter_ms") else "",
     }
     return text.format_map(known | more)
+
+
+def are_cut(faults: Iterable[JSON], one: object, other: object) -> bool:
+    """Return True if one of these active faults cuts the link between two processes, in any direction."""
+    for fault in faults:
+        if fault["kind"] != "cut":
+            continue
+        target, peers = fault["target"], fault["peers"]
+        if (target == one and other in peers) or (target == other and one in peers):
+            return True
+    return False
 
 
 def lasting_fault(fault: JSON) -> str:

@@ -116,6 +116,12 @@ class FaultReport(ClientReport, FaultDetails):
     """Sentences about anything else that is notable."""
     for_ms: NotRequired[int]
     """The time after which the fault is healed automatically."""
+    injected_with: NotRequired[list[str]]
+    """If the command hit several processes: the ids of all its faults, including this one."""
+    targets: NotRequired[list[int | str]]
+    """Never in the JSON output: all processes of a report that combines the faults of one command."""
+    repair: NotRequired[list[str]]
+    """From `kill`, `pause` and `timeline`: the commands that would now bring back the processes of that command."""
     degraded: NotRequired[Degraded | None]
     """The state after the recovery, if `kill` or `pause` waited for it; null if the znodes could not be read."""
     events: NotRequired[list[Event]]

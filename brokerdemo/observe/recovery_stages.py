@@ -12,7 +12,7 @@ from typing import Final, cast
 
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.event_types import Event, FaultInjected, LeaderStarted, LostBy, PartitionOffline, ProcessExited
-from brokerdemo.observe.events import JSON, partition_of
+from brokerdemo.observe.events import JSON, in_display_order, partition_of
 from brokerdemo.observe.timeline import STAGES, FaultTimeline, Stages
 
 _FROM_BROKERS: Final = (
@@ -254,8 +254,8 @@ class BrokerRecovery(FaultTimeline):
         stages = self.stages_ns()
         pending = [stage.upper() for stage in STAGES if stages[stage] is None]
         if self._unserved and stages["controller"] is not None:
-            pending.append("a leader for " + ", ".join(sorted(self._unserved)))
-        if self._clients.unacked and not self._unserved:
+            pending.append("a leader for " + ", ".join(in_display_order(self._unserved)))
+        if self._clients.unacked and not self._unserved and stages["controller"] is not None:
             pending.append("an acknowledged write to " + ", ".join(sorted(self._clients.unacked)))
         return pending
 
@@ -272,12 +272,14 @@ class BrokerRecovery(FaultTimeline):
         if self._new_controller and self._handed_over():
             successor, ms = self._new_controller["id"], self.ms(self._at["elected"])
             yield f"the controller chose the new leaders before it left; broker {successor} succeeded it at {ms:.0f} ms"
-        if self._offline:
-            yield f"offline, no live ISR member: {', '.join(sorted(self._offline))}"
+        # The stages stop at the recovery, so only the prober's check tells whether its own partitions are back.
+        if self._offline and not self._clients.is_served:
+            yield f"offline, no live ISR member: {', '.join(in_display_order(self._offline))}"
         if rejected := self._clients.rejected:
-            yield f"writes with acks=all rejected, too few replicas in sync: {', '.join(sorted(rejected))}"
+            when = " for a time" if self._clients.is_served else ""
+            yield f"writes with acks=all rejected{when}, too few replicas in sync: {', '.join(sorted(rejected))}"
         yield from self._clients.notes()
-        for name in sorted(self._was_offline & self._moved.keys()):
+        for name in in_display_order(self._was_offline & self._moved.keys()):
             led = self._moved[name]
             yield f"{name} was offline until broker {led['to']} returned, {led['ms'] / 1000:.1f} s after the fault"
         if "exit" in self.injected and (reason := self.injected["exit"]["reason"]):

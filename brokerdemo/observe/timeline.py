@@ -266,6 +266,8 @@ class FaultTimeline(ABC):
         report = {**report, **details_of(injected)}
         if "for_ms" in injected:
             report["for_ms"] = injected["for_ms"]
+        if "injected_with" in injected:
+            report["injected_with"] = injected["injected_with"]
         return report
 
 

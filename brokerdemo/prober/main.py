@@ -14,7 +14,8 @@ The supervisor sends each request as one JSON line:
     {"do": "acks", "since_ns": ..., "number": ...}
         Reply with `{"number": ..., "acks": [...]}`; see `ScheduledProducer.acks`.
 
-The prober sends its events on the same socket, and exits when the supervisor does.
+The prober sends its events on the same socket, and `{"stalled": [...]}` whenever the partitions change in which its
+writes are stuck. It exits when the supervisor does.
 """
 
 import json
@@ -59,6 +60,7 @@ FETCH_BYTES_MAX = 1 << 20
 FETCH_WAIT_MS = 50
 RETRY_S = 0.02
 RATE_INTERVAL_S = 2.0
+STALLS_INTERVAL_S = 0.25
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -148,7 +150,17 @@ class Prober:
 
     async def run(self) -> None:
         self._nursery.start_soon(self._report_rate)
+        self._nursery.start_soon(self._report_stalls)
         await self._sending.run()
+
+    async def _report_stalls(self) -> None:
+        reported: list[int] = []
+        while True:
+            await trio.sleep(STALLS_INTERVAL_S)
+            stalled = self._producer.stalled(time.monotonic_ns())
+            if stalled != reported:
+                self._reply({"stalled": stalled})
+                reported = stalled
 
     async def _report_rate(self) -> None:
         """Emit `load_limited` periodically while writes are being skipped, and once more when that stops."""

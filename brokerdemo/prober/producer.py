@@ -19,6 +19,7 @@ CHECK_WITHIN_MS = 10_000
 """How long a check waits by default for all writes to be acknowledged and readable."""
 WATCHING_PER_S = 250
 """The minimum write rate while a fault is being measured."""
+STALLED_AFTER_NS = NS_PER_S
 BACKLOG_MAX = 100_000
 """The maximum number of pending writes (about 25 MB). Further ones are skipped: the oldest measures the outage."""
 
@@ -142,6 +143,11 @@ class ScheduledProducer(Producer):
     def written(self, until_ns: int) -> bool:
         """Return True if every write that was due by `until_ns` has been acknowledged."""
         return all(p.waiting_since_ns is None or p.waiting_since_ns > until_ns for p in self._partitions)
+
+    def stalled(self, now_ns: int) -> list[int]:
+        """Return the partitions in which a write has been waiting for more than `STALLED_AFTER_NS`."""
+        since = {partition.number: partition.waiting_since_ns for partition in self._partitions}
+        return [number for number, t_ns in since.items() if t_ns is not None and now_ns - t_ns > STALLED_AFTER_NS]
 
     def _write(self, partition: int, due_ns: int) -> None:
         self._written[partition] += 1

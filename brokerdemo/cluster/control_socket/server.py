@@ -19,6 +19,7 @@ import trio
 from brokerdemo import errors
 from brokerdemo.cluster.control_socket import client
 from brokerdemo.cluster.state_dir import StateDir
+from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.durations import format_ms
 from brokerdemo.errors import ClusterError, Code
 
@@ -109,6 +110,10 @@ class Request:
         if value < 0:
             raise _usage(f"{self.verb}: {name}={value} is negative")
         return float(value)
+
+    def timeout(self, default_ms: float = WITHIN_MS) -> Timeout:
+        """Start the time limit of this request, which is its argument `within_ms` or the default."""
+        return Timeout(None if self.get("within_ms") is None else self.ms("within_ms"), default_ms)
 
     def mapping(self, name: str, *, required: bool = False) -> dict[str, Any]:
         return dict(self._read(name, (dict,), _REQUIRED if required else {}, "a JSON object"))

@@ -8,18 +8,25 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeAlias, TypeVar
+from typing import NamedTuple, TypeVar
 
 import trio
 
 from brokerdemo import errors
+from brokerdemo.cluster import obstacles
+from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import GRACE_S, ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.event_log import EventLog
-from brokerdemo.cluster.fault_injection import overdue
+from brokerdemo.cluster.operations.conditions import (
+    not_recovered,
+    raise_if_exited,
+    wait_for_state,
+    wait_recovered,
+    wait_registered,
+)
 from brokerdemo.cluster.operations.drain import clean_up, drained
 from brokerdemo.cluster.processes import host
-from brokerdemo.cluster.processes.broker_processes import LocalBroker, start_failed
+from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer
 from brokerdemo.cluster.replies import (
     AddedBroker,
@@ -30,59 +37,19 @@ from brokerdemo.cluster.replies import (
     RestartedServer,
     RestartReply,
 )
-from brokerdemo.cluster.targets import brokers_among
+from brokerdemo.cluster.targets import NoDeadBrokerError, brokers_among
 from brokerdemo.cluster.up_options import BROKERS_MAX
+from brokerdemo.cluster.waiting import Obstacle, Timeout, wait_until
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.event_types import BrokerRegistered, BrokerUnfenced, ProcessExited
+from brokerdemo.observe.events import in_display_order, some
 
-SHARE_SCHEDULED_WITHIN_S = 0.5
+SHARE_SCHEDULED_WITHIN_MS = 500
 # How long `restart` keeps its locks while it waits for the brokers to get in sync. Restarts normally run one after the
 # other, but a longer wait may need another `restart` to end it.
 KEEP_LOCKS_S = 2.0
 DRAIN_WITHIN_MS = 120_000.0
 
 T = TypeVar("T")
-Returned: TypeAlias = BrokerRegistered | BrokerUnfenced | ProcessExited
-"""An event that ends the wait for a broker."""
-
-
-# --- registrations
-
-
-async def wait_back(
-    log: EventLog, brokers: Iterable[LocalBroker], since: int, on_back: Callable[[Returned], None]
-) -> None:
-    """Wait until each broker has registered, been unfenced or exited, and call `on_back` with that event.
-
-    Only events after the `seq` `since` count.
-    """
-    left = {broker.broker_id: broker for broker in brokers}
-    records = log.follow(since)
-    while left:
-        event = (await anext(records)).event
-        if event["event"] not in ("broker_registered", "broker_unfenced", "process_exited"):
-            continue
-        broker = left.get(event.get("broker", -1))
-        if broker is None or broker.child is None:
-            continue
-        if event["event"] == "process_exited" and event["pid"] != broker.child.pid:
-            continue  # this is the exit of the broker's previous process
-        del left[broker.broker_id]
-        on_back(event)
-
-
-async def wait_registered(log: EventLog, brokers: Iterable[LocalBroker], since: int) -> dict[int, int]:
-    """Wait until newly started brokers have registered, and return when each did. Raise ClusterError if one exits."""
-    by_id = {broker.broker_id: broker for broker in brokers}
-    registered_ns: dict[int, int] = {}
-
-    def on_back(event: Returned) -> None:
-        if event["event"] == "process_exited":
-            raise start_failed(by_id[event["broker"]], event)
-        registered_ns[event["broker"]] = event["t_ns"]
-
-    await wait_back(log, by_id.values(), since, on_back)
-    return registered_ns
 
 
 # --- restart
@@ -93,7 +60,10 @@ async def restart(context: ClusterContext, request: Request) -> RestartReply:
 
     The brokers restart concurrently, or one at a time with `rolling`.
     """
-    targets, _state = await context.find_targets(request.targets())
+    try:
+        targets, _state = await context.find_targets(request.targets())
+    except NoDeadBrokerError:
+        return {"restarted": []}
     restart = _Restart(context, request, request.ms("within_ms"))
     for server in context.coordination_servers:
         if server.name in targets:
@@ -123,8 +93,8 @@ class _Restart:
         if server.alive:
             faults, state = self.context.faults, self.context.coordination.last_known
             fault = faults.inject([server.name], "restart", signal.SIGKILL, state)[0]
-            if not await faults.wait([fault], self.within_ms):
-                raise overdue([fault], [fault.report()], self.within_ms)
+            if unmet := await wait_recovered(self.context, [fault], self.request.timeout()):
+                raise not_recovered(unmet, [fault.report()])
             ready_ms = fault.report()["stages_ms"]["serving"]
         else:
             await server.start(self.context.nursery, again=True)
@@ -174,66 +144,80 @@ class _Restart:
         """Start a broker, and wait until it has registered."""
         if self.request.flag("clean"):
             broker.remove_data()
-        since = self.context.log.last_seq
         child = await broker.start(self.context.nursery)
         self.context.write_cluster_json()
         entry = RestartedBroker(broker=broker.broker_id, pid=child.pid, registered_ms=None, in_sync_ms=None)
         self.done.append(entry)
-        with trio.move_on_after(self.within_ms / 1000) as scope:
-            registered = await wait_registered(self.context.log, [broker], since)
-            entry["registered_ms"] = round((registered[broker.broker_id] - self.asked_ns) / 1e6, 3)
-            return _Started(broker, entry, since, scope.deadline)
-        raise self._not_in_sync(broker, "it did not register")
+        timeout = self.request.timeout()
+        if unmet := await wait_registered(self.context, [broker], timeout):
+            raise unmet.error(f"{broker.name} did not register", "brokerdemo status --wide")
+        entry["registered_ms"] = _ms_to_register(broker, self.asked_ns)
+        return _Started(broker, entry, timeout)
 
     async def _wait_in_sync(self, started: "_Started") -> None:
         """Wait until the broker is in sync, and record the time. Raise ClusterError if it exits or takes too long."""
-        broker, entry, log = started.broker, started.entry, self.context.log
-        with trio.move_on_at(started.deadline):
-            while True:
-                if broker.child is not None and broker.child.asked_to_stop:
-                    async with broker.change:
-                        pass  # a later `restart` has replaced the process, and this wait continues with the new one
-                child = broker.child
-                assert child is not None
-                if self.context.brokers.by_id.get(broker.broker_id) is not broker:
-                    break  # a drain that was waiting for this restart has removed the broker
-                if not child.alive:
-                    async for record in log.follow(started.since):
-                        if record.event["event"] == "process_exited" and record.event["pid"] == child.pid:
-                            raise start_failed(broker, record.event)
-                before = log.last_seq
-                state, fresh = await self.context.coordination.read_or_last_known()
-                if fresh and not state.out_of_sync(broker.broker_id):
-                    break
-                await self.context.coordination.wait_for_change(before)
-            entry["in_sync_ms"] = round((time.monotonic_ns() - self.asked_ns) / 1e6, 3)
-            partitions = self.context.coordination.last_known.partitions.values()
-            if child.alive and not any(broker.broker_id in partition.replicas for partition in partitions):
-                # Wait until `status` shows that the broker is due to receive replicas. The timeout is short, because
-                # nothing is scheduled if `auto.replica.rebalance.enable` is off.
-                with trio.move_on_after(SHARE_SCHEDULED_WITHIN_S):
-                    seen = self.context.from_events
-                    while all(due["broker"] != broker.broker_id for due in seen.replica_moves_due()):
-                        await log.wait_change()
-        if entry["in_sync_ms"] is None:
-            raise self._not_in_sync(broker, "registered")
-        self.request.step("in sync", f"broker {broker.broker_id}")
+        context, broker, broker_id = self.context, started.broker, started.broker.broker_id
 
-    def _not_in_sync(self, broker: LocalBroker, why: str) -> ClusterError:
-        held = [p for p in self.context.coordination.last_known.partitions.values() if broker.broker_id in p.replicas]
-        if awaited := sorted({other for partition in held for other in partition.waiting_for} - {broker.broker_id}):
-            why += f"; some of its partitions are offline until these brokers return: {', '.join(map(str, awaited))}"
-        what = f"broker {broker.broker_id} is not in sync within {self.within_ms:.0f} ms"
-        return ClusterError(Code.TIMED_OUT, what, why, "brokerdemo status --wide")
+        async def check(state: ClusterState) -> str:
+            if context.brokers.by_id.get(broker_id) is not broker:
+                return ""  # a drain that was waiting for this restart has removed the broker
+            if broker.child is not None and broker.child.asked_to_stop and broker.change.locked():
+                return f"another command ({broker.changed_by})"  # after a `restart`, continue with the new process
+            await raise_if_exited(broker)
+            return _behind(state, broker_id)
+
+        def find_obstacle() -> Obstacle | None:
+            if broker.change.locked():
+                return None  # see KEEP_LOCKS_S
+            partitions = context.coordination.last_known.partitions.items()
+            behind = [key for key, one in partitions if broker_id in one.replicas and broker_id not in one.isr]
+            return obstacles.of_catching_up(context, [(key, broker_id) for key in behind])
+
+        if unmet := await wait_for_state(context, check, started.timeout, find_obstacle):
+            raise unmet.error(f"{broker.name} is not in sync", "brokerdemo status --wide")
+        started.entry["in_sync_ms"] = round((time.monotonic_ns() - self.asked_ns) / 1e6, 3)
+        partitions = context.coordination.last_known.partitions.values()
+        if broker.alive and not any(broker_id in partition.replicas for partition in partitions):
+            await _wait_until_share_is_due(context, broker_id)
+        self.request.step("in sync", broker.name)
 
 
 class _Started(NamedTuple):
-    """A restarted broker that has registered. `since` is the `seq` before its start; `deadline` is on trio's clock."""
+    """A restarted broker that has registered, and the time limit for it to get in sync."""
 
     broker: LocalBroker
     entry: RestartedBroker
-    since: int
-    deadline: float
+    timeout: Timeout
+
+
+def _behind(state: ClusterState, broker: int) -> str:
+    """Describe the ISRs that a broker has yet to join. Return an empty string if there are none."""
+    names = state.out_of_sync(broker)
+    if not names:
+        return ""
+    missing = f"it to join the ISR of {some(in_display_order(names))}"
+    held = [partition for partition in state.partitions.values() if broker in partition.replicas]
+    if awaited := sorted({other for partition in held for other in partition.waiting_for} - {broker}):
+        missing += f"; some of its partitions are offline until these brokers return: {', '.join(map(str, awaited))}"
+    return missing
+
+
+async def _wait_until_share_is_due(context: ClusterContext, broker: int) -> None:
+    """Wait until `status` shows that a broker without replicas is due to receive some.
+
+    The timeout is short, because nothing is scheduled if `auto.replica.rebalance.enable` is off.
+    """
+
+    async def check() -> str:
+        is_due = any(due["broker"] == broker for due in context.from_events.replica_moves_due())
+        return "" if is_due else "the controller to schedule its share"
+
+    await wait_until(context.log, check, Timeout(SHARE_SCHEDULED_WITHIN_MS))
+
+
+def _ms_to_register(broker: LocalBroker, since_ns: int) -> float:
+    assert broker.registered_ns is not None
+    return round((broker.registered_ns - since_ns) / 1e6, 3)
 
 
 async def _for_each(step: Callable[[T], Awaitable[None]], items: Iterable[T]) -> None:
@@ -271,7 +255,7 @@ async def add(context: ClusterContext, request: Request) -> AddReply:
         async with context.brokers.changing((broker.broker_id for broker in brokers), "add", within_ms / 1000):
             for broker in brokers:
                 try:
-                    added.append(await _start_new(context, broker, within_ms))
+                    added.append(await _start_new(context, broker, request.timeout()))
                 except ClusterError:
                     await broker.stop(grace_s=0)
                     for failed in brokers[len(added) :]:
@@ -284,20 +268,14 @@ async def add(context: ClusterContext, request: Request) -> AddReply:
     return {"added": added}
 
 
-async def _start_new(context: ClusterContext, broker: LocalBroker, within_ms: float) -> AddedBroker:
-    since, began_ns = context.log.last_seq, time.monotonic_ns()
+async def _start_new(context: ClusterContext, broker: LocalBroker, timeout: Timeout) -> AddedBroker:
+    began_ns = time.monotonic_ns()
     child = await broker.start(context.nursery)
     context.write_cluster_json()
-    with trio.move_on_after(within_ms / 1000):
-        registered = await wait_registered(context.log, [broker], since)
-        ms = round((registered[broker.broker_id] - began_ns) / 1e6, 3)
-        return {"broker": broker.broker_id, "port": broker.port, "pid": child.pid, "registered_ms": ms}
-    raise ClusterError(
-        Code.TIMED_OUT,
-        f"broker {broker.broker_id} did not register within {within_ms:.0f} ms",
-        "it was stopped again",
-        "brokerdemo status",
-    )
+    if unmet := await wait_registered(context, [broker], timeout):
+        raise unmet.error(f"{broker.name} did not register", "brokerdemo status", "it was stopped again")
+    ms = _ms_to_register(broker, began_ns)
+    return {"broker": broker.broker_id, "port": broker.port, "pid": child.pid, "registered_ms": ms}
 
 
 # --- remove

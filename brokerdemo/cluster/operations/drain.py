@@ -5,22 +5,25 @@ nothing assigns a replica to that broker (`controller.model.Draining`). A drain 
 command can repair what it is waiting for.
 """
 
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager, suppress
 
 import trio
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.cluster.cluster_state import ClusterState
+from brokerdemo.cluster.cluster_state import ClusterState, Key
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.operations.conditions import wait_for_state
+from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.controller.replica_moves import drain_obstacle, off_brokers
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.internal_topics import PROBER_TOPIC
+from brokerdemo.observe.events import in_display_order, partition_name, some
 from brokerdemo.plurals import plural
 
-# Changes on remote brokers cause no local event, so a drain also polls.
-POLL_S = 0.5
+RETRY_AFTER_S = 0.5
 CLEAN_UP_WAIT_S = 5.0
 
 
@@ -42,54 +45,67 @@ async def drained(
 
 
 async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], within_ms: float, request: Request) -> None:
-    state = await context.coordination.read()
-    with trio.move_on_after(within_ms / 1000):
-        # The check is repeated once the brokers are marked, because a topic may have been created in between.
-        while not (obstacle := _obstacle(state, ids)) and not ids <= state.draining.brokers:
-            with suppress(ClusterError):  # from here on, a drain outlasts an outage of the coordination service
-                await _mark(context, state, ids)
-            state = await _read(context)
-        if obstacle:
-            raise ClusterError(
-                Code.CONFLICT, obstacle, "no replica was moved and no broker was stopped", "brokerdemo add"
-            )
-        if held := _held(state, ids):
-            request.step("moving", plural(held, "replica"))
-        while _held(state, ids):
-            if removed := sorted(ids - context.brokers.by_id.keys()):
-                what = f"broker {removed[0]} was removed by another command"
-                raise ClusterError(Code.CONFLICT, what, "its drain was not complete", "brokerdemo status --wide")
-            before = context.log.last_seq
-            with suppress(ClusterError):
-                await _request_moves(context, state, ids)
-            state = await _read(context)
-            if _held(state, ids):
-                with trio.move_on_after(POLL_S):
-                    await context.coordination.wait_for_change(before)
-        return
-    raise ClusterError(
-        Code.TIMED_OUT,
-        f"{plural(_held(state, ids), 'partition still has', 'partitions still have')} replicas on the brokers to remove"
-        f" after {within_ms:.0f} ms",
-        "no broker was stopped; the reassignment continues",
-        "brokerdemo status --wide, then run the same command again",
-    )
+    timeout, state = Timeout(within_ms), await context.coordination.read()
+    is_marked, reported = False, ""
+    held: list[Key] = []
 
-
-def _held(state: ClusterState, ids: frozenset[int]) -> int:
-    return sum(not ids.isdisjoint(partition.replicas) for partition in state.partitions.values())
-
-
-def _obstacle(state: ClusterState, ids: frozenset[int]) -> str:
-    return drain_obstacle(state.targets, state.unplaced, state.racks.keys() - ids, ids)
-
-
-async def _read(context: ClusterContext) -> ClusterState:
-    """Read the cluster's state, and wait for the coordination service if necessary."""
-    while True:
+    async def check(state: ClusterState) -> str:
+        nonlocal is_marked, reported, held
+        held = _held(state, ids)
+        if not is_marked:
+            # The check is repeated once the brokers are marked, because a topic may have been created in between.
+            _check_possible(state, ids)
+            if not ids <= state.draining.brokers:
+                with suppress(ClusterError):  # from here on, a drain outlasts an outage of the coordination service
+                    await _mark(context, state, ids)
+                return f"the mark in {znodes.DRAINING}"
+            is_marked = True
+            if held:
+                request.step("moving", plural(len(held), "replica"))
+        if not held:
+            return ""
+        if removed := sorted(ids - context.brokers.by_id.keys()):
+            what = f"broker {removed[0]} was removed by another command"
+            raise ClusterError(Code.CONFLICT, what, "its drain was not complete", "brokerdemo status --wide")
         with suppress(ClusterError):
-            return await context.coordination.read()
-        await trio.sleep(POLL_S)
+            await _request_moves(context, state, ids)
+        missing = f"the new replicas of {some(in_display_order(partition_name(*key) for key in held))}"
+        if awaited := {broker for key in held for broker in state.partitions[key].waiting_for} - state.workers.keys():
+            missing = f"the return of {some(f'broker {broker}' for broker in sorted(awaited))}, to copy from"
+            if missing != reported:
+                request.step("waiting", f"for {missing}")
+                reported = missing
+        return missing
+
+    with trio.move_on_at(timeout.deadline):
+        await check(state)  # no event follows the mark, so set it before the wait
+    if unmet := await wait_for_state(context, check, timeout):
+        do = "brokerdemo status --wide, then run the same command again"
+        left = f"{plural(len(held), 'partition still has', 'partitions still have')} replicas on the brokers to remove"
+        raise unmet.error("the drain is not complete", do, f"{left}; none was stopped, and the reassignment continues")
+
+
+def _held(state: ClusterState, ids: frozenset[int]) -> list[Key]:
+    return [key for key, partition in state.partitions.items() if not ids.isdisjoint(partition.replicas)]
+
+
+def _check_possible(state: ClusterState, ids: frozenset[int]) -> None:
+    """Raise ClusterError (CONFLICT) if too few brokers would be left."""
+    targets = state.targets | _fewer_prober_replicas(state, ids)
+    if obstacle := drain_obstacle(targets, state.unplaced, state.racks.keys() - ids, ids):
+        raise ClusterError(Code.CONFLICT, obstacle, "no replica was moved and no broker was stopped", "brokerdemo add")
+
+
+def _fewer_prober_replicas(state: ClusterState, ids: frozenset[int]) -> dict[Key, tuple[int, ...]]:
+    """Return new replicas for the prober's partitions that have more replicas than the remaining brokers can hold."""
+    left = state.racks.keys() - ids
+    shrunk = {}
+    for key in _held(state, ids):
+        replicas = state.partitions[key].target
+        if key[0] == PROBER_TOPIC and 0 < len(left) < len(replicas):
+            kept = [broker for broker in replicas if broker in left]
+            shrunk[key] = (*kept, *sorted(left - set(kept)))
+    return shrunk
 
 
 async def _mark(context: ClusterContext, state: ClusterState, ids: frozenset[int]) -> None:
@@ -108,10 +124,16 @@ async def _mark(context: ClusterContext, state: ClusterState, ids: frozenset[int
 
 
 async def _request_moves(context: ClusterContext, state: ClusterState, ids: frozenset[int]) -> None:
-    """Request the moves from a controller on another host, which may run a release that ignores /admin/draining."""
-    if state.controller is None or state.controller.broker in context.brokers.by_id:
+    """Request the moves that the controller may not plan by itself.
+
+    It never lowers a replication factor. On another host, it may also run a release that ignores /admin/draining.
+    """
+    if state.controller is None:
         return
-    if moves := off_brokers(state.targets, state.racks, ids).targets:
+    moves: Mapping[Key, tuple[int, ...]] = _fewer_prober_replicas(state, ids)
+    if not moves and state.controller.broker not in context.brokers.by_id:
+        moves = off_brokers(state.targets, state.racks, ids).targets
+    if moves:
         async with context.coordination.client("remove") as zk:
             with suppress(coordination.NodeExistsError):  # an earlier request is still pending
                 await zk.create(znodes.REASSIGN_PARTITIONS, znodes.ReassignRequest(moves).encode())
@@ -143,7 +165,7 @@ async def clean_up(context: ClusterContext, ids: Collection[int]) -> None:
                         await delete(zk)
                 done.set()
             except ClusterError:
-                await trio.sleep(POLL_S)
+                await trio.sleep(RETRY_AFTER_S)
 
     context.nursery.start_soon(keep_trying)
     with trio.CancelScope(shield=True, deadline=trio.current_time() + CLEAN_UP_WAIT_S):

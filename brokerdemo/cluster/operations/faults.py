@@ -1,4 +1,4 @@
-"""The requests that inject and heal faults: `kill`, `pause`, `resume`, `cut`, `slow`, `disk` and `heal`.
+"""The requests about faults: `kill`, `pause`, `resume`, `cut`, `slow`, `disk`, `heal` and `timeline`.
 
 Each handler replies once its effect has been observed, not when the signal is sent. Each end of a link is a target
 expression or `clients`. If the second end is omitted, the target is cut off from everybody.
@@ -8,30 +8,49 @@ import shlex
 import signal
 import time
 from contextlib import suppress
+from functools import partial
 
 import trio
 
 import coordination
+from brokerdemo.cluster import event_log, obstacles
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.fault_injection import DELAY_MS_MAX, FOR_MS_MAX, SIGNALS, overdue
-from brokerdemo.cluster.operations.brokers import Returned, wait_back
+from brokerdemo.cluster.fault_injection import DELAY_MS_MAX, FOR_MS_MAX, SIGNALS
+from brokerdemo.cluster.operations.conditions import not_recovered, wait_recovered
 from brokerdemo.cluster.operations.status import as_served
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.fault_table import BOTH, CLIENTS, IN, OUT
 from brokerdemo.cluster.replies import FaultsReply, HealReply, Reregistered, ResumeReply
-from brokerdemo.cluster.targets import Target, brokers_among
+from brokerdemo.cluster.targets import ELECTION_S, Target, VacantRoleError, brokers_among
+from brokerdemo.cluster.waiting import Timeout, retry, wait_until
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import FaultCause
-from brokerdemo.observe.events import JSON
+from brokerdemo.observe.events import JSON, some
 from brokerdemo.observe.fault_kinds import KINDS, LOSE_DISK, POWER_CUT
+from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.timeline import FaultTimeline
 
 
 async def targets(context: ClusterContext, request: Request) -> JSON:
     state, _fresh = await context.coordination.read_or_last_known()
     return {"targets": context.candidates(state).valid()}
+
+
+async def timeline(context: ClusterContext, request: Request) -> FaultReport:
+    """Return a fault's report and events, and the commands that would repair its processes as they are now."""
+    report, known = await event_log.timeline(context, request), context.fault_registry.all
+    faults = [known[name] for name in report.get("injected_with", [report["fault"]]) if name in known]
+    report["repair"] = obstacles.repairs(context, [fault.target for fault in faults])
+    return report
+
+
+async def _find_targets(context: ClusterContext, texts: list[str | int]) -> tuple[list[Target], ClusterState]:
+    """Resolve the targets of a fault. If the holder of a role has just died, wait for its successor."""
+    find = partial(context.find_targets, texts, successors=True)
+    timeout = Timeout(None, context.faults.session_timeout_ms + ELECTION_S * 1000)
+    return await retry(context.log, find, VacantRoleError, timeout, partial(obstacles.of_controller, context))
 
 
 # --- signals
@@ -92,7 +111,7 @@ async def pause(context: ClusterContext, request: Request) -> FaultsReply:
 
 
 async def _find_live(context: ClusterContext, request: Request) -> tuple[list[Target], ClusterState]:
-    targets, state = await context.find_fault_targets(request.targets())
+    targets, state = await _find_targets(context, request.targets())
     brokers = context.brokers.by_id
     if targets == sorted(brokers):
         # `all` means all live brokers. If none is alive, keep the targets, so that the error says so.
@@ -123,15 +142,18 @@ async def _report(context: ClusterContext, request: Request, faults: list[FaultT
                     fields = {"fault": fault.fault, "target": fault.target, "stage": stage, "ms": fault.ms(t_ns)}
                     request.stream({"step": fields})
 
-    within_ms = request.ms("within_ms")
-    late = wait and not await context.faults.wait(faults, within_ms, stream_stages)
+    timeout = request.timeout()
+    unmet = await wait_recovered(context, faults, timeout, stream_stages) if wait else None
     reports = [fault.report(time.monotonic_ns()) for fault in faults]
+    repair = obstacles.repairs(context, [fault.target for fault in faults])
+    for report in reports:
+        report["repair"] = repair
     if wait:
         state, fresh = await context.coordination.read_or_last_known()
         for report in reports:
             report["degraded"] = as_served(context, state, fresh).degraded() if fresh else None
-    if late:
-        raise overdue(faults, reports, within_ms)
+    if unmet:
+        raise not_recovered(unmet, reports)
     return {"faults": reports}
 
 
@@ -156,14 +178,10 @@ async def resume(context: ClusterContext, request: Request) -> ResumeReply:
     targets, _state = await context.find_targets(request.targets())
     if "all" in request.targets() and context.embedded:
         targets += [server.name for server in context.coordination_servers]  # so that nothing stays paused
-    since, sent_ns = context.log.last_seq, time.monotonic_ns()
+    sent_ns = time.monotonic_ns()
     resumed: list[Target] = []
     faults: list[str] = []
-    lost: dict[int, LocalBroker] = {}
-    """The resumed brokers that were fenced or lost.
-
-    Each will register again, or find that its session is still valid.
-    """
+    lost: list[LocalBroker] = []  # each will register again, or find that its session is still valid
     for target in targets:
         process = context.faults.process(target)
         if process is None or not process.paused:
@@ -171,23 +189,26 @@ async def resume(context: ClusterContext, request: Request) -> ResumeReply:
         fault = context.faults.resume(target)
         resumed.append(target)
         if isinstance(process, LocalBroker) and not process.registered:
-            lost[process.broker_id] = process
+            lost.append(process)
             faults += [fault.fault] if fault is not None else []
     fenced: dict[str, Reregistered] = {}
-
-    def on_back(event: Returned) -> None:
-        del lost[event["broker"]]
-        if event["event"] == "broker_registered":
-            fenced[str(event["broker"])] = {"registered_ms": round((event["t_ns"] - sent_ns) / 1e6, 3)}
-
     result: ResumeReply = {"resumed": resumed, "faults": faults, "fenced": fenced}
-    if request.flag("wait", True) and lost:
-        within_ms = request.ms("within_ms")
-        with trio.move_on_after(within_ms / 1000):
-            await wait_back(context.log, list(lost.values()), since, on_back)
-        if lost:
-            what = f"brokers {sorted(lost)} did not register again within {within_ms:.0f} ms"
-            raise ClusterError(Code.TIMED_OUT, what, "", "brokerdemo events --since last-fault", result=result)
+    if not request.flag("wait", True):
+        return result
+
+    def absent() -> list[int]:
+        return [broker.broker_id for broker in lost if broker.alive and not broker.registered]
+
+    async def check() -> str:
+        return f"the registration of {some(f'broker {broker}' for broker in absent())}" if absent() else ""
+
+    unmet = await wait_until(context.log, check, request.timeout(), lambda: obstacles.of_brokers(context, absent()))
+    for broker in lost:
+        if broker.registered_ns is not None and broker.registered_ns > sent_ns:
+            fenced[str(broker.broker_id)] = {"registered_ms": round((broker.registered_ns - sent_ns) / 1e6, 3)}
+    if unmet:
+        what = "not every resumed broker has registered again"
+        raise unmet.error(what, "brokerdemo events --since last-fault", result=result)
     return result
 
 
@@ -215,7 +236,7 @@ async def disk(context: ClusterContext, request: Request) -> FaultsReply:
             f"kind {kind!r}, delay_ms {delay_ms}", "brokerdemo disk 2 slow 200ms",
         )  # fmt: skip
     for_ms = request.whole("for_ms", most=FOR_MS_MAX)
-    targets, state = await context.find_fault_targets(request.targets())
+    targets, state = await _find_targets(context, request.targets())
     fields: FaultCause = {"disk": {"kind": kind, "delay_ms": delay_ms or 0}}
     faults = await context.faults.begin("disk", dict.fromkeys(targets, fields), state, for_ms)
     return {"faults": [fault.report() for fault in faults]}
@@ -266,7 +287,7 @@ async def _find_ends(context: ClusterContext, texts: list[str | int]) -> tuple[l
     rest: list[str | int] = [piece for piece in pieces if piece != CLIENTS]
     if not rest:
         return [CLIENTS], context.coordination.last_known
-    targets, state = await context.find_fault_targets(rest)
+    targets, state = await _find_targets(context, rest)
     if CLIENTS in pieces:
         targets.append(CLIENTS)
     return targets, state

@@ -4,6 +4,7 @@ The prober's own topic has one partition per broker, and leadership is returned 
 Otherwise a restarted broker would lead none of the prober's partitions, and its next fault could not be measured.
 """
 
+import math
 import time
 from contextlib import suppress
 
@@ -16,6 +17,7 @@ from brokerdemo.cluster.operations import topics
 from brokerdemo.cluster.processes.prober import TOPIC, TOPIC_CONFIG
 from brokerdemo.cluster.replies import AcksReply
 from brokerdemo.cluster.up_options import LOAD_PER_S_MAX
+from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import RecordsChecked
 from brokerdemo.observe.events import JSON
@@ -52,7 +54,7 @@ async def _ensure_topic(context: ClusterContext) -> int:
             raise
         # The topic exists already: from kept data, an earlier load, or another host's prober.
         return await _partitions_of(context, TOPIC)
-    await topics.wait_led(context, TOPIC, brokers, since)
+    await topics.wait_led(context, TOPIC, brokers, since, Timeout(math.inf))
     return brokers
 
 

@@ -9,14 +9,14 @@ import time
 from collections.abc import Collection, Mapping
 from typing import Any
 
-import trio
-
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.settings_watch import BusyZnodeError, change_config, read_config
+from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.replies import AppliedSetting, ConfigGetReply, ConfigSetReply, RejectedSetting, SettingValue
+from brokerdemo.cluster.waiting import Timeout, wait_until
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import JSON, some
@@ -77,7 +77,7 @@ def _described(setting: Setting[Any], settings: Settings, scope: str, topic: str
 async def config_set(context: ClusterContext, request: Request) -> ConfigSetReply:
     """Validate and write settings. With `check` false, write them unvalidated, as any ZooKeeper client could."""
     scope, asked = request.text("scope"), request.mapping("settings", required=True)
-    within_ms = request.ms("within_ms", ANSWER_WITHIN_MS)
+    timeout = request.timeout(ANSWER_WITHIN_MS)
     if not asked or not all(asked):
         raise ClusterError(
             Code.USAGE, "config set needs KEY=VALUE", "", f"brokerdemo config set {shlex.quote(scope)} log.level=debug"
@@ -85,7 +85,7 @@ async def config_set(context: ClusterContext, request: Request) -> ConfigSetRepl
     given = {name: value for name, value in asked.items() if value is not None}
     texts = checked(scope, given) if request.flag("check", True) else as_texts(given)
     wanted = {name: None for name, value in asked.items() if value is None} | texts
-    result = await _change(context, scope, wanted, within_ms)
+    result = await _change(context, scope, wanted, timeout)
     if scope.partition(":")[0] in (CLUSTER, GROUP):
         conflicts = {one.reason for one in await _timing_conflicts(context, scope, wanted)}
         for reason in conflicts - {one["reason"] for one in result["rejected"]}:
@@ -102,7 +102,7 @@ async def _timing_conflicts(context: ClusterContext, scope: str, changed: Collec
 
 
 async def _change(
-    context: ClusterContext, scope: str, settings: dict[str, str | None], within_ms: float
+    context: ClusterContext, scope: str, settings: dict[str, str | None], timeout: Timeout
 ) -> ConfigSetReply:
     """Write settings, and wait until every live broker of this host has applied them. None removes a setting.
 
@@ -129,10 +129,11 @@ async def _change(
         waited &= {int(scope.partition(":")[2])}
     applied: dict[int, AppliedSetting] = {}
     rejected: list[RejectedSetting] = []
-    with trio.move_on_after(within_ms / 1000):
-        records = context.log.follow(since)
-        while waited - applied.keys():
-            event = (await anext(records)).event
+
+    async def check() -> str:
+        nonlocal since
+        events, since = context.log.kept(since), context.log.last_seq
+        for event in events:
             if event["event"] not in ("config_applied", "config_rejected"):
                 continue
             if event["znode"] != znode or event.get("mzxid", 0) < stat.mzxid:
@@ -144,15 +145,18 @@ async def _change(
                 # Even with `check`, the znode may hold an invalid setting that another client wrote.
                 key, value, reason = event["key"], event["value"], event["reason"]
                 rejected.append({"broker": broker, "delay_ms": delay_ms, "key": key, "value": value, "reason": reason})
+        return some(f"broker {broker}" for broker in sorted(waited - applied.keys()))
+
+    unmet = await wait_until(
+        context.log, check, timeout, lambda: obstacles.of_brokers(context, waited - applied.keys())
+    )
     result: ConfigSetReply = {
         "scope": scope, "znode": znode, "version": stat.version, "settings": settings,
         "applied": [applied[b] for b in sorted(applied)], "rejected": rejected,
     }  # fmt: skip
-    if silent := sorted(waited - applied.keys()):
-        raise ClusterError(
-            Code.TIMED_OUT, f"{znode} is written, but brokers {silent} did not answer within {within_ms:.0f} ms",
-            "they may be cut off from the coordination service", "brokerdemo status", result=result,
-        )  # fmt: skip
+    if unmet:
+        note = "" if unmet.obstacle else "they may be cut off from the coordination service"
+        raise unmet.error(f"{znode} is written, but some brokers did not answer", "brokerdemo status", note, result)
     return result
 
 

@@ -5,16 +5,34 @@
 
 import os
 import time
+from contextlib import suppress
 
+import trio
+
+import coordination
+from brokerdemo import znodes
+from brokerdemo.broker.settings_watch import read_config
 from brokerdemo.cluster import stalls
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.coordination_client import READ_WITHIN_S
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer
 from brokerdemo.cluster.processes.host import rss_bytes
 from brokerdemo.cluster.processes.prober import TOPIC
-from brokerdemo.cluster.replies import BrokerState, BrokerStatus, MemberStatus, PingReply, ScheduledMove, Status
+from brokerdemo.cluster.replies import (
+    BrokerState,
+    BrokerStatus,
+    MemberStatus,
+    PingReply,
+    ScheduledMove,
+    Status,
+    TopicStatus,
+)
+from brokerdemo.errors import ClusterError
+from brokerdemo.settings import model
+from brokerdemo.settings.definitions import MIN_INSYNC_REPLICAS, SETTINGS
 
 STATUS_SCHEMA = "brokerdemo.status/1"
 
@@ -30,8 +48,9 @@ async def ping(context: ClusterContext, request: Request) -> PingReply:
 
 async def status(context: ClusterContext, request: Request) -> Status:
     last_seq = context.log.last_seq  # from before the read, so that a client can wait for changes after this state
-    state, fresh = await context.coordination.read_or_last_known()
-    state = as_served(context, state, fresh)
+    stored, fresh = await context.coordination.read_or_last_known()
+    min_isr = await _min_insync_replicas(context, stored) if fresh else {}
+    state = as_served(context, stored, fresh)
     controller, last, prober = state.controller, context.fault_registry.last, context.prober.running
     servers = {server.name: _coordination(server) for server in context.coordination_servers}
     brokers = _brokers(context, state, fresh)
@@ -50,15 +69,16 @@ async def status(context: ClusterContext, request: Request) -> Status:
         if controller
         else {"id": None, "epoch": None},
         "brokers": brokers,
-        "topics": state.topics_json(),
+        "topics": _explained(state.topics_json(), stored, min_isr),
         "replica_moves_due": _replica_moves_due(context, state),
-        "internal_topics": state.topics_json(internal=True),
+        "internal_topics": _explained(state.topics_json(internal=True), stored, {}),
         "prober": None
         if prober is None
         else {
             "topic": TOPIC,
             "rate_per_s": context.prober.rate_per_s,
             "reached_per_s": context.prober.reached_per_s,
+            "stalled": context.prober.stalled,
             "pid": prober.pid,
             "rss_mib": _mib(prober.pid),
         },
@@ -79,6 +99,37 @@ async def status(context: ClusterContext, request: Request) -> Status:
         for broker in reply["brokers"]:
             broker["state"] = "suspect" if broker["state"] == "paused" else broker["state"]
     return reply
+
+
+async def _min_insync_replicas(context: ClusterContext, state: ClusterState) -> dict[str, int]:
+    """Read `min.insync.replicas` of the user's topics that lack an in-sync replica. Return {} if that fails."""
+    topics = {topic for (topic, _), one in state.users().partitions.items() if len(one.isr) < len(one.replicas)}
+    if not topics:
+        return {}
+    scopes = {znodes.CONFIG_CLUSTER: model.CLUSTER} | {znodes.topic_config_path(topic): model.TOPIC for topic in topics}
+    values = {}
+    with trio.move_on_after(READ_WITHIN_S), suppress(ClusterError, coordination.CoordinationError):
+        zk = await context.coordination.session()
+        for path, scope in scopes.items():
+            config, _version = await read_config(zk, path)
+            values[path] = SETTINGS.check(scope, config.config)[0]
+        settings = model.Settings.of({}, values, -1)
+        return {topic: settings.find(MIN_INSYNC_REPLICAS, topic)[0] for topic in topics}
+    return {}
+
+
+def _explained(topics: list[TopicStatus], stored: ClusterState, min_isr: dict[str, int]) -> list[TopicStatus]:
+    """Add the fields that explain why a partition accepts no writes. `stored` is the state in the znodes."""
+    for topic in topics:
+        for entry in topic["partitions"]:
+            partition = stored.partitions[topic["name"], entry["partition"]]
+            if entry["leader"] != partition.leader:
+                entry["elected_leader"] = partition.leader
+            if topic["name"] in min_isr and len(partition.isr) < len(partition.replicas):
+                # As in `replication.partition`, the setting is capped at the old and the new number of replicas.
+                counts = len(partition.replicas) - len(partition.adding), len(partition.target)
+                entry["min_isr"] = min(min_isr[topic["name"]], *counts)
+    return topics
 
 
 def _replica_moves_due(context: ClusterContext, state: ClusterState) -> list[ScheduledMove]:
@@ -117,6 +168,7 @@ def _brokers(context: ClusterContext, state: ClusterState, fresh: bool) -> list[
             "host": worker.host if worker else (options.advertise or options.host),
             "port": worker.port if worker else (broker.port if broker else 0),
             "epoch": registration.epoch if registration else None,
+            "fenced": its_state == "suspect" and broker is not None and broker.alive and broker.fenced,
             "rack": worker.rack if worker else (broker.options.get("rack", "") if broker else ""),
             "leads": len(users.led_by(broker_id)),
             "follows": 0 if its_state == "dead" else len(users.followed_by(broker_id)),

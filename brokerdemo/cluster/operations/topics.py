@@ -8,20 +8,23 @@ import shlex
 import time
 import uuid
 from collections import Counter
+from functools import partial
 from typing import Any
-
-import trio
 
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.controller_context import translate
 from brokerdemo.broker.request_handlers.topics import check_new_name
 from brokerdemo.broker.settings_watch import read_config
+from brokerdemo.cluster import obstacles
+from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.operations.settings import ANSWER_WITHIN_MS, checked
+from brokerdemo.cluster.operations.conditions import SLOW_READ_S, wait_for_state
+from brokerdemo.cluster.operations.settings import checked
 from brokerdemo.cluster.operations.status import as_served
 from brokerdemo.cluster.replies import CreatedTopic, DeletedTopic, DescribedTopic, RebalanceReply, TopicsReply
+from brokerdemo.cluster.waiting import Obstacle, Timeout, Unmet, wait_until
 from brokerdemo.controller.limits import check_partitions
 from brokerdemo.controller.placement import assign_new_topic
 from brokerdemo.errors import ClusterError, Code
@@ -82,55 +85,43 @@ async def create(
     context.log.emit({"event": "topic_created", "topic": name, "partitions": partitions, "rf": rf})
 
 
-async def wait_led(context: ClusterContext, name: str, partitions: int, since: int) -> None:
-    """Wait until every partition of a topic has a leader: a local one that is serving, or an elected remote one."""
-    left = set(range(partitions))
-    async with trio.open_nursery() as nursery:
+async def wait_led(context: ClusterContext, name: str, partitions: int, since: int, timeout: Timeout) -> Unmet | None:
+    """Wait until every partition of a topic has a leader: an elected remote one, or a local one that is serving.
 
-        def note_leader(number: int) -> None:
-            left.discard(number)
-            if not left:
-                nursery.cancel_scope.cancel()
+    A local leader counts only if it began to serve after the event `since`.
+    """
+    unled = [(name, number) for number in range(partitions)]
 
-        async def watch(number: int) -> None:
-            """Watch a partition's state znode for a remote leader, because remote brokers send no events to
-            this host.
-            """
-            async with (
-                context.coordination.client("topics create") as zk,
-                zk.watch_data(znodes.state_path(name, number)) as changes,
-            ):
-                async for znode in changes:
-                    leader = znodes.PartitionState.decode(znode[0]).leader if znode else znodes.NO_LEADER
-                    if leader >= 0 and leader not in context.brokers.by_id:
-                        note_leader(number)
-                        return
+    async def check() -> str:
+        nonlocal unled
+        unled = [key for key in unled if context.from_events.led_at_seq.get(key, 0) <= since]
+        if unled and context.remote_brokers.seen:
+            state, fresh = await context.coordination.read_or_last_known(SLOW_READ_S)
+            remote = state.workers.keys() - context.brokers.by_id.keys()
+            if fresh:
+                unled = [
+                    key for key in unled if key not in state.partitions or state.partitions[key].leader not in remote
+                ]
+        return f"a leader for {some(partition_name(*key) for key in unled)}" if unled else ""
 
-        for number in () if context.embedded else range(partitions):
-            nursery.start_soon(watch, number)
-        async for record in context.log.follow(since):
-            if record.event["event"] == "leader_started" and record.event["topic"] == name:
-                note_leader(record.event["partition"])
+    return await wait_until(context.log, check, timeout, partial(obstacles.of_controller, context))
 
 
 async def topics_create(context: ClusterContext, request: Request) -> CreatedTopic:
     name = request.text("name")
     partitions = request.whole("partitions", 6, least=1)
     rf = request.whole("rf", 3, least=1, most=200)
-    within_ms = request.ms("within_ms", ANSWER_WITHIN_MS)
+    timeout = request.timeout()
     began_ns = time.monotonic_ns()
     since = context.log.last_seq
     await create(context, name, partitions, rf, request.mapping("configs"))
-    with trio.move_on_after(within_ms / 1000) as scope:
-        await wait_led(context, name, partitions, since)
+    unmet = await wait_led(context, name, partitions, since, timeout)
     state = (await context.coordination.read_or_last_known())[0]
     ms = round((time.monotonic_ns() - began_ns) / 1e6, 3)
     result: CreatedTopic = {"name": name, "partitions": state.partitions_json(name), "ms": ms}
-    if scope.cancelled_caught:
-        raise ClusterError(
-            Code.TIMED_OUT, f"topic {name} is created, but some partitions got no leader within {within_ms:.0f} ms",
-            "there may be no controller now", "brokerdemo status --wide", result=result,
-        )  # fmt: skip
+    if unmet:
+        what = f"topic {name} is created, but some partitions got no leader"
+        raise unmet.error(what, "brokerdemo status --wide", result=result)
     return result
 
 
@@ -151,26 +142,22 @@ async def topics_describe(context: ClusterContext, request: Request) -> Describe
 
 async def topics_delete(context: ClusterContext, request: Request) -> DeletedTopic:
     """Ask the controller to delete a topic, and wait until the topic's znode is deleted."""
-    name, within_ms = request.text("name"), request.ms("within_ms", ANSWER_WITHIN_MS)
+    name, timeout = request.text("name"), request.timeout()
     state = await context.coordination.read()
     if name not in state.topics:
         raise no_topic(name, state.topics)
-    began_ns = time.monotonic_ns()
+    began_ns, created_zxid = time.monotonic_ns(), state.created_zxid[name]  # a client may create it again at once
     async with context.coordination.client("topics delete") as zk:
         try:
             await zk.create(znodes.delete_topic_path(name), b"", makepath=True)
         except coordination.NodeExistsError:
             pass  # another client has already requested the deletion
-        with trio.move_on_after(within_ms / 1000) as scope:
-            async with zk.watch_exists(znodes.topic_path(name)) as changes:
-                async for stat in changes:
-                    if stat is None:
-                        break
-    if scope.cancelled_caught:
-        raise ClusterError(
-            Code.TIMED_OUT, f"topic {name} was not deleted within {within_ms:.0f} ms",
-            "the deletion remains pending until a controller performs it", "brokerdemo status",
-        )  # fmt: skip
+
+    async def check(state: ClusterState) -> str:
+        return "the controller to delete it" if state.created_zxid.get(name) == created_zxid else ""
+
+    if unmet := await wait_for_state(context, check, timeout, partial(obstacles.of_controller, context)):
+        raise unmet.error(f"topic {name} was not deleted", "brokerdemo status", "the deletion remains pending")
     return {"name": name, "ms": round((time.monotonic_ns() - began_ns) / 1e6, 3)}
 
 
@@ -181,26 +168,29 @@ def no_topic(name: str, known: list[str]) -> ClusterError:
 
 async def topics_rebalance(context: ClusterContext, request: Request) -> RebalanceReply:
     """Ask the controller for an even spread of replicas and leaders, and wait until every move is complete."""
-    within_ms = request.ms("within_ms", REBALANCE_WITHIN_MS)
+    timeout = request.timeout(REBALANCE_WITHIN_MS)
     before = (await context.coordination.read()).partitions
     began_ns = time.monotonic_ns()
-    left: int | None = None
-    with trio.move_on_after(within_ms / 1000):
-        await _request_rebalance(context)
-        while left != 0:
-            seen = context.log.last_seq
-            partitions = (await context.coordination.read()).partitions
-            moving = sum(partition.moving for partition in partitions.values())
-            if moving != left:
-                left = moving
-                request.step("moving", f"{plural(left, 'partition')} not complete yet" if left else "complete")
-            if left:
-                await context.coordination.wait_for_change(seen)
-    if left != 0:
-        raise ClusterError(
-            Code.TIMED_OUT, f"the replicas have not all moved within {within_ms:.0f} ms",
-            "the controller continues the reassignment", "brokerdemo status --wide",
-        )  # fmt: skip
+    await _request_rebalance(context, timeout)
+    partitions, reported = before, None
+
+    async def check(state: ClusterState) -> str:
+        nonlocal partitions, reported
+        partitions = state.partitions
+        moving = [partition_name(*key) for key, partition in sorted(partitions.items()) if partition.moving]
+        if len(moving) != reported:
+            reported = len(moving)
+            request.step("moving", f"{plural(reported, 'partition')} not complete yet" if moving else "complete")
+        return f"the new replicas of {some(moving)}" if moving else ""
+
+    def find_obstacle() -> Obstacle | None:
+        known = context.coordination.last_known.partitions.items()
+        copying = [(key, broker) for key, one in known if one.moving for broker in one.target if broker not in one.isr]
+        return obstacles.of_controller(context) or obstacles.of_catching_up(context, copying)
+
+    if unmet := await wait_for_state(context, check, timeout, find_obstacle):
+        note = "the controller continues the reassignment"
+        raise unmet.error("the replicas have not all moved", "brokerdemo status --wide", note)
     changed = {
         partition_name(*key): list(p.replicas)
         for key, p in sorted(partitions.items())
@@ -210,7 +200,7 @@ async def topics_rebalance(context: ClusterContext, request: Request) -> Rebalan
     return {"moves": moves, "partitions": changed, "ms": round((time.monotonic_ns() - began_ns) / 1e6, 3)}
 
 
-async def _request_rebalance(context: ClusterContext) -> None:
+async def _request_rebalance(context: ClusterContext, timeout: Timeout) -> None:
     """Create the rebalance request znode, and wait until the controller has started the moves and deleted it."""
     async with context.coordination.client("topics rebalance") as zk:
         try:
@@ -220,7 +210,9 @@ async def _request_rebalance(context: ClusterContext) -> None:
                 Code.CONFLICT, "another request to move replicas is pending",
                 f"the controller has not processed {znodes.REASSIGN_PARTITIONS} yet", "brokerdemo status",
             ) from None  # fmt: skip
-        async with zk.watch_exists(znodes.REASSIGN_PARTITIONS) as changes:
-            async for stat in changes:
-                if stat is None:
-                    return
+
+        async def check() -> str:
+            return "the controller to accept the request" if await zk.exists(znodes.REASSIGN_PARTITIONS) else ""
+
+        if unmet := await wait_until(context.log, check, timeout, partial(obstacles.of_controller, context)):
+            raise unmet.error("the replicas have not all moved", "brokerdemo status", "the request remains pending")

@@ -68,6 +68,10 @@ class LocalBroker(Process):
         self.port: int = options["port"]
         self.registered = False
         """Whether the broker is registered and not fenced, according to its latest events."""
+        self.registered_ns: int | None = None
+        """When the broker's current process last registered; None if it has not yet."""
+        self.fenced = False
+        """Whether the broker's latest process has fenced itself, and has not been unfenced since."""
         self.change = trio.Lock()
         """Held by the command that restarts or removes this broker (`LocalBrokers.changing`)."""
         self.changed_by: str | None = None
@@ -107,7 +111,7 @@ class LocalBroker(Process):
         self._previous = self._run if self._run is not None and not self._run.loss_reported else None
         run = self._run = _Run(child)
         self.child = child
-        self.registered = False
+        self.registered, self.registered_ns, self.fenced = False, None, False
         self._brokers.log.emit(
             {
                 "event": "process_started",
@@ -238,15 +242,15 @@ class LocalBroker(Process):
     def _note_membership(self, event: Event) -> None:
         match event["event"]:
             case "broker_registered":
-                self.registered = self.alive
+                self.registered, self.registered_ns, self.fenced = self.alive, event["t_ns"], False
                 port = event.get("port")
                 if isinstance(port, int) and port > 0:
                     self.port = port
                 self.options["secure_port"] = event.get("secure_port", 0)
             case "broker_fenced":
-                self.registered = False
+                self.registered, self.fenced = False, True
             case "broker_unfenced":
-                self.registered = self.alive
+                self.registered, self.fenced = self.alive, False
 
 
 class LocalBrokers:

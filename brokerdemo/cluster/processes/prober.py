@@ -37,10 +37,12 @@ class ProberProcess(Process):
         self.rate_per_s = 0.0
         self.reached_per_s: float | None = None
         """The rate of acknowledged writes while the prober cannot keep up with `rate_per_s`, else None."""
+        self.stalled: list[int] = []
+        """The partitions in which the prober's writes are stuck."""
         self.partitions = 0
         self.changing = trio.Lock()
         """Held while the prober's write rate is being changed."""
-        self._topic = TOPIC
+        self.topic = TOPIC
         self._brokers = brokers
         self._log_file = log_file
         self._socket: socket.socket | None = None
@@ -61,14 +63,14 @@ class ProberProcess(Process):
         """Start the prober, replacing a running one. Raise ClusterError if the cluster is stopping or cannot fork."""
         await self.stop()
         self._brokers.check_not_stopping()
-        self.rate_per_s, self._topic, self.partitions = rate_per_s, topic, partitions
+        self.rate_per_s, self.topic, self.partitions = rate_per_s, topic, partitions
         await self._fork(nursery)
 
     async def _fork(self, nursery: trio.Nursery) -> None:
         addresses = [(b.options["advertised_host"] or b.options["host"], b.port) for b in self._brokers.by_id.values()]
-        options = {"topic": self._topic, "partitions": self.partitions, "brokers": addresses}
+        options = {"topic": self.topic, "partitions": self.partitions, "brokers": addresses}
         options["rate_per_s"] = self.rate_per_s
-        self.reached_per_s = None
+        self.reached_per_s, self.stalled = None, []
         with trio.CancelScope(shield=True):  # never lose track of a forked child
             self.child, self._socket = child, channel = await self._brokers.forks.fork_with_socket(
                 "prober", "prober", options, self._log_file
@@ -92,7 +94,7 @@ class ProberProcess(Process):
 
     def serve_brokers(self, brokers: int) -> None:
         """Grow the prober's own topic to one partition per broker, so that every broker can lead one."""
-        if self._topic == TOPIC and brokers > self.partitions > 0:
+        if self.topic == TOPIC and brokers > self.partitions > 0:
             self.partitions = brokers
             self._ask({"do": "grow", "partitions": brokers})
 
@@ -118,7 +120,9 @@ class ProberProcess(Process):
                     return event
                 if event["event"] == "process_exited" and event["process"] == "prober":
                     break
-        raise ClusterError(Code.CONFLICT, "the prober is not running", "the load is 0", "brokerdemo up --load 20/s")
+        raise ClusterError(
+            Code.CONFLICT, "the prober is not running", "the load is 0", "start the cluster with --load 20/s"
+        )
 
     async def acks(self, since_ns: int) -> list[list[Ack]]:
         """Return each partition's batches acknowledged since `since_ns`; empty if there is no reply within a second."""
@@ -161,6 +165,8 @@ class ProberProcess(Process):
             self.reached_per_s = message["reached_per_s"] if message["skipped"] else None
         if "event" in message:
             self._brokers.log.append(message)
+        elif "stalled" in message:
+            self.stalled = message["stalled"]
         elif message["number"] in self._answers:
             self._answers[message["number"]] = message["acks"]
             self._answered.unpark_all()

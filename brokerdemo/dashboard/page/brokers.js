@@ -109,6 +109,7 @@ class Brokers {
       return element("tr", {}, element("th", { scope: "row" }, name, " ", this.epochs.get(name)), ...cells);
     });
     this.table.parentNode.classList.toggle("many", brokers.length > 5);
+    document.body.classList.toggle("many-brokers", brokers.length > 5);
     this.table.parentNode.style.setProperty("--brokers", brokers.length);
     this.table.replaceChildren(
       element("thead", {}, element("tr", {}, element("td", {}, corner), ...heads.map((part) => part.head))),
@@ -142,7 +143,7 @@ class Brokers {
     part.head.classList.toggle("away", broker.away);
     part.head.classList.toggle("faulty", fault !== undefined);
     const role = isController && broker.state === "live" ? "controller" : STATES[broker.state];
-    part.stateText = ["live", "fenced"].includes(broker.state) ? (fault ?? role) : role;
+    part.stateText = broker.state === "live" ? (fault ?? role) : role;
     if (this.act) this.drawButtons(part.buttons, id, broker, values.cluster?.state === "up");
   }
 

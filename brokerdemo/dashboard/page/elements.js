@@ -51,9 +51,7 @@ function keysOf(values, prefix) {
   return keys.map((key) => key.slice(prefix.length)).sort(naturally);
 }
 
-function naturally(a, b) {
-  return a.localeCompare(b, "en", { numeric: true });
-}
+const naturally = new Intl.Collator("en", { numeric: true }).compare; // `localeCompare` would create one for each call
 
 /** Apply changes to `values`. A null value deletes its key. */
 function apply(values, changes) {

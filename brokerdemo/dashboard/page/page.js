@@ -15,6 +15,7 @@ let opened = null; // by fault: how many of its acts predate this page or were p
 let upcoming = null; // {id, timer} of the replay that is about to start
 let awaited = null; // the fault whose replay should start as soon as it is complete
 let notice = null; // a {title, detail} that replaces the headline for a few seconds
+let undrawn = null; // what has changed since the last redraw of the live view
 
 const live = recording ? null : new Live({ heard, connected: drawConnection });
 const command = live?.token ? act : null; // without a token the page is read-only
@@ -50,11 +51,25 @@ function heard(message) {
     interrupt();
   } else if (before && now.state !== before.state) interrupt();
   for (const id of keysOf({ ...message.values, ...message.changes }, "fault ")) if (faultOf(id)) heardOf(id);
-  if (player.open) waterfall.draw(present.values, player.replay.fault);
-  else {
-    if (message.values || message.changes) drawPresent(message.causes);
-    if (message.acks) drawWrites();
-  }
+  drawSoon(message);
+}
+
+/** Draw what a message has changed in the next frame. Messages that arrive until then share that redraw. */
+function drawSoon({ values, changes = {}, causes, acks }) {
+  if (!undrawn) requestAnimationFrame(drawUndrawn);
+  undrawn ??= { causes: {} };
+  undrawn.state ||= Boolean(values) || Object.keys(changes).some((key) => key !== "headline");
+  undrawn.acks ||= Boolean(acks);
+  Object.assign(undrawn.causes, causes);
+}
+
+function drawUndrawn() {
+  const { state, acks, causes } = undrawn;
+  undrawn = null;
+  if (player.open) return waterfall.draw(present.values, player.replay.fault);
+  if (acks) drawWrites(); // first, because it measures the layout, which the other parts would invalidate
+  if (state) drawPresent(causes);
+  else if (connected) drawHeadline(notice ?? present.values.headline ?? {});
 }
 
 /** Return to the live view and cancel what was about to be shown, because something newer has happened. */
@@ -78,7 +93,8 @@ function heardOf(id) {
   opened.set(id, acts);
   if (player.open && player.replay.fault === id) extend(id);
   if (awaited === id) watch(id);
-  if (still.matches || player.open || upcoming?.id === id) return; // the upcoming replay will show both acts
+  if (still.matches || player.open || upcoming?.id === id) return; // the upcoming replay will show this act, too
+  if (shown && id !== faultsInOrder().at(-1)) return; // do not interrupt the account of a newer fault
   if (predict.dialog.open || (predict.isOn && !shown)) return; // the replay starts once the questions are answered
   announce(verdict, total_ms ? VERDICT_MS : 2 * VERDICT_MS);
   if (!total_ms) return; // no broker was replaced
@@ -168,7 +184,7 @@ function announce(text, forMs) {
 
 // ---- replays --------------------------------------------------------------------------------------------------------
 
-/** Play the replay of a fault, starting at its first or its second act. */
+/** Play the replay of a fault, starting at one of its acts. */
 async function watch(id, act = 0) {
   const { happened, questions, complete } = faultOf(id);
   if (predict.isOn && !predict.answers.has(id)) {
@@ -180,10 +196,10 @@ async function watch(id, act = 0) {
   const known = opened?.size;
   const replay = recording ? recording.replays[id] : await live.replay(id);
   if (!replay || opened?.size !== known) return; // a newer fault has occurred meanwhile
-  player.load(replay, act && replay.steps.find((step) => step.event === "fault_healed")?.at_s);
+  player.load(replay, act && replay.acts_at_s[act]);
 }
 
-/** Reload the open replay, because its second act is now complete. */
+/** Reload the open replay, because another of its acts is now complete. */
 async function extend(id) {
   const replay = await live.replay(id);
   if (!replay || !player.open || player.replay.fault !== id) return;
@@ -318,7 +334,7 @@ function drawReport({ title, status, message, thresholds, fault, comparison, ext
       ...(comparison ? [element("pre", { class: "comparison" }, comparison)] : []),
     );
   }
-  const first = fault ?? lastFault();
+  const first = replayWith(fault) ?? lastFault();
   if (first && recording.replays[first]) watch(first);
   else {
     drawPresent();
@@ -326,9 +342,14 @@ function drawReport({ title, status, message, thresholds, fault, comparison, ext
   }
 }
 
+/** Return the id of the replay that shows a fault. The faults of one command share a replay. */
+function replayWith(fault, run) {
+  return faultsInOrder().find((id) => faultOf(id).faults.includes(fault) && [undefined, run].includes(faultOf(id).run));
+}
+
 /** Create a button that shows a threshold and its value, and opens the fault with the worst value. */
 function thresholdButton({ metric, expr, value, passed, worst }) {
-  const id = [`${worst?.run}-${worst?.fault}`, worst?.fault].find((name) => recording.replays[name]);
+  const id = replayWith(worst?.fault, worst?.run);
   return button(
     { class: passed ? "passed" : "failed", disabled: !id, onclick: () => watch(id) },
     element("b", {}, passed ? "✓" : "✗"),

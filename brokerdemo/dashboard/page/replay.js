@@ -181,11 +181,15 @@ class Player {
   }
 }
 
-/** Return the partitions whose leader changes during a replay. */
+/** Return the partitions whose leader changes during a replay or, if there are none, those whose replicas do. */
 function movedIn({ before, steps }) {
-  const moved = new Set();
-  for (const { changes } of steps)
-    for (const name of keysOf(changes, "partition "))
-      if (changes[`partition ${name}`]?.leader !== before[`partition ${name}`]?.leader) moved.add(name);
-  return moved;
+  const changed = (field) => {
+    const names = new Set();
+    for (const { changes } of steps)
+      for (const name of keysOf(changes, "partition "))
+        if (`${changes[`partition ${name}`]?.[field]}` !== `${before[`partition ${name}`]?.[field]}`) names.add(name);
+    return names;
+  };
+  const led = changed("leader");
+  return led.size ? led : changed("replicas");
 }

@@ -19,8 +19,8 @@ class Writes {
     this.empty = element(
       "p",
       { class: "empty", hidden: true },
-      "No writes are measured. Start a load: ",
-      element("code", {}, "brokerdemo up --load 20/s"),
+      "No writes are measured. Start the cluster with ",
+      element("code", {}, "--load 20/s"),
     );
     section.append(
       element("h2", { id: "writes-title" }, "Acknowledged records", this.rate),
@@ -82,10 +82,15 @@ class Writes {
     partitions.forEach((acks, row) => {
       const y = ((row + 0.5) * rowHeight).toFixed(1);
       rows += `M0 ${y}H${width}`;
+      let dotX = -Infinity;
       for (const [since, acked, records] of acks) {
         if (acked < fromMs) continue;
         const due = Math.max(since, fromMs < 0 ? 0 : since); // count an outage from the fault at the earliest
-        if (records) dots += `M${x(acked).toFixed(1)} ${y}h0`; // a pending write has no dot
+        // A pending write has no dot, and neither has one that the previous dot hides.
+        if (records && x(acked) - dotX >= size / 2) {
+          dotX = x(acked);
+          dots += `M${dotX.toFixed(1)} ${y}h0`;
+        }
         if (acked - due < longMs) continue;
         waits += `M${Math.max(0, x(due)).toFixed(1)} ${y}H${x(acked).toFixed(1)}`;
       }

@@ -35,12 +35,11 @@ class Znodes {
       row.changed = !isNew && `znode ${path}` in causes;
       if (!row.changed) continue;
       cause ??= causes[`znode ${path}`];
-      light(row.line);
     }
     if (!cause) return;
     if (still.matches) for (const row of this.rows.values()) row.line.classList.toggle("lit", row.changed);
     setText(this.cause, cause);
-    light(this.cause);
+    light([this.cause, ...[...this.rows.values()].filter((row) => row.changed).map((row) => row.line)]);
   }
 
   build(paths) {
@@ -88,10 +87,10 @@ class Znodes {
 
 const stateOf = ({ state, role }) => (state === "paused" ? "hangs" : (state === "live" && role) || state);
 
-function light(node) {
-  node.classList.remove("lit");
-  void node.offsetWidth; // force a reflow, which restarts the animation
-  node.classList.add("lit");
+function light(nodes) {
+  for (const node of nodes) node.classList.remove("lit");
+  void document.body.offsetWidth; // force one reflow, which restarts the animations
+  for (const node of nodes) node.classList.add("lit");
 }
 
 /** Split a path such as `/topics/demo/partitions/0/state` into its parent and a short name. */

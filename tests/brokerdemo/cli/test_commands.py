@@ -254,7 +254,7 @@ def test_topics(fake: Fake, cli: Cli) -> None:
         == "topic t: 2 partitions, replication factor 1, ready after 12.3 ms\n"
     )
     assert fake.requests[-1] == {
-        "verb": "topics_create", "name": "t", "partitions": 2, "rf": 1, "configs": {"a": "b"}, "within_ms": 30_000,
+        "verb": "topics_create", "name": "t", "partitions": 2, "rf": 1, "configs": {"a": "b"},
     }  # fmt: skip
     assert cli("topics delete t").out == "topic t is gone\n"  # no prompt without a terminal
 
@@ -296,6 +296,15 @@ def test_help_ends_with_the_examples_and_lists_no_alias(cli: Cli) -> None:
     ran = cli("--help")
     assert "  Examples:" in ran.lines[-4:]
     assert "\n  ps " not in ran.out
+
+
+@pytest.mark.parametrize("line", ["", "--help"])
+def test_the_first_help_fits_a_small_screen_and_points_to_the_full_one(line: str, cli: Cli) -> None:
+    ran = cli(line, COLUMNS="80", LINES="24")
+    lines = (ran.out + ran.err).splitlines()
+    assert (len(lines) < 24, max(map(len, lines)) <= 80) == (True, True)
+    assert {"up", "kill", "down"} <= {line.split()[0] for line in lines if line}
+    assert "\n  certify " in cli(lines[-1].partition("brokerdemo ")[2], LINES="24").out
 
 
 def test_help_lists_every_exit_code(cli: Cli) -> None:

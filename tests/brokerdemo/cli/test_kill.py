@@ -1,5 +1,7 @@
 """The fault commands against a fake supervisor: the requests they send, and how they display a recovery."""
 
+from collections.abc import Callable
+
 import pytest
 
 from brokerdemo.cli.kill import still_down_text
@@ -51,11 +53,11 @@ def test_timeline_explains_what_kill_leaves_out(fake: Fake, cli: Cli) -> None:
     assert "session timeout (1500 ms)" in cli("timeline", COLUMNS="100").out
 
 
-def test_kill_of_several_draws_only_the_slowest_recovery(fake: Fake, cli: Cli) -> None:
+def test_kill_of_several_draws_one_chart_that_ends_with_the_slowest_recovery(fake: Fake, cli: Cli) -> None:
     slow = {**FAULT, "fault": "f8", "target": 3, "stages_ms": {**FAULT["stages_ms"], "first_ack": 90.0}}
     fake.answers["kill"] = lambda request: {"faults": [slow, FAULT]}
     ran = cli("kill 3 2")
-    assert ran.lines[0] == "f7  SIGKILL -> broker 2 (controller, leads demo/1, demo/4): recovered in 36.0 ms"
+    assert ran.lines[0].startswith("SIGKILL -> brokers 2,3 (controller, leaders of demo/1 and 1 more)")
     assert ran.out.count("DETECTED") == 1
     assert ran.lines[-2].startswith("recovered in 90.0 ms")
 
@@ -103,3 +105,11 @@ def test_a_pause_that_ends_by_itself_needs_no_command() -> None:
     assert "brokerdemo" not in still_down_text("pause", ["2"], None, 3_000)
     for_itself = {**FAULT, "kind": "pause", "signal": "STOP", "healed_ms": None, "for_ms": 3_000}
     assert "resume" not in "\n".join(waterfall.render(for_itself, width=100, unicode=False))
+
+
+def test_a_hint_comes_from_the_supervisor_and_names_the_selected_cluster(
+    start_fake: Callable[[str], Fake], cli: Cli
+) -> None:
+    start_fake("other").answers["timeline"] = lambda request: {**FAULT, "repair": ["brokerdemo resume 2"]}
+    out = cli("timeline --cluster other").out
+    assert ("brokerdemo resume 2 --cluster other" in out, "restart" in out) == (True, False)

@@ -68,7 +68,7 @@ def test_ps_shows_partitions(fake: Fake, cli: Cli) -> None:
         (
             {"topics": [{"name": "t", "partitions": [
                 {"partition": 0, "leader": 1, "leader_epoch": 3, "replicas": [1, 2], "isr": [1]}]}]},
-            "t/0 is under-replicated: 2 not in sync",
+            "t/0 is under-replicated: broker 2 is not in sync",
         ),
     ],
 )  # fmt: skip

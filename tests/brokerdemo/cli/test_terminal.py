@@ -129,6 +129,7 @@ def test_up_and_status_watch_show_a_kill_from_another_terminal(terminal: Callabl
     status.until("live")
     assert cli("kill controller").code == 0
     window.until("recovered in")
+    assert "first_ack" not in window.until("acknowledged records lost")  # one line replaces the prober's events
     status.until("dead\x1b[0m ")
     status.until("(epoch 2)")  # the final state, in which the dead broker is the only problem
     status.type(b"\x03")

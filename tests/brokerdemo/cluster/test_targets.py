@@ -114,3 +114,11 @@ def test_members_of_a_coordination_ensemble_are_targets() -> None:
     assert find("coordination-follower", view, chance) == ["coordination:1"]
     with pytest.raises(UnknownTargetError, match="coordination:4 does not exist"):
         find("coordination:4", view, chance)
+
+
+def test_dead_selects_the_brokers_without_a_process() -> None:
+    rng = random.Random(0)
+    assert find("dead", replace(VIEW, stopped=frozenset({3})), rng) == [3]
+    assert find("1,dead", VIEW, rng) == find("1,!dead", VIEW, rng) == [1]
+    with pytest.raises(UnknownTargetError, match="no broker is dead"):
+        find("dead", VIEW, rng)

@@ -65,7 +65,8 @@ class Supervisor:
         self.coordination = self
         self.brokers = SimpleNamespace(by_id={}, drains=Counter())
         self.remote_brokers = SimpleNamespace(lost=set())
-        self.log = SimpleNamespace(last_seq=0, emit=lambda event: None)
+        self.log = SimpleNamespace(last_seq=0, emit=lambda event: None, wait_change=self._wait_for_event)
+        self.reread_pause_s = 0.25
 
     @asynccontextmanager
     async def client(self, what: str) -> AsyncIterator[Any]:
@@ -77,7 +78,10 @@ class Supervisor:
     async def read(self) -> cluster_state.ClusterState:
         return await cluster_state.read(self.zk)
 
-    async def wait_for_change(self, _after: int) -> None:
+    async def read_or_last_known(self, _silent_s: float) -> tuple[cluster_state.ClusterState, bool]:
+        return await self.read(), True
+
+    async def _wait_for_event(self, _after: int) -> None:
         await trio.sleep_forever()
 
 

@@ -1,4 +1,4 @@
-"""After each of a series of random faults, the open page must agree with `brokerdemo status` and `timeline`.
+"""After each of a series of random faults, the open page must agree with `status`, `timeline` and the prober.
 
 Set DASHBOARD_SEED to reproduce a series, or to try another.
 """
@@ -16,6 +16,7 @@ import pytest
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.dashboard.replay import duration
 from brokerdemo.harness.fresh_cluster import fresh_cluster
+from brokerdemo.observe.joint_report import joint_report
 from tests.brokerdemo.dashboard.conftest import Dashboard, cut_texts
 
 FAULTS = [
@@ -32,8 +33,16 @@ FAULTS = [
     "cut leader clients",
     "slow random 30ms",
     "disk random full",
+    "kill random,random --no-wait",
+    "kill controller,coordination --no-wait",
+    "pause random,random --no-wait",
+    "pause coordination --no-wait",
+    "cut 1,2 3,4,5",
+    "cut 1,2",
+    "cut all coordination",
 ]
 AGREES_WITHIN_S = 40
+STALLED_MS = 2_000
 
 
 def brokerdemo(command):
@@ -48,14 +57,29 @@ def assert_health_agrees(page):
     problems = [line.strip().lower() for line in complaints.splitlines()[1:-1]]
     assert [problem for problem in problems if problem not in shown] == []
     assert (title == "Every partition is served.") == (not problems), title
+    assert ("fenced" in shown) == ("fenced" in table)
+    if "does not answer" in title:
+        return  # `status` and the page show only the last known state
     offline = re.match(r"(\d+) of \d+ partitions (is|are) offline", title)
     assert (offline[1] if offline else "0") == re.search(r"offline (\d+)", table)[1], title
     controller = re.search(r"controller (\d+) \(", table)
     assert page.locator("th.controller b").all_inner_texts() == ([f"broker\n{controller[1]}"] if controller else [])
 
 
+def assert_prober_agrees(page, cluster):
+    """Compare the headline with the prober's record of its pending writes, which `status` does not use."""
+    partitions = cluster.call("acks", since_ns=time.monotonic_ns())["partitions"]
+    waits_ms = [now - due for acks in partitions for due, now, records in acks if not records]
+    longest_ms, title = max(waits_ms, default=0), page.locator("#title").inner_text()
+    assert not STALLED_MS / 4 < longest_ms < STALLED_MS, "it is not clear yet whether writes fail"
+    assert ("Writes fail" in title) == (longest_ms >= STALLED_MS), title
+
+
 def assert_last_fault_agrees(page):
-    report = json.loads(brokerdemo("timeline --json")[0])
+    last = json.loads(brokerdemo("timeline --json")[0])
+    others = [json.loads(brokerdemo(f"timeline {name} --json")[0]) for name in last.get("injected_with", ())]
+    report = joint_report(others or [last])
+    assert page.evaluate("faultsInOrder().at(-1)") == report["fault"]  # one row for the whole command
     total_ms = max(filter(None, report["stages_ms"].values()), default=0)
     row = page.locator("#faults li").first.inner_text()
     assert report.get("damage", "").replace("power-cut", "power cut").replace("lose-disk", "lost disk") in row
@@ -67,17 +91,19 @@ def assert_last_fault_agrees(page):
         assert f"{lost} of {report['acked']} acknowledged records lost" in page.locator("#harm").inner_text()
     replay = page.evaluate("(fault) => live.replay(fault)", report["fault"])
     captions = " ".join(f"{step['title']} {step['detail']}" for step in replay["steps"])
-    assert ("proves" in captions) == (report["certificate_ms"] is not None), captions
+    is_proven = any(one["certificate_ms"] is not None for one in others or [last])
+    assert ("proves" in captions) == (is_proven and report.get("damage") != "power-cut"), captions
     assert (f"{lost} of" in captions and "are lost" in captions) if lost else "are lost" not in captions, captions
     assert set(re.findall(r"waited up to ([\d.]+ m?s)", captions)) <= {duration(report["unavailable_ms"] or 0)}
 
 
-def assert_agrees_soon(page, command):
+def assert_agrees_soon(page, cluster, command):
     """The cluster keeps changing after a fault, and the page follows with a delay. So repeat until both agree."""
     deadline = time.monotonic() + AGREES_WITHIN_S
     while True:
         try:
             assert_health_agrees(page)
+            assert_prober_agrees(page, cluster)
             assert_last_fault_agrees(page)
             assert cut_texts(page) == []
             return
@@ -101,13 +127,11 @@ def test_the_page_agrees_with_status_and_timeline(certificates, page, tmp_path, 
             page.goto(dashboard.url)
             for number, command in enumerate(random.Random(seed).sample(FAULTS, len(FAULTS))):
                 assert "error" not in brokerdemo(command)[1]
-                assert_agrees_soon(page, command)
+                assert_agrees_soon(page, dashboard.cluster, command)
                 page.screenshot(path=tmp_path / f"fault{number:02}.png")
                 brokerdemo("heal")
                 brokerdemo("resume all")
-                brokers = dashboard.cluster.call("status")["brokers"]
-                if dead := [str(broker["id"]) for broker in brokers if broker["pid"] is None]:
-                    brokerdemo(f"restart {','.join(dead)}")
-                assert_agrees_soon(page, f"{command}, and its repair")
+                brokerdemo("restart dead")
+                assert_agrees_soon(page, dashboard.cluster, f"{command}, and its repair")
         finally:
             dashboard.stop()

@@ -30,7 +30,7 @@ CUT = {"fault": "f1", "kind": "cut", "target": 2, "peers": ["clients"], "directi
         (ALL_DEAD, "6 of 6 partitions are offline.", "Brokers 1,2,3 are dead; there is no controller; demo/0"),
         (status(("paused", "live", "live")), "Broker 1 is silent.", "Broker 1 is paused."),
         (status(("dead", "live", "live"), registered=(2, 3), leaders=2), "Every partition has a leader.", "Broker 1"),
-        (status(faults=[CUT]), "Every partition has a leader.", "Broker 2 is cut from clients (f1)."),
+        (status(faults=[CUT]), "2 of 6 partitions are not writable.", "Clients cannot write to demo/1, demo/4"),
         (status(coordination={"state": "unreachable"}), "The coordination service does not answer.", "The coord"),
     ],
 )
@@ -48,7 +48,7 @@ def test_a_cluster_that_is_not_up_has_no_health(values, title):
 
 
 def test_problems_that_do_not_fit_are_counted_and_kept():
-    shown = headline(UP, status(faults=[{**CUT, "fault": f"f{number}"} for number in range(9)]))
+    shown = headline(UP, status(faults=[{**CUT, "fault": f"f{number}", "peers": [4]} for number in range(9)]))
     assert len(shown["detail"]) <= DETAIL_MAX
     assert shown["detail"].endswith(f"; and {len(shown['more'])} more.")
     assert shown["detail"].count("is cut") + len(shown["more"]) == 9

@@ -106,7 +106,9 @@ def test_the_projector_shows_what_the_plan_promises(lecture, page, tmp_path):
     lecture.sees(SERVED)
     assert "records can be lost" in page.locator("#unsafe").inner_text()
     assert re.search(r"acks=1: [1-9]\d* of", lecture.type("--acks 1"))
-    lecture.sees(r"Broker \d is")
+    lecture.sees("demo/0 has two leaders.", "still believes")
+    assert page.locator("tbody .token.stale").count() > 0
+    lecture.sees(r"The acks=1 client lost \d+ of")
     assert re.search(r"acks=all: 0 of [1-9]", lecture.type("--acks all"))
     lecture.sees(r"Broker \d is")
     lecture.type("down")

@@ -1,0 +1,86 @@
+"""Chooses what the foreground mode of `up` shows: what happens to the cluster, and one line about its clients.
+
+`brokerdemo events` lists all events.
+"""
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from brokerdemo.cli import kill, screen
+from brokerdemo.cli.events import clock_of, of_same_command
+from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.errors import ClusterError
+from brokerdemo.internal_topics import PROBER_TOPIC
+from brokerdemo.observe import event_line
+from brokerdemo.observe.events import is_internal, partition_of
+
+if TYPE_CHECKING:
+    from brokerdemo.observe.event_types import Event
+    from brokerdemo.observe.fault_report import FaultReport
+
+# These events occur once per partition, or a chart says the same.
+_HIDDEN = {
+    "leader_started", "follower_started", "isr_changed", "process_started", "config_written", "assignment_planned",
+    "assignment_written", "first_ack", "writes_refused", "write_failed", "fault_unnoticed",
+}  # fmt: skip
+
+
+class EventPrinter:
+    """Prints a running cluster's events. The faults of one command get one chart, and one line about clients."""
+
+    def __init__(self, client: ControlClient) -> None:
+        self._client = client
+        self._charted: set[str] = set()
+        self._outcomes: dict[str, object] = {}
+        """For the first fault of each command, what the last line about clients has said, apart from its counts."""
+
+    def show(self, event: "Event") -> None:
+        with suppress(ClusterError):  # the cluster is stopping, and no longer reports on its faults
+            if event["event"] == "fault_recovered":
+                self._show_chart(self._reports(event["fault"]))
+            elif event["event"] == "records_checked":
+                if "fault" in event:
+                    self._show_clients(event, self._reports(event["fault"]))
+            elif _is_notable(event):
+                line = event_line.line(event, clock=clock_of(event), numbered=False)
+                screen.out(screen.look().paint(line, event_line.role_of(event)))
+
+    def _reports(self, fault: str) -> list["FaultReport"]:
+        def report_of(name: str) -> "FaultReport":
+            report: FaultReport = self._client.call("timeline", fault=name)
+            return report
+
+        return of_same_command(report_of(fault), report_of)
+
+    def _show_chart(self, reports: list["FaultReport"]) -> None:
+        from brokerdemo.observe.joint_report import joint_report  # slow to import
+
+        joint = joint_report(reports)
+        if joint["recovered"] and joint["fault"] not in self._charted:
+            self._charted.add(joint["fault"])
+            screen.out()
+            kill.show([{**joint, "acked": None, "unavailable_ms": None, "waiting_ms": None}])  # clients get a line
+            screen.out()
+
+    def _show_clients(self, event: "Event", reports: list["FaultReport"]) -> None:
+        from brokerdemo.observe.fault_chart import chart_of
+        from brokerdemo.observe.joint_report import joint_report
+
+        joint = joint_report(reports)
+        chart = chart_of(joint)
+        outcome = joint["waiting_ms"] is None, joint["acked_lost"], joint["duplicates"]
+        if chart.effects and joint["settled"] and self._outcomes.get(joint["fault"]) != outcome:
+            self._outcomes[joint["fault"]] = outcome
+            line = f"  {clock_of(event)}  {'clients':<12}  {'; '.join(chart.effects)}"
+            screen.out(screen.look().paint(line, "bad" if chart.hurt else "good"))
+
+
+def _is_notable(event: "Event") -> bool:
+    if event["event"] == "partition_offline":
+        return not is_internal(partition_of(event))
+    about_prober = (
+        event.get("topic") == PROBER_TOPIC
+        or event.get("process") == "prober"
+        or str(event.get("znode")).endswith(f"/{PROBER_TOPIC}")
+    )
+    return event["event"] not in _HIDDEN and not about_prober

@@ -1,0 +1,106 @@
+"""Finds the reasons why a command would wait in vain, and the commands that repair the cluster as it is now.
+
+Only what the supervisor knows for certain counts: its own processes and the faults that it has injected. A fault that
+ends by itself (`--for`) is no obstacle, and neither is a broker that another command is restarting.
+"""
+
+from collections.abc import Collection, Iterable
+
+from brokerdemo.cluster import health
+from brokerdemo.cluster.context import ClusterContext
+from brokerdemo.cluster.processes.broker_processes import LocalBroker
+from brokerdemo.cluster.targets import Target
+from brokerdemo.cluster.waiting import Obstacle
+from brokerdemo.observe.event_types import FaultInjected
+from brokerdemo.observe.events import some
+from brokerdemo.observe.fault_kinds import are_cut
+
+
+def of_coordination(context: ClusterContext) -> Obstacle | None:
+    """Return the obstacle to every change of a znode: the coordination service has no quorum."""
+    voters = _voters(context)
+    paused = [name for name in voters if _state(context, name) == "paused"]
+    if not paused or 2 * len(paused) < len(voters):
+        return None
+    why = "the coordination server is paused" if len(voters) == 1 else "too many coordination servers are paused"
+    return _obstacle(context, why, paused)
+
+
+def of_brokers(context: ClusterContext, brokers: Iterable[int]) -> Obstacle | None:
+    """Return the obstacle to something that all these brokers must do."""
+    away = {broker: state for broker in sorted(brokers) if (state := _why_away(context, broker))}
+    if not away:
+        return of_coordination(context)
+    return _obstacle(context, some(f"broker {broker} is {state}" for broker, state in away.items()), away)
+
+
+def of_controller(context: ClusterContext) -> Obstacle | None:
+    """Return the obstacle to something that the controller must do. Any broker can become the controller."""
+    remote, states = context.remote_brokers, {_why_away(context, broker) for broker in context.brokers.by_id}
+    if "" in states or remote.seen.keys() - remote.lost:
+        return of_coordination(context)
+    why = f"nobody can take over: every broker is {' or '.join(sorted(states))}"
+    return _obstacle(context, why, context.brokers.by_id)
+
+
+def of_catching_up(context: ClusterContext, replicas: Iterable[tuple[tuple[str, int], int]]) -> Obstacle | None:
+    """Return the obstacle to these replicas joining their ISRs. Each is given as a partition and a broker."""
+    partitions, faults = context.coordination.last_known.partitions, _lasting_faults(context)
+    needed: set[int] = set()
+    for key, broker in replicas:
+        partition = partitions[key]
+        if are_cut(faults, broker, partition.leader):
+            why = f"broker {broker} is cut from broker {partition.leader}, from which it must copy"
+            return _obstacle(context, why, [broker, partition.leader])
+        needed.add(broker)
+        awaited = set(partition.waiting_for) - {broker}
+        if all(_why_away(context, other) for other in awaited):  # one of them may be enough
+            needed |= awaited
+    return of_brokers(context, needed)
+
+
+def repairs(context: ClusterContext, targets: Collection[Target]) -> list[str]:
+    """Return the commands that bring these processes back, in the order in which they work."""
+    states = {target: _state(context, target) for target in targets}
+    for target in states.keys() & context.brokers.by_id.keys():
+        broker = context.brokers.by_id[int(target)]
+        if broker.doomed and broker.changed_by is None:
+            states[target] = "dead"  # it is about to exit
+    if "dead" in states.values():  # a broker needs the coordination service in order to start
+        states = {server: _state(context, server) for server in _voters(context)} | states
+    return health.repairs(targets, states, _lasting_faults(context))
+
+
+def _obstacle(context: ClusterContext, why: str, targets: Collection[Target]) -> Obstacle:
+    return Obstacle(why, "\n".join(repairs(context, targets)))
+
+
+def _voters(context: ClusterContext) -> list[Target]:
+    return [server.name for server in context.coordination_servers[: context.options.coordination]]
+
+
+def _lasting_faults(context: ClusterContext) -> list[FaultInjected]:
+    return [fault for fault in context.fault_registry.present.values() if "for_ms" not in fault]
+
+
+def _why_away(context: ClusterContext, broker: int) -> str:
+    """Return why a broker will take no part in the cluster until the user repairs it, or an empty string."""
+    if state := _state(context, broker):
+        return state
+    voters, faults = _voters(context), _lasting_faults(context)
+    if voters and all(are_cut(faults, broker, server) for server in voters):
+        return "cut from the coordination service"
+    return ""
+
+
+def _state(context: ClusterContext, target: Target) -> str:
+    """Return `dead` or `paused` if a process of this host will stay so, and otherwise an empty string."""
+    process = context.faults.process(target)
+    if process is None or (isinstance(process, LocalBroker) and process.changed_by not in (None, "kill")):
+        return ""
+    if process.paused:
+        pause = context.faults.pause_of(target)
+        return "" if pause is not None and "for_ms" in pause.injected else "paused"
+    if isinstance(process, LocalBroker) and not process.alive:
+        return "dead"
+    return ""  # a dead coordination server is restarted automatically

@@ -1,0 +1,85 @@
+"""The conditions for which several operations wait: a state of the znodes, registrations, and a recovery."""
+
+from collections.abc import Awaitable, Callable, Sequence
+
+from brokerdemo.cluster import obstacles
+from brokerdemo.cluster.cluster_state import ClusterState
+from brokerdemo.cluster.context import ClusterContext
+from brokerdemo.cluster.processes.broker_processes import LocalBroker, start_failed
+from brokerdemo.cluster.waiting import Obstacle, Timeout, Unmet, wait_until
+from brokerdemo.errors import ClusterError
+from brokerdemo.observe.events import some
+from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.timeline import FaultTimeline
+
+SLOW_READ_S = 5.0
+"""How long a wait lets the coordination service be silent before it starts another read."""
+NO_COORDINATION = "the coordination service to respond"
+
+
+async def wait_for_state(
+    context: ClusterContext,
+    check: Callable[[ClusterState], Awaitable[str]],
+    timeout: Timeout,
+    find_obstacle: Callable[[], Obstacle | None] = lambda: None,
+) -> Unmet | None:
+    """Wait as `wait_until` does, and pass the current state of the znodes to each check."""
+
+    async def read_and_check() -> str:
+        state, fresh = await context.coordination.read_or_last_known(SLOW_READ_S)
+        return await check(state) if fresh else NO_COORDINATION
+
+    pause_s = context.coordination.reread_pause_s
+    return await wait_until(context.log, read_and_check, timeout, find_obstacle, pause_s=pause_s)
+
+
+async def wait_registered(context: ClusterContext, brokers: Sequence[LocalBroker], timeout: Timeout) -> Unmet | None:
+    """Wait until newly started brokers have registered. Raise ClusterError if one exits first."""
+
+    async def check() -> str:
+        missing = [broker for broker in brokers if broker.registered_ns is None]
+        for broker in missing:
+            await raise_if_exited(broker)
+        return f"the registration of {some(broker.name for broker in missing)}" if missing else ""
+
+    ids = [broker.broker_id for broker in brokers]
+    return await wait_until(context.log, check, timeout, lambda: obstacles.of_brokers(context, ids))
+
+
+async def raise_if_exited(broker: LocalBroker) -> None:
+    """Raise ClusterError, with the cause, if the process of a broker that was just started has exited."""
+    child = broker.child
+    if child is not None and not child.alive:
+        await child.wait_reaped()
+        raise start_failed(broker, child.exit_event(broker.name))
+
+
+async def wait_recovered(
+    context: ClusterContext,
+    faults: Sequence[FaultTimeline],
+    timeout: Timeout,
+    on_progress: Callable[[], None] = lambda: None,
+) -> Unmet | None:
+    """Wait until these faults are settled and the prober has checked its records. A late check is no failure."""
+
+    async def check() -> str:
+        on_progress()
+        if late := [fault for fault in faults if not fault.settled]:
+            return some(dict.fromkeys(step for fault in late for step in fault.missing()), 8)
+        return "the prober's check" if context.fault_registry.unchecked & {fault.fault for fault in faults} else ""
+
+    def find_obstacle() -> Obstacle | None:
+        late = [fault for fault in faults if not fault.settled]
+        if any(isinstance(fault.target, int) for fault in late):
+            return obstacles.of_controller(context)
+        return obstacles.of_coordination(context) if late else None
+
+    unmet = await wait_until(context.log, check, timeout, find_obstacle)
+    return None if all(fault.settled for fault in faults) else unmet
+
+
+def not_recovered(unmet: Unmet, reports: list[FaultReport]) -> ClusterError:
+    """Return the error for a recovery that has not happened. Its `result` has the reports so far."""
+    names = ", ".join(str(report["target"]) for report in reports if not report["settled"])
+    do = "brokerdemo status\nbrokerdemo events --since last-fault"
+    return unmet.error(f"not recovered from losing {names}", do, result={"faults": reports})

@@ -1,0 +1,161 @@
+"""The captions of a failover: the new controller, the new leaders, and what clients have experienced."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from brokerdemo.dashboard.captions.text import GLANCE_S, READING_S, Caption, duration, some_names, some_partitions
+from brokerdemo.dashboard.page_state import OFFLINE, entries
+from brokerdemo.observe.event_types import (
+    AssignmentWritten,
+    ClientChecked,
+    ControllerElected,
+    Event,
+    FirstAck,
+    LeaderStarted,
+    RecordsChecked,
+)
+from brokerdemo.observe.events import in_display_order, is_internal, partition_name, partition_of
+from brokerdemo.observe.fault_kinds import processes_name
+from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.timeline import FaultTimeline
+from brokerdemo.plurals import noun_for, plural
+
+GLANCES_MAX: Final = 6
+"""How many partitions get a caption of their own when they go offline or get a new leader."""
+
+
+class FailoverCaptions:
+    """Follows the failover after the faults of one command. `report` is their joint report."""
+
+    def __init__(self, faults: Sequence[FaultTimeline], report: FaultReport, values: Mapping[str, Any]) -> None:
+        self._report = report
+        self._values = values
+        self._ids = {fault.fault for fault in faults}
+        self._targets = [fault.target for fault in faults]
+        replaced = [fault.injected for fault in faults if fault.detected_by is not None]
+        self._led = {name: epoch for injected in replaced for name, epoch in (injected.get("led") or {}).items()}
+        """The partitions whose leader was replaced, with their old leader epochs."""
+        self._leaderless = set(self._led)
+        self._captioned = [name for name in in_display_order(self._led) if not is_internal(name)][:GLANCES_MAX]
+        self._unacked = {name: epoch for one in replaced for name, epoch in (one.get("probed") or {}).items()}
+        self._old_controller = report["controller_before"]["id"] if report["controller_before"] else None
+        self._checked: tuple[int, bool] | None = None
+        """The last check's number of lost records, and whether any were unreadable."""
+        self._is_written = False
+        self._has_offline = False
+        self._stale_leader: int | None = None
+        """A broker that kept leading after it was replaced."""
+
+    def caption_of(self, event: Event) -> Caption | None:
+        match event["event"]:
+            case "controller_elected" if self._is_successor(event):
+                return self._on_controller_elected(event)
+            case "assignment_written":
+                return self._on_assignment_written(event)
+            case "leader_started":
+                return self._on_leader_started(event)
+            case "partition_offline" if (name := partition_of(event)) in self._leaderless and name in self._captioned:
+                stands_s, self._has_offline = GLANCE_S if self._has_offline else READING_S, True
+                return Caption(f"{name} is offline.", "No live replica is known to have all of its records.", stands_s)
+            case "first_ack":
+                return self._on_first_ack(event)
+            case "records_checked" if event.get("fault") in self._ids:
+                return self._on_records_checked(event)
+            case "client_checked" if event["fault"] in self._ids:
+                return self._on_client_checked(event)
+        return None
+
+    def _is_successor(self, event: ControllerElected) -> bool:
+        """Return True if this election is part of the fault's recovery, and not of another fault's."""
+        successor = self._report["new_controller"]
+        is_concerned = self._report["detected_by"] is not None or isinstance(self._report["target"], str)
+        return is_concerned and successor is not None and successor["epoch"] == event["controller_epoch"]
+
+    def _on_controller_elected(self, event: ControllerElected) -> Caption:
+        title = f"Broker {event['broker']} is the new controller."
+        why = "It created /master first."
+        if self._old_controller in self._targets and self._report["certificate_ms"] is None:
+            why = "The session of the old one has ended."
+        return Caption(title, f"{why} The epoch rises to {event['controller_epoch']}.")
+
+    def _on_assignment_written(self, event: AssignmentWritten) -> Caption | None:
+        leaders = {partition_name(topic, number): leader for topic, number, leader, _ in event.get("changes", ())}
+        moved = [name for name in in_display_order(leaders) if name in self._leaderless and leaders[name] >= 0]
+        leaves_isr = self._report["detected_by"] and set(self._report["follows"]) & set(event.get("partitions", ()))
+        if self._is_written or not (moved if self._led else leaves_isr):
+            return None
+        self._is_written = True
+        if self._led:
+            return Caption("New leaders are written.", f"{some_names([f'{n} to broker {leaders[n]}' for n in moved])}.")
+        if len(self._targets) > 1:
+            return Caption("They are taken out of the ISRs.", "They led nothing, so no leader changes.")
+        return Caption("It is taken out of the ISRs.", "It led nothing, so no leader changes.")
+
+    def _on_leader_started(self, event: LeaderStarted) -> Caption | None:
+        name = partition_of(event)
+        if name not in self._leaderless or event["leader_epoch"] <= self._led[name]:
+            return None
+        self._leaderless.discard(name)
+        if name in self._captioned[:1] and (stale := self._believes_it_leads(name)):
+            self._stale_leader = int(stale)
+            detail = (
+                f"Broker {event['broker']} leads it now. Broker {stale} still believes that it does, and takes writes."
+            )
+            return Caption(f"{name} has two leaders.", detail, 2 * READING_S)
+        title = f"Broker {event['broker']} leads {name}."
+        if self._leaderless:
+            detail = f"Still without a leader: {some_partitions(self._leaderless)}."
+            return Caption(title, detail, GLANCE_S) if name in self._captioned else None
+        if is_internal(name) and self._captioned:
+            title = "The internal topics have new leaders, too."
+        away = {int(broker) for broker, value in entries(self._values, "broker").items() if value["away"]}
+        known = [one for one in entries(self._values, "partition").values() if one["epoch"] >= 0]
+        if all(one["leader"] not in (OFFLINE, *away) for one in known):
+            return Caption(title, "Every partition has a leader again.")
+        return Caption(title, f"The partitions of {processes_name(self._targets)} have a leader again.")
+
+    def _believes_it_leads(self, partition: str) -> str:
+        """Return the id of a replaced broker that keeps serving this partition, or an empty string."""
+        if not self._values.get("cluster", {}).get("unsafe"):
+            return ""  # it fences itself before it handles another request
+        for broker, value in entries(self._values, "broker").items():
+            if value["state"] == "stale" and value["faults"] and partition in value["led"]:
+                return broker
+        return ""
+
+    def _on_first_ack(self, event: FirstAck) -> Caption | None:
+        name = partition_of(event)
+        if event["leader_epoch"] <= self._unacked.get(name, event["leader_epoch"]):
+            return None
+        del self._unacked[name]
+        total_ms, detected_ms = (self._report["stages_ms"][stage] for stage in ("first_ack", "detected"))
+        if self._unacked or total_ms is None or detected_ms is None:
+            return None
+        parts = f"{duration(detected_ms)} to notice, {duration(total_ms - detected_ms)} to take over"
+        return Caption("The first record is acknowledged.", f"That took {duration(total_ms)}: {parts}.")
+
+    def _on_records_checked(self, event: RecordsChecked) -> Caption | None:
+        """Report a check of the prober's records, unless it repeats the result of the previous check."""
+        records, lost, unreadable = plural(event["acked"], "acknowledged record"), event["lost"], event["unreadable"]
+        waited_ms = self._report["unavailable_ms"]
+        wait = "" if waited_ms is None else f"Clients waited up to {duration(waited_ms)}."
+        if unreadable:
+            caption = Caption(f"{unreadable} of {records} cannot be read now.", "They may or may not be lost.")
+        elif lost:
+            caption = Caption(f"{lost} of {records} {noun_for(lost, 'is', 'are')} lost.", wait)
+        else:
+            read = f"{plural(event['acked'], 'record was', 'records were')} read back (acks=all)."
+            caption = Caption("The prober has lost no record.", f"{read} {wait}".strip())
+            if self._stale_leader is not None:
+                alone = f"Records that broker {self._stale_leader} acknowledges alone (acks=1) will be lost."
+                caption = Caption("The prober (acks=all) has lost no record.", alone)
+        previous, self._checked = self._checked, (lost, bool(unreadable))
+        return None if previous == self._checked else caption
+
+    def _on_client_checked(self, event: ClientChecked) -> Caption:
+        client, records = f"The acks={event['acks']} client", plural(event["acked"], "acknowledged record")
+        if not event["lost"]:
+            return Caption(f"{client} has lost no record.", f"Its {records} were read back.")
+        leader = "The old leader" if self._stale_leader is None else f"Broker {self._stale_leader}"
+        why = f"{leader} acknowledged them alone, and deleted them as a follower."
+        return Caption(f"{client} lost {event['lost']} of {event['acked']} records.", why, 2 * READING_S)

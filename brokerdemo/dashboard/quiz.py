@@ -1,0 +1,76 @@
+"""The questions of the mode "Predict first", which a class answers before a fault is replayed."""
+
+from collections.abc import Mapping
+from itertools import pairwise
+from typing import Any, Final
+
+from brokerdemo.dashboard import page_state
+from brokerdemo.dashboard.captions.text import duration
+from brokerdemo.observe.fault_kinds import POWER_CUT
+from brokerdemo.observe.fault_report import FaultReport
+
+_DETECTED: Final = {
+    "certificate": "the operating system",
+    "exit": "the operating system",
+    "session_timeout": "the others, when its session ends",
+    "goodbye": "the broker itself, by closing its session",
+    None: "nobody",
+}
+_FEW: Final = 100
+
+
+def questions(report: FaultReport, before: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return multiple-choice questions for a class to answer before a fault is replayed.
+
+    Each has the text `ask`, the `answers`, the index `truth` of the correct answer (None if it is not known yet), and
+    the actual outcome `was`. `before` is the page's state before the fault.
+    """
+    quiz = [_who_leads(report, before) or _who_notices(report), _how_long(report)]
+    if report["conditions"] and report["conditions"].get("writes_per_s"):
+        quiz.append(_how_many(report))
+    return quiz
+
+
+def _who_leads(report: FaultReport, before: Mapping[str, Any]) -> dict[str, Any] | None:
+    """Return the question about the next ensemble leader, or None if the target did not lead an ensemble."""
+    leader = report["coordination_leader_before"]
+    if leader is None or leader["process"] != report["target"]:
+        return None
+    others = [server for server in page_state.voters(before) if server != report["target"]]
+    new = report["new_coordination_leader"]
+    answers = [*(f"server {name.partition(':')[2]}" for name in others), "the same one again"]
+    candidates = [*others, report["target"]]
+    truth = candidates.index(new["process"]) if new and new["process"] in candidates else None
+    return _question("Which coordination server leads next?", answers, truth)
+
+
+def _who_notices(report: FaultReport) -> dict[str, Any]:
+    answers = list(dict.fromkeys(_DETECTED.values()))
+    truth = answers.index(_DETECTED.get(report["detected_by"], "nobody")) if report["settled"] else None
+    if report.get("damage") == POWER_CUT:
+        was = "after a real power cut, the others would, when its session ends" if truth == 0 else ""
+        return _question("Who notices first, in this simulation?", answers, truth, was)
+    return _question("Who notices first?", answers, truth)
+
+
+def _how_long(report: FaultReport) -> dict[str, Any]:
+    """Return the question about the longest client wait. Its ranges are scaled to the session timeout."""
+    limits = [round((report["session_timeout_ms"] or 1500) / 1000 * share, 1) for share in (0.2, 0.6, 2)]
+    answers = [f"less than {limits[0]:g} s", *(f"{a:g} to {b:g} s" for a, b in pairwise(limits)), "longer"]
+    waited_ms = report["unavailable_ms"]
+    if waited_ms is None:
+        return _question("How long do clients wait, at most?", answers, None)
+    truth = sum(waited_ms / 1000 >= limit for limit in limits)
+    return _question("How long do clients wait, at most?", answers, truth, duration(waited_ms))
+
+
+def _how_many(report: FaultReport) -> dict[str, Any]:
+    lost = report["acked_lost"]
+    truth = None if lost is None else int(lost > 0) + int(lost > _FEW)
+    answers = ["none", f"up to {_FEW}", "more"]
+    ask = "How many of the prober's acknowledged records are lost?"
+    return _question(ask, answers, truth, f"{lost} of {report['acked']}")
+
+
+def _question(ask: str, answers: list[str], truth: int | None, was: str = "") -> dict[str, Any]:
+    return {"ask": ask, "answers": answers, "truth": truth, "was": was or (None if truth is None else answers[truth])}

@@ -1,0 +1,114 @@
+"""What the dashboard, the chart and `status` say about the faults of real clusters, without a browser."""
+
+from contextlib import suppress
+
+import pytest
+
+from brokerdemo.cluster import health
+from brokerdemo.cluster.up_options import TopicSpec
+from brokerdemo.dashboard.headline import headline
+from brokerdemo.dashboard.recording import Recording
+from brokerdemo.errors import ClusterError
+from brokerdemo.observe import waterfall
+from brokerdemo.observe.joint_report import joint_report
+from tests.brokerdemo.cluster.conftest import home, up  # noqa: F401 (fixtures)
+
+LONG_TIMEOUT_MS = 20_000
+
+
+@pytest.fixture
+def start(up):  # noqa: F811
+    return up
+
+
+def wait_for(cluster, event, **fields):
+    return cluster.call("await", event={"event": event, **fields}, since=0)["event"]
+
+
+def recording_of(cluster):
+    with cluster.client.request("events", since=0) as lines:
+        return Recording(line["event"] for line in lines)
+
+
+def titles_of(replay):
+    return [step["title"] for step in replay["steps"] if step["title"]]
+
+
+def headline_when(cluster, words):
+    """Poll `status`, as the page does, until the headline's title has these words."""
+    while words not in (shown := headline({"cluster": {"state": "up"}}, cluster.call("status")))["title"]:
+        with suppress(ClusterError):
+            cluster.call("await", event={"event": "broker_fenced"}, within_ms=100)
+    return shown
+
+
+def test_the_replay_continues_with_the_reassignment(start):
+    cluster = start(topics=(TopicSpec(name="t", partitions=1, rf=2),), session_timeout_ms=LONG_TIMEOUT_MS)
+    cluster.call("config_set", scope="cluster", settings={"reassign.delay.ms": "1000"})
+    old, other = cluster.call("status")["topics"][0]["partitions"][0]["replicas"]
+    new = 6 - old - other
+    cluster.call("kill", targets=old)
+    wait_for(cluster, "replica_moves_finished", partitions=[["t/0"]])
+    recording = recording_of(cluster)
+    replay = recording.replay("f1")
+    assert titles_of(replay)[-7:] == [
+        f"Broker {other} leads t/0.",
+        "The controller waits 1 s.",
+        f"Broker {new} gets a replica of t/0.",
+        f"Broker {new} copies t/0.",
+        f"Broker {new} joins the ISR of t/0.",
+        f"Broker {old} loses its replica of t/0.",
+        "The reassignment is complete.",
+    ]
+    assert recording.values["fault f1"]["acts"] == len(replay["acts_at_s"]) == 2
+    assert replay["acts_at_s"][1] > 0
+
+
+def test_a_leader_without_a_fence_is_drawn_beside_its_successor(start):
+    cluster = start(topics=(TopicSpec(name="t", partitions=1, rf=3),), unsafe="no-fence")
+    (fault,) = cluster.call("cut", targets="leader:t/0", peers="coordination")["faults"]
+    wait_for(cluster, "fault_recovered")
+    assert recording_of(cluster).values[f"broker {fault['target']}"]["state"] == "stale"
+    cluster.call("emit", event={"event": "client_checked", "fault": "f1", "acks": "1", "acked": 9, "lost": 4})
+    recording = recording_of(cluster)
+    assert titles_of(recording.replay("f1"))[-2:] == ["t/0 has two leaders.", "The acks=1 client lost 4 of 9 records."]
+    assert recording.values["fault f1"]["harm"] == "4 of 9 acknowledged records of the client with acks=1 lost"
+
+
+def test_a_power_cut_of_all_brokers_is_one_fault_that_is_not_called_proven(start):
+    cluster = start(brokers=2, topics=(TopicSpec(name="t", partitions=2, rf=2),), session_timeout_ms=LONG_TIMEOUT_MS)
+    cluster.call("load", rate_per_s=50)
+    with pytest.raises(ClusterError) as caught:
+        cluster.call("kill", targets="all", damage="power-cut")
+    chart = "\n".join(waterfall.render(joint_report(caught.value.result["faults"])))
+    assert chart.startswith("power cut -> brokers 1,2 (controller")
+    assert ("stays" in chart, "proved" in chart, "simulated" in chart) == (False, False, True)
+    cluster.call("restart", targets="dead")
+    checks = [wait_for(cluster, "records_checked", fault=fault, waiting_ms=None) for fault in ("f1", "f2")]
+    recording = recording_of(cluster)
+    (summary,) = (value for key, value in recording.values.items() if key.startswith("fault "))
+    assert (summary["name"], summary["faults"]) == ("power cut of brokers 1,2", ["f1", "f2"])
+    assert summary["lost"] == max(check["lost"] for check in checks) > 0
+    assert "in this simulation" in summary["questions"][0]["ask"]
+    titles = titles_of(recording.replay("f2"))
+    assert titles[0] == "Brokers 1,2 lose power, and their unsynced records."
+    assert "Broker 2: its death is reported at once." in titles
+
+
+def test_the_headline_says_why_clients_cannot_write(start):
+    cluster = start(brokers=2, topics=(TopicSpec(name="t", partitions=1, rf=2),))
+    cluster.call("load", rate_per_s=50)
+    cluster.call("pause", targets="coordination")
+    headline_when(cluster, "Writes fail.")
+    for broker in (1, 2):
+        wait_for(cluster, "broker_fenced", broker=broker)
+    problems = health.problems(cluster.call("status"))
+    assert {"brokers 1,2 are fenced", "t/0 is offline: the leader is fenced"} <= set(problems)
+    cluster.call("resume", targets="coordination")
+    headline_when(cluster, "Every partition is served.")
+
+    cluster.call("kill", targets=2)
+    detail = headline_when(cluster, "1 of 1 partition is not writable. Writes fail.")["detail"]
+    assert detail.startswith("Clients cannot write to t/0: fewer replicas than min.insync.replicas=2 are in sync")
+    cluster.call("config_set", scope="topic:t", settings={"min.insync.replicas": "1"})
+    assert health.unwritable(cluster.call("status")) == {}
