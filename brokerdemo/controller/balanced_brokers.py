@@ -51,15 +51,37 @@ def multis(view: ControllerView, balanced: Mapping[int, int]) -> tuple[Multi, ..
     return (Multi((Check(MASTER_EPOCH, view.master_epoch_version), write)),)
 
 
-def cleanup(view: ControllerView, topics: Mapping[str, TopicView], balanced: Mapping[int, int]) -> tuple[Multi, ...]:
-    """Return the multis that take a broker out of `placed_without` once it has its share or has been removed."""
+def unweighed_holders(view: ControllerView, shared: AbstractSet[str]) -> dict[str, frozenset[int]]:
+    """Return the brokers that are down, hold replicas of a `shared` topic, and are not in its `placed_without` yet.
+
+    The live brokers may look balanced only because these are missing, so their return must trigger another check.
+    """
+    absent, unweighed = view.absent, {}
+    for name in shared if absent else ():
+        topic = view.topics[name].topic
+        holders = {broker for assignment in topic.partitions.values() for broker in assignment.target}
+        if brokers := (absent & holders).difference(topic.placed_without):
+            unweighed[name] = brokers
+    return unweighed
+
+
+def topic_multis(
+    view: ControllerView,
+    topics: Mapping[str, TopicView],
+    balanced: Mapping[int, int],
+    unweighed: Mapping[str, AbstractSet[int]],
+) -> tuple[Multi, ...]:
+    """Return the multis that update `placed_without`.
+
+    They add the `unweighed` brokers of each topic, and take out those that have their share or have been removed.
+    """
     waiting = view.absent | {broker for broker, epoch in view.live.items() if balanced.get(broker) != epoch}
 
     def steps() -> Iterator[Step]:
         for name, topic in topics.items():
-            remaining = tuple(broker for broker in topic.topic.placed_without if broker in waiting)
-            if remaining != topic.topic.placed_without:
-                value = replace(topic.topic, placed_without=remaining).encode()
+            brokers = tuple(sorted(waiting.intersection(topic.topic.placed_without).union(unweighed.get(name, ()))))
+            if brokers != topic.topic.placed_without:
+                value = replace(topic.topic, placed_without=brokers).encode()
                 yield Step((Set(topic_path(name), value, topic.version),))
 
     bundled = bundle(steps(), controller_epoch=0, master_epoch_version=view.master_epoch_version)

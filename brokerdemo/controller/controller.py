@@ -92,7 +92,9 @@ class Controller:
         touched = {where for group in groups for step in group for where in step.partitions}
         balanced = balanced_brokers.multis(view, self.replica_moves.balanced)
         if not any(groups):
-            return Plan(tuple(facts), balanced + balanced_brokers.cleanup(view, topics, self.replica_moves.balanced))
+            planner = self.replica_moves
+            marks = balanced_brokers.topic_multis(view, topics, planner.balanced, planner.unweighed)
+            return Plan(tuple(facts), balanced + marks)
         planned: dict[str, object] = {
             "controller_epoch": self.controller_epoch,
             "moves": moves.moves,

@@ -134,6 +134,8 @@ class ReplicaMoves:
         """When `plan` must be called again even if nothing changes, because a delay expires."""
         self.balanced: dict[int, int] = {}
         """The value that /admin/balanced_brokers must have before the moves of the last `plan` begin."""
+        self.unweighed: dict[str, frozenset[int]] = {}
+        """By topic, the brokers to add to `placed_without` before the due brokers can count as balanced."""
         self._joined: AbstractSet[int] = frozenset()  # the brokers that the rebalance at `_rebalance_ms` is for
         self._rebalance_ms = 0
         self._is_rebalance_pending = False  # it was reported as scheduled, and has not begun
@@ -149,7 +151,7 @@ class ReplicaMoves:
         holders = {broker for replicas in targets_of(view.topics).values() for broker in replicas}
         self.lost_since_ms = {b: self.lost_since_ms.get(b, now_ms) for b in sorted(holders - view.brokers.keys())}
         self.balanced = balanced_brokers.current(view, holders)
-        self.deadline_ms = None
+        self.deadline_ms, self.unweighed = None, {}
         moves, facts = self._of_lost_brokers(view, topics, now_ms)
         if view.reassign is not None:
             requested = _requested(view, topics)
@@ -216,7 +218,9 @@ class ReplicaMoves:
         racks = view.racks
         joined = {broker for broker in racks if self.balanced.get(broker) != view.brokers[broker].epoch}
         shared = balanced_brokers.shared_topics(topics, joined, self.balanced)
-        uneven = _uneven(targets_of(topics), racks, shared) if shared and view.settings.auto_replica_rebalance else {}
+        if not view.settings.auto_replica_rebalance:
+            shared = set()
+        uneven = _uneven(targets_of(topics), racks, shared) if shared else {}
         if uneven:
             news, self._joined = sorted(joined - self._joined), joined
             if news:
@@ -229,7 +233,9 @@ class ReplicaMoves:
             if plan.moves:
                 self._is_rebalance_pending = False
                 return Moves(plan.assignments, plan.moves, plan.lower_bound, "broker_joined", tuple(sorted(joined))), []
-        self.balanced |= {broker: view.brokers[broker].epoch for broker in joined}
+        self.unweighed = balanced_brokers.unweighed_holders(view, shared)
+        if not self.unweighed:
+            self.balanced |= {broker: view.brokers[broker].epoch for broker in joined}
         was_pending, self._is_rebalance_pending, self._joined = self._is_rebalance_pending, False, frozenset()
         return Moves(), [Fact("replica_moves_finished", {"partitions": []})] if was_pending else []
 

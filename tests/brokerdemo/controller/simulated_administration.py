@@ -202,6 +202,8 @@ class AdministeredCluster(Cluster):
         except ClusterError as error:
             if error.code == Code.TIMED_OUT:
                 self.timed_out_drains.add(broker)
+            elif not any(broker in a.target for t in self.server.topics().values() for a in t.partitions.values()):
+                self.slack = inf  # the broker was emptied, and then could not be stopped
             raise
 
     async def change_a_setting(self) -> None:

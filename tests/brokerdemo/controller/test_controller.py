@@ -331,6 +331,22 @@ def test_a_broker_whose_replicas_were_replaced_gets_no_share_of_other_topics() -
     assert tree.topic("u") == untouched
 
 
+def test_a_broker_gets_its_share_although_it_returns_before_the_holders() -> None:
+    tree, controller, version = cluster(3)
+    tree.stop(3)
+    tree.create_topic("t", Topic("id", {}, TopicRequest(6, 2)))
+    run_until_idle(tree, controller, version)
+    for broker in (1, 2):
+        tree.stop(broker)
+    tree.start(3)
+    controller, version = tree.elect(3)
+    run_until_idle(tree, controller, version)
+    for broker in (1, 2):
+        tree.start(broker)
+    hand_over(tree)
+    assert held(tree) == {1: 4, 2: 4, 3: 4}
+
+
 def test_a_leader_that_resigns_keeps_its_place_and_returns_after_the_delay() -> None:
     tree, controller, version = cluster(3, HOME)
     tree.put(znodes.PREFERRED_REPLICA_ELECTION, ElectionRequest(frozenset({("t", 0)}), resigning=1).encode())
