@@ -264,3 +264,5 @@ class AdministeredCluster(Cluster):
         else:
             partitions = [ReassignablePartition(partition_index=0, replicas=self.rng.choice((replicas, None)))]
             await reassignments._alter(await self._a_broker(), ReassignableTopic(name="t", partitions=partitions))
+            if self.running.keys() != self.members.keys():
+                self.slack = inf  # the request may have been delayed until replicas had moved off a dead broker
