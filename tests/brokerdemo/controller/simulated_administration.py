@@ -40,6 +40,9 @@ NAMES = ("a", "b", "c")
 class CheckedZooKeeper(SimulatedZooKeeper):
     """A server that fails the test as soon as a broker receives a replica while it is being drained."""
 
+    has_cancelled_share = False
+    """True once an operator's reassignment has taken the topic t out of a broker's share."""
+
     def topics(self) -> dict[str, Topic]:
         return {name: Topic.decode(self.nodes[znodes.topic_path(name)][0]) for name in self.children(znodes.TOPICS)}
 
@@ -52,7 +55,12 @@ class CheckedZooKeeper(SimulatedZooKeeper):
                 (t, p, b) for t, one in assigned for p, a in one.partitions.items() for b in draining & {*a.replicas}
             }
 
+        old = self.topics().get("t") if any(one.path == znodes.topic_path("t") for one in operations) else None
         before, results = held(), super().apply(session_id, operations)
+        if old and (new := self.topics().get("t")) and (left := set(old.placed_without) - set(new.placed_without)):
+            is_down = any(znodes.worker_path(broker) not in self.nodes for broker in left)
+            is_member = any(znodes.data_directory_path(broker) in self.nodes for broker in left)
+            self.has_cancelled_share |= new.partitions != old.partitions or (is_down and is_member)
         assert not held() - before, f"brokers that are being drained received {held() - before}"
         return results
 
@@ -188,6 +196,8 @@ class AdministeredCluster(Cluster):
     async def drain(self) -> None:
         broker, request = self.rng.choice(sorted(self.members)), SimpleNamespace(step=lambda *_: None)
         assignments = [one for topic in self.server.topics().values() for one in topic.partitions.values()]
+        if any(broker in topic.placed_without for topic in self.server.topics().values()):
+            self.slack = inf  # replacing its replicas took the fewest moves, and it may never return for its share
         # The controller may still place these partitions on the broker, before it learns of the drain.
         unplaced = sum(topic.request.partitions for topic in self.server.topics().values() if not topic.partitions)
         try:
@@ -264,5 +274,3 @@ class AdministeredCluster(Cluster):
         else:
             partitions = [ReassignablePartition(partition_index=0, replicas=self.rng.choice((replicas, None)))]
             await reassignments._alter(await self._a_broker(), ReassignableTopic(name="t", partitions=partitions))
-            if self.running.keys() != self.members.keys():
-                self.slack = inf  # the request may have been delayed until replicas had moved off a dead broker

@@ -53,7 +53,7 @@ async def check_convergence(cluster: AdministeredCluster) -> None:
     for loads in held.values():
         counts = {broker: loads[broker] for broker in live}
         # Without a dead broker's replicas the others need not be balanced, and a drain that timed out keeps its moves.
-        if is_whole and not cluster.timed_out_drains:
+        if is_whole and not cluster.timed_out_drains and not server.has_cancelled_share:
             assert max(counts.values()) - min(counts.values()) <= 1 + cluster.slack, f"unbalanced: {counts}"
 
 
