@@ -187,10 +187,9 @@ class CleanRuns:
     def inputs_with_output(self) -> int | None:
         """The number of inputs that have a record in an output topic, or None if the outputs do not tell."""
         tied = [reference.tied_inputs for reference in self.outputs]
-        known = set[TopicRecord]().union(*(inputs for inputs in tied if inputs))
-        if None in tied and len(known) < len(self.plan.inputs):
+        if tied and not any(tied):
             return None
-        return len(known)
+        return len(set[TopicRecord]().union(*filter(None, tied)))
 
     @property
     def outputs_written(self) -> int:

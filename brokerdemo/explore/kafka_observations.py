@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.explore.open_transactions import has_had_its_chance, left_open
+from brokerdemo.explore.open_transactions import has_had_its_chance, is_locked_out, left_open
 from brokerdemo.explore.plan import Baseline, Plan
 from brokerdemo.judge.findings import Findings, Judge
 from brokerdemo.judge.history import ProgramHistory
@@ -180,11 +180,18 @@ class KafkaObservations:
         return left_open(self.history, self.history.killed_ns) - self.aborted
 
     def is_blocked_by_transactions(self, now_ns: int) -> bool:
-        """Return whether the restarted program is idle beside open transactions that it has not finished."""
-        wait_ns = min(max(RETRY_NS, self.settling_ns), self.pause_ns_max // 2)
-        if self.idle_ns(now_ns) < wait_ns or not self.open_transactions:
+        """Return whether the restarted program is idle beside open transactions that it has not finished.
+
+        Unless they have locked its offsets, it may have its own reason to be idle, so it gets much more time.
+        """
+        history, wait_ns = self.history, self.pause_ns_max // 2
+        if not self.open_transactions:
             return False
-        return has_had_its_chance(self.history, self.history.killed_ns, now_ns - wait_ns)
+        if is_locked_out(history, history.killed_ns):
+            wait_ns = min(wait_ns, max(RETRY_NS, self.settling_ns))
+        if self.idle_ns(now_ns) >= wait_ns and has_had_its_chance(history, history.killed_ns, now_ns - wait_ns):
+            return True
+        return self.is_overdue(now_ns)
 
     # --- input
 

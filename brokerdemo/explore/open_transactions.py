@@ -22,15 +22,20 @@ def left_open(history: ProgramHistory, killed_ns: int) -> set[str]:
     return open_ids
 
 
-def has_had_its_chance(history: ProgramHistory, killed_ns: int, idle_since_ns: int) -> bool:
-    """Return whether the restarted program had begun to read by `idle_since_ns`, and has made no progress since.
+def is_locked_out(history: ProgramHistory, killed_ns: int) -> bool:
+    """Return whether an open transaction has kept the restarted program from reading its offsets."""
+    return any(entry.locked_groups and entry.arrived_ns > killed_ns for entry in history.requests)
 
-    A program restores its state before it reads. An open transaction may lock its offsets, which counts as a read.
+
+def has_had_its_chance(history: ProgramHistory, killed_ns: int, idle_since_ns: int) -> bool:
+    """Return whether the restarted program had got past its recovery by `idle_since_ns`, and has been idle since.
+
+    It has got that far if it has started a transactional producer, or has asked for offsets that are locked.
     """
     if history.advanced_ns > idle_since_ns:
         return False
     for entry in history.requests:
-        is_read = entry.api == "Fetch" or entry.locked_groups
-        if is_read and killed_ns < entry.arrived_ns <= idle_since_ns:
+        has_new_producer = entry.api == "InitProducerId" and entry.transactional_id
+        if (has_new_producer or entry.locked_groups) and killed_ns < entry.arrived_ns <= idle_since_ns:
             return True
     return False

@@ -176,8 +176,9 @@ class Results(Generic[R]):
 
 
 def _since_failure(outcomes: Sequence[Outcome[R]]) -> list[Outcome[R]]:
-    """Return the first failure and the outcomes after it. A void run counts only if it is the last."""
-    valid = [outcome for outcome in outcomes if not outcome.is_void or outcome is outcomes[-1]]
+    """Return the first failure and the outcomes after it, without the void runs that were repeated."""
+    repeated = [index for index, outcome in enumerate(outcomes) if outcome.is_void][: VOID_RUNS_MAX - 1]
+    valid = [outcome for index, outcome in enumerate(outcomes) if index not in repeated]
     return list(dropwhile(lambda outcome: not outcome.evidence.failures, valid))
 
 

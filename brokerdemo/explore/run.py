@@ -190,6 +190,8 @@ class Run:
         if self.point is None and kafka.skips_input:
             return Event.WORK_DONE  # the run is repeated, with the input fed later
         is_kafka_done = kafka.has_finished(now_ns) or (zookeeper.is_used and not self.plan.inputs)
+        if self.point and self.state is State.BEFORE_FAULT and self.baseline.is_finite and not zookeeper.is_used:
+            is_kafka_done = False  # a batch job may still send the request before it exits
         if not is_kafka_done:
             zookeeper.disturbed(now_ns)
             if kafka.is_blocked_by_transactions(now_ns):

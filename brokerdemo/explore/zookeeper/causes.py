@@ -66,7 +66,7 @@ def _effect_of_repeat(run: ZooKeeperObservations, struck: Call, calls: list[Call
     if original.verb == "create" and original.sequence and not repeat.error:
         is_removed = any({original.path, again.path} & {*call.paths("delete")} for call in _all_calls(run))
         if not is_removed or (original.ephemeral and original.path in {znode.path for znode in run.tree}):
-            return "it created a second sequential znode; put a unique id in the name, and look for it before a retry"
+            return "it created a second sequential znode; before a retry, look for the first by a unique id in its name"
     elif original.verb == "create" and repeat.error == "NodeExists" and is_same_znode:
         # Only a watch follows if the program takes itself for the loser.
         if all(one.watch or one.verb == "create" for one in uses) and (original.ephemeral or evidence.has_crashed):

@@ -45,6 +45,8 @@ class Ownership:
         """The instances that have failed to create each path since it was last created."""
         self._readers = defaultdict[str, set[str]](set)
         """The instances that have read each path since it was last created."""
+        self._written: set[str] = set()
+        """The paths whose data has been set. The program knows of such a znode, so it is no orphan."""
         self._claims: set[tuple[str, str]] = set()
         self._released: set[str] = set()
         self._evictions: list[tuple[str, str, str]] = []
@@ -60,6 +62,8 @@ class Ownership:
                 continue
             elif operation.verb == "delete":
                 self._deleted(call, operation.path, live, connected)
+            elif operation.verb == "set":
+                self._written.add(operation.path)
             elif operation.verb in ("exists", "get") and operation.path in self._owners:
                 self._readers[operation.path].add(call.program)
 
@@ -134,7 +138,7 @@ class Ownership:
                 peak = usual.peaks.get(parent_pattern(paths[0]), 0)
                 # A session may inherit the znodes that other sessions own in the clean runs, such as shards.
                 is_inherited = all(usual.claimants(path) for path in paths)
-                if 0 < peak < len(paths) and not is_inherited:
+                if 0 < peak < len(paths) and not is_inherited and not self._written.issuperset(paths):
                     kept = f"{owner.instance} kept {len(paths)} ephemeral znodes in {parent}/"
                     yield f"{kept}; no session of a clean run owns more than {peak}"
 

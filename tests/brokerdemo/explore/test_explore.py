@@ -32,7 +32,7 @@ def _project(tmp_path, monkeypatch):
 
 
 def test_the_bug_of_the_manual_is_found_and_drawn():
-    Path("billing.py").write_text(BILLING)
+    Path("billing.py").write_text(f"print('billing ' + 'has started', flush=True)\n{BILLING}")
     options = ["--at", POINT, "--json"]
     done = subprocess.run([*COMMAND, *options], capture_output=True, text=True, check=False)
     result = json.loads(done.stdout)
@@ -41,7 +41,14 @@ def test_the_bug_of_the_manual_is_found_and_drawn():
     assert point["lost"] == len(point["records"]["lost"]) > 0
     assert "FAULT: the request is held" in done.stderr
     assert ElementTree.parse("new/junit.xml").find("*/testcase/failure").get("message").endswith("lost")
-    assert "data:image/svg+xml" in Path(result["directory"], "report.html").read_text()
+    page = Path(result["directory"], "report.html").read_text()
+    assert ("data:image/svg+xml" in page, "<pre>billing has started" in page) == (True, True)
+    assert (result["inputs"], result["inputs_with_output"], point["records"]["lost"][0]["value"][:4]) == (
+        12,
+        12,
+        "1000",
+    )
+    assert "explore empties the group" in done.stderr
 
 
 def test_the_fix_of_the_manual_survives_and_ctrl_c_saves_the_result_and_leaves_nothing_running():

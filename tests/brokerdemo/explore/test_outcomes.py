@@ -183,6 +183,7 @@ def test_a_chosen_point_that_survives_is_repeated_while_that_is_cheap(are_chosen
         (False, "stuck,void ok", "survived"),
         (False, "stuck stuck,void stuck", "failed"),
         (False, "stuck,timeout ok ok", "not repeated"),
+        (False, "stuck missed,void missed,void missed,void missed,void", "not repeated"),
         (False, "bug", "known client bug"),
         (True, "ok ok", "survived"),
         (True, "ok lost", "failed"),

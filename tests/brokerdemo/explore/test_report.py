@@ -2,7 +2,7 @@
 
 import pytest
 
-from brokerdemo.explore.failure_details import _change
+from brokerdemo.explore.failure_details import _change, _named
 from brokerdemo.judge.matching import TopicRecord
 
 
@@ -24,3 +24,7 @@ def invoice(rate=b"1.25", at=b"1700000000.25", key=b"anna", total=b"7", note=b"x
 )
 def test_a_wrong_record_is_shown_where_it_differs(record, clean, text):
     assert _change(record, clean).endswith(text)
+
+
+def test_a_lost_record_is_shown_with_its_key_and_its_value():
+    assert _named([TopicRecord("orders", 0, 3, b"anna", b"100004")]) == "orders/0 offset 3 key 'anna' (100004)"

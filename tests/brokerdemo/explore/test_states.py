@@ -145,6 +145,7 @@ ONE_FAULT = "1 exists /; 1 fault; 1 connects"
         (f"{REGISTERS}; {REGISTERS}; 2 exists /", f"{REGISTERS}; {REGISTERS}; 2 exists /", ""),
         (SHARDS, "1 exists /; 2 create /s/a ephemeral; 2 create /s/b ephemeral", ""),
         (SHARDS, f"{SHARDS}; 1 create /s/x ephemeral", "instance 1 kept 2 ephemeral znodes in /s/"),
+        (SHARDS, f"{SHARDS}; 1 create /s/x ephemeral; 1 set /s/a; 1 set /s/x", ""),
         (SHARDS, f"{SHARDS}; 1 create /s/x ephemeral; 1 delete /s/x", ""),
     ],
 )

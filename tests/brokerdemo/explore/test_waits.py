@@ -75,6 +75,7 @@ def test_the_wait_before_more_input(point, baseline, events, seconds):
         (None, {}, "", 60, True),
         (DROPPED, {}, "write", 15, True),
         (DROPPED, {}, "feed", 15, True),
+        (DROPPED, {"is_finite": True}, "write commit", 15, True),
         (DROPPED, {"startup_ns": 4 * NS_PER_S}, "strike feed", 21, True),
         ("Produce:before:NOT_ENOUGH_REPLICAS=4s", {}, "strike feed", 15, True),
         ("Produce:before:delay=3s", {}, "strike feed write commit", 3.4, False),
@@ -99,6 +100,25 @@ def test_the_wait_before_the_end(point, baseline, events, seconds, is_stuck):
     service = after(events, point, **baseline)
     assert (service.wait(), service.run.is_stuck) == (Step.END, is_stuck)
     assert service.waited_ms == pytest.approx(seconds * 1000 + 50, abs=60)
+
+
+@pytest.mark.parametrize(
+    ("request_after_restart", "step", "seconds"),
+    [
+        ({"api": "OffsetFetch", "locked_groups": ["billing"]}, Step.ABORT, 2),
+        ({"api": "InitProducerId", "transactional_id": "new"}, Step.ABORT, 8),
+        ({"api": "Metadata"}, Step.ABORT, 15),
+        ({"api": "InitProducerId", "transactional_id": "old"}, Step.END, 15),
+        ({"api": "EndTxn", "transactional_id": "old"}, Step.END, 15),
+    ],
+)
+def test_the_wait_before_an_open_transaction_is_aborted(request_after_restart, step, seconds):
+    service = after("strike feed", REJECTED)
+    service.ask("AddPartitionsToTxn", transactional_id="old")
+    service.exit(1)
+    service.start()
+    service.ask(**request_after_restart)
+    assert (service.wait(), service.waited_s) == (step, seconds)
 
 
 def test_a_program_that_keeps_writing_after_its_last_commit_is_judged_in_the_end():

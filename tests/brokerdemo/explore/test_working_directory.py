@@ -4,7 +4,7 @@ import shlex
 
 import pytest
 
-from brokerdemo.explore.working_directory import with_absolute_paths
+from brokerdemo.explore.working_directory import FileWatcher, with_absolute_paths
 
 
 @pytest.mark.parametrize(
@@ -22,3 +22,12 @@ def test_paths_in_a_command_survive_the_change_of_directory(tmp_path, command, e
     (origin / "app.py").touch()
     words = shlex.split(with_absolute_paths(command, origin))
     assert [word.replace(str(origin), "~") for word in words] == expected.split()
+
+
+def test_a_scan_notices_new_and_written_files(tmp_path):
+    watcher, file = FileWatcher(tmp_path), tmp_path / "state/file"
+    assert (watcher.is_due, watcher.has_changed()) == (True, False)
+    file.parent.mkdir()
+    for text in ("", "more"):
+        file.write_text(text)
+        assert (watcher.has_changed(), watcher.has_changed()) == (True, False)
