@@ -33,6 +33,7 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker import listener
+from brokerdemo.broker.broker_requests import BrokerRequests
 from brokerdemo.broker.controller_loop import ControllerLoop
 from brokerdemo.broker.data_directory import DataDirectory, OtherClusterError
 from brokerdemo.broker.event_channel import Channel
@@ -48,7 +49,6 @@ from brokerdemo.broker.secure_connection import Security
 from brokerdemo.broker.settings_watch import ConfigWatch, LiveSettings
 from brokerdemo.broker.timers import Timers
 from brokerdemo.broker.transaction_coordinator_service import (
-    BrokerRequests,
     TransactionCoordinatorService,
     TransactionVerifier,
 )

@@ -7,22 +7,20 @@ verifies transactional writes.
 Kafka counterpart: TransactionCoordinator, TransactionMarkerChannelManager.
 """
 
-from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from functools import partial
-from typing import TypeVar
 
 import trio
 
 import coordination
 from brokerdemo import znodes
+from brokerdemo.broker.broker_requests import BrokerRequests
 from brokerdemo.broker.coordinator_runtime import CoordinatorRuntime
 from brokerdemo.broker.membership import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata_cache import CurrentTopics, MetadataCache
 from brokerdemo.broker.replica import Replica, Replicas
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.timers import Timers, monotonic_ms, wall_ms
-from brokerdemo.client.connection import Connection, ConnectionEnded
 from brokerdemo.coordinator.transaction import (
     Producer,
     State,
@@ -35,7 +33,6 @@ from brokerdemo.coordinator.transaction import (
 )
 from brokerdemo.durations import NEVER_MS
 from brokerdemo.internal_topics import TRANSACTIONS_TOPIC
-from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.api.produce import ProduceRequest
 from brokerdemo.kafka.api.transactions import (
     DESCRIBE_TRANSACTIONS,
@@ -49,11 +46,8 @@ from brokerdemo.kafka.api.transactions import (
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import HEADER_BYTES, CorruptBatchError, read_header
 from brokerdemo.znodes import ProducerIdBlock
-from coordination.faults.sockets import TcpStream, network
 
 TopicPartition = tuple[str, int]
-Request = TypeVar("Request")
-Response = TypeVar("Response")
 # A new leader rejects requests for a few milliseconds, until it has seen its own election.
 RETRY_FIRST_S = 0.005
 RETRY_MAX_S = 0.2
@@ -63,64 +57,6 @@ MARKED = (ErrorCode.NONE, ErrorCode.INVALID_PRODUCER_EPOCH)
 WAIT_S = 2.0
 RETRY_S = 0.01
 BLOCK_SIZE = 1000
-
-
-class BrokerRequests:
-    """Sends Kafka requests to other brokers, or to this broker itself.
-
-    It opens one connection per broker on first use. Kafka counterpart: InterBrokerSendThread.
-    """
-
-    def __init__(self, broker_id: int, metadata: MetadataCache, nursery: trio.Nursery) -> None:
-        self._client_id = f"broker-{broker_id}"
-        self._metadata = metadata
-        self._nursery = nursery
-        self._connections: dict[int, Connection] = {}
-        self._connecting: defaultdict[int, trio.Lock] = defaultdict(trio.Lock)
-
-    async def ask_leader(
-        self, leader: int, partitions: Collection[TopicPartition], api: Api[Request, Response], request: Request
-    ) -> Response | None:
-        """Send a request to the leader of `partitions`, and return its response.
-
-        Return None if the connection fails or the leadership moves, since a hung broker would never respond. The
-        request may then still have been executed, or may be executed when that broker resumes.
-        """
-        responses: list[Response] = []
-
-        async def until_another_leads() -> None:
-            await self._metadata.until(lambda: not self._leads(leader, partitions), float("inf"))
-            nursery.cancel_scope.cancel()
-
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(until_another_leads)
-            try:
-                responses.append(await self._ask(leader, api, request))
-            except (OSError, ConnectionEnded):
-                pass  # the broker is gone
-            nursery.cancel_scope.cancel()
-        return responses[0] if responses else None
-
-    def _leads(self, leader: int, partitions: Collection[TopicPartition]) -> bool:
-        found = [self._metadata.partition(*where) for where in partitions]
-        return all(partition is not None and partition.leader == leader for partition in found)
-
-    async def _ask(self, broker_id: int, api: Api[Request, Response], request: Request) -> Response:
-        """Send a request and return the response. Raise `OSError` or `ConnectionEnded` if the connection fails."""
-        async with self._connecting[broker_id]:
-            connection = self._connections.get(broker_id)
-            if connection is None or connection.ended:
-                connection = self._connections[broker_id] = await self._connect(broker_id)
-        return await connection.request(api, request)
-
-    async def _connect(self, broker_id: int) -> Connection:
-        broker = self._metadata.brokers.get(broker_id)
-        if broker is None:
-            raise ConnectionEnded
-        stream = TcpStream(await network.connect(broker.worker.host, broker.worker.port))
-        connection = Connection(stream, self._client_id)
-        self._nursery.start_soon(connection.receive)
-        return connection
 
 
 class ProducerIds:

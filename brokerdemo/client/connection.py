@@ -84,14 +84,18 @@ class Connection:
                 raise ConnectionEnded from None
             except trio.Cancelled:
                 # The request may be half sent, so the connection cannot be used again.
-                self.ended = True
-                await trio.aclose_forcefully(self._stream)
+                await self.close()
                 raise
         await asked.over.wait()
         if asked.response is None:
             raise ConnectionEnded
         response: Response = asked.response
         return response
+
+    async def close(self) -> None:
+        """Close the connection at once, even in a cancelled scope."""
+        self.ended = True
+        await trio.aclose_forcefully(self._stream)
 
     async def receive(self) -> None:
         """Read responses and pass them to the waiting tasks, until the connection ends."""
