@@ -34,6 +34,7 @@ PARTITION_BYTES_MAX = 1 << 20  # replica.fetch.max.bytes
 RESPONSE_BYTES_MAX = 10 << 20  # replica.fetch.response.max.bytes
 NAMED_MAX = 1000  # partitions in one request
 CONNECT_TIMEOUT_S = 2.0
+RESPONSE_TIMEOUT_S = 30.0  # replica.socket.timeout.ms
 # A new leader rejects fetches for a few milliseconds, until it has seen its own election.
 RETRY_FIRST_S = 0.005
 RETRY_MAX_S = 0.5
@@ -84,6 +85,7 @@ class ReplicaFetcher:
         self._socket: TcpSocket | None = None
         self._connection = ClientConnection("")
         self._session = FetchSessionHandler(0)
+        self._waiting_since_s = 0.0  # for the next bytes of a response
 
     def add(self, replica: Replica) -> None:
         """Start fetching a partition, or resume it in a new leader epoch."""
@@ -145,7 +147,7 @@ class ReplicaFetcher:
             metadata.set_reachable(self.leader, True)
             pause_s = RETRY_FIRST_S
             try:
-                await self._copy(connected, session)
+                await self._copy(connected, session, broker.worker)
             except* (OSError, ProtocolError) as group:
                 metadata.set_reachable(self.leader, False)
                 self._manager.channel.log(
@@ -186,8 +188,8 @@ class ReplicaFetcher:
             topics=[],
         )
 
-    async def _copy(self, connected: TcpSocket, session: FetchSessionHandler) -> None:
-        """Fetch over one connection until it breaks."""
+    async def _copy(self, connected: TcpSocket, session: FetchSessionHandler, worker: Worker) -> None:
+        """Fetch over one connection until it breaks, or until another process has taken the place of `worker`."""
         self._socket, self._session = connected, session
         self._connection = ClientConnection(f"broker-{self._manager.broker_id}-fetcher", RESPONSE_BYTES_MAX * 11)
         self._rejected.clear()
@@ -196,6 +198,7 @@ class ReplicaFetcher:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._ask_for_changes)
+                nursery.start_soon(self._watch_leader, worker, nursery.cancel_scope)
                 while True:
                     await trio.lowlevel.wait_readable(connected)
                     # The rest of a large response has usually arrived already, so try a second read.
@@ -208,6 +211,24 @@ class ReplicaFetcher:
             trio.lowlevel.notify_closing(connected)
             connected.close()
 
+    async def _watch_leader(self, worker: Worker, copying: trio.CancelScope) -> None:
+        """Cancel `copying` once the leader has restarted. Raise `TimeoutError` if it stops responding.
+
+        Neither need break the connection: a machine that loses power sends no FIN, and a firewall may drop everything.
+        """
+        metadata = self._manager.metadata
+
+        def has_restarted() -> bool:
+            current = metadata.brokers.get(self.leader)
+            return current is not None and current.worker.incarnation != worker.incarnation
+
+        waited_s = 0.0
+        while not await metadata.until(has_restarted, RESPONSE_TIMEOUT_S - waited_s):
+            waited_s = trio.current_time() - self._waiting_since_s if self._session.awaits_response else 0.0
+            if waited_s >= RESPONSE_TIMEOUT_S:
+                raise TimeoutError(f"broker {self.leader} has not responded for {waited_s:.0f} s")
+        copying.cancel()
+
     def _receive(self, connected: TcpSocket) -> list[FetchResponse]:
         try:
             count = connected.recv_into(self._connection.space())
@@ -215,6 +236,7 @@ class ReplicaFetcher:
             return []
         if not count:
             raise ConnectionResetError(f"broker {self.leader} closed the connection")
+        self._waiting_since_s = trio.current_time()
         return self._connection.received(count)
 
     async def _ask_for_changes(self) -> None:
@@ -254,6 +276,8 @@ class ReplicaFetcher:
         elif is_idle and not named:
             lag_ms = next(iter(self._replicas.values())).partition.settings.replica_lag_time_max_ms
             request.max_wait_ms = max(MAX_WAIT_MS, min(IDLE_WAIT_MS, int(lag_ms * IDLE_WAIT_SHARE)))
+        if not self._session.awaits_response:
+            self._waiting_since_s = trio.current_time()
         self._session.ask(request, named)
         # A request is at most 40 KB, and the leader reads it before it answers: it always fits the socket's buffer.
         frame = self._connection.request(FETCH, request)

@@ -1,6 +1,7 @@
 """A follower's replica fetcher, against a leader that the test plays."""
 
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
 
@@ -99,6 +100,27 @@ async def test_a_death_is_noticed_before_the_task_that_reads_the_connection_runs
     connections[0].socket.close()
     replicas.notice_deaths()
     assert replicas.metadata.unreachable == {2}
+
+
+@pytest.mark.parametrize("cause", ["timeout", "restart"])
+async def test_the_fetcher_replaces_a_silent_connection(follow, monkeypatch: pytest.MonkeyPatch, cause: str) -> None:
+    if cause == "timeout":
+        monkeypatch.setattr("brokerdemo.broker.replica_fetcher.RESPONSE_TIMEOUT_S", 0.05, raising=False)
+    connections: list[trio.SocketStream] = []
+    asked, asked_again = trio.Event(), trio.Event()
+
+    async def leader(request: FetchRequest) -> FetchResponse | None:
+        if not request.topics:
+            return rejection(request)
+        (asked if len(connections) == 1 else asked_again).set()
+        return None
+
+    metadata = (await follow(leader, 1, connections)).metadata
+    await asked.wait()
+    if cause == "restart":
+        metadata.put_broker(2, LiveBroker(20, replace(metadata.brokers[2].worker, incarnation="another")))
+    with trio.fail_after(20):
+        await asked_again.wait()
 
 
 async def test_a_follower_counts_what_came_before_a_damaged_batch(follow) -> None:
