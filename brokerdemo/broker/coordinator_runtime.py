@@ -85,6 +85,8 @@ class StateLog(Generic[State]):
 
         The log may end with records that the previous leader never committed. Acting on them before every in-sync
         replica has them would be unsafe, because the next coordinator might not see them.
+
+        An unreadable log counts as a disk failure, which stops the broker, so that another replica can take over.
         """
         log = self._replica.log
         offset, end = log.log_start_offset, log.log_end_offset
@@ -96,9 +98,10 @@ class StateLog(Generic[State]):
                     self.state.read_batch(header, batch)
                     offset = header.last_offset + 1
                 await trio.lowlevel.checkpoint()
-        except KafkaError as error:
+        except (KafkaError, OSError) as error:
             fields = {"topic": self._replica.topic, "partition": self._replica.number}
             self._replicas.channel.log("error", "coordinator_not_loaded", **fields, reason=str(error))
+            log.files.disk_failed(f"the log {log.directory} cannot be read: {error}")
             return False
         await self._all_committed.wait()
         return not self.closed

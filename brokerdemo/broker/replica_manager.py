@@ -150,6 +150,8 @@ class ReplicaManager:
                 log = PartitionLog.open(self.data_dir, topic, number, topic_id, settings)
         except (KafkaError, OSError) as error:
             self.channel.log("error", "log_unusable", topic=topic, partition=number, reason=str(error))
+            if isinstance(error, OSError) or error.code is not ErrorCode.INCONSISTENT_TOPIC_ID:
+                self.disk_failed(str(error))  # this broker may be the leader, and only its exit gets another elected
             return None
         log.files.disk_failed = self.disk_failed
         if log.cut_bytes:
