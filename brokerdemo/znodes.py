@@ -3,6 +3,7 @@
     /master                                 ephemeral: the controller
     /master_epoch                           the controller epoch
     /workers/<id>                           ephemeral: a registered broker; its czxid is the broker epoch
+    /topics                                 its data version counts the deleted topics
     /topics/<topic>                         the replicas of each partition
     /topics/<topic>/partitions/<p>/state    leader, leader epoch and ISR
     /config/cluster                         settings; also /config/brokers/<id>, topics/<topic> and groups/<group>

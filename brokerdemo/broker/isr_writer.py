@@ -4,12 +4,15 @@
   replica then decides what to write next (`replication.partition.WriteStatus`).
 * A write also checks the version of the topic's znode. Otherwise a leader that has not yet seen a reassignment finish
   could add a broker that has already deleted its log.
+* And it checks the version of /topics, which counts the deleted topics. The versions of a recreated topic start at 0
+  again, so a delayed write could otherwise replace one of its states.
 * Changes that arise together share a multi. If it is rejected, none was applied, and each is written on its own.
 
 Kafka counterpart: ZkIsrManager, AlterPartitionManager.
 """
 
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
@@ -32,11 +35,11 @@ MULTIS_IN_FLIGHT = 16
 
 
 class _Write(NamedTuple):
-    """An ISR change or log end report, as the two operations that it needs in a multi."""
+    """An ISR change or log end report, with the operations that it needs in a multi."""
 
     replica: Replica
     change: IsrChange
-    check: "coordination.Check"
+    checks: tuple["coordination.Check", ...]
     set: "coordination.Set"
 
 
@@ -47,6 +50,21 @@ def _in_multis(writes: list[_Write]) -> Iterator[list[_Write]]:
         if size_bytes >= MULTI_BYTES or end == len(writes):
             yield writes[start:end]
             start, size_bytes = end, 0
+
+
+async def _existing_topics(zk: "coordination.Client", writes: list[_Write]) -> set[bytes]:
+    """Return the ids of those topics of the writes that still exist. Read one partition state of each to find out."""
+    existing: set[bytes] = set()
+
+    async def read(write: _Write) -> None:
+        with suppress(coordination.NoNodeError, znodes.ZnodeValueError):
+            value, _ = await zk.get(write.set.path)
+            if PartitionState.decode(value, write.set.path).topic_id == write.change.state.topic_id:
+                existing.add(write.replica.topic_id)
+
+    one_per_topic = {write.replica.topic_id: write for write in writes}
+    await side_by_side([partial(read, write) for write in one_per_topic.values()])
+    return existing
 
 
 class IsrWriter:
@@ -81,14 +99,25 @@ class IsrWriter:
             self._nursery.start_soon(self._write_queued, self._zk)
         check = coordination.Check(znodes.topic_path(replica.topic), topic.version)
         write = coordination.Set(znodes.state_path(*replica.where), change.state.encode(), change.version)
-        self._queued.append(_Write(replica, change, check, write))
+        self._queued.append(_Write(replica, change, (check,), write))
 
     async def _write_queued(self, zk: "coordination.Client") -> None:
         writes, self._queued = self._queued, []
-        await side_by_side([partial(self._write, zk, multi) for multi in _in_multis(writes)])
+        # In this order, the reads show that each topic existed after /topics had reached this version.
+        topics = await zk.exists(znodes.TOPICS)
+        existing = await _existing_topics(zk, writes)
+        guarded: list[_Write] = []
+        async with trio.open_nursery() as nursery:
+            for write in writes:
+                if topics is not None and write.replica.topic_id in existing:
+                    no_deletion = coordination.Check(znodes.TOPICS, topics.version)
+                    guarded.append(write._replace(checks=(*write.checks, no_deletion)))
+                else:
+                    nursery.start_soon(self._recheck, zk, write)
+            await side_by_side([partial(self._write, zk, multi) for multi in _in_multis(guarded)])
 
     async def _write(self, zk: "coordination.Client", writes: list[_Write]) -> None:
-        checks = list(dict.fromkeys(write.check for write in writes))
+        checks = list(dict.fromkeys(check for write in writes for check in write.checks))
         try:
             async with self._in_flight:
                 await zk.multi([*checks, *(write.set for write in writes)])
@@ -122,17 +151,12 @@ class IsrWriter:
         replica, path = write.replica, write.set.path
         replica.partition.isr_not_written(write.change)
         metadata = self._manager.metadata
-        while True:
-            await zk.wait_for(coordination.ConnectionState.CONNECTED)
-            try:
-                topic_stat = await zk.exists(znodes.topic_path(replica.topic))
-                value, stat = await zk.get(path)
-                state = PartitionState.decode(value, path)
-                break
-            except OUTCOME_UNKNOWN:
-                continue
-            except (coordination.NoNodeError, znodes.ZnodeValueError):
-                return
+        try:
+            topic_stat = await zk.exists(znodes.topic_path(replica.topic))
+            value, stat = await zk.get(path)
+            state = PartitionState.decode(value, path)
+        except (coordination.NoNodeError, znodes.ZnodeValueError):
+            return
 
         def is_read() -> bool:
             topic = metadata.topics.get(replica.topic)

@@ -293,6 +293,7 @@ class Controller:
                 if topic.partitions_node:
                     last.append(Delete(znodes.partitions_path(name)))
                 last.append(Delete(znodes.topic_path(name), topic.version))
+                last.append(Set(znodes.TOPICS, b"", ANY_VERSION))  # fails the ISR writes that are still on their way
             if name in view.topic_configs:
                 last.append(Delete(znodes.topic_config_path(name)))
             last.append(Delete(znodes.delete_topic_path(name)))

@@ -65,5 +65,5 @@ async def test_a_restarted_broker_joins_many_isrs_with_few_multis(
     await cluster.up(2)
     for partition in range(PARTITIONS):
         await cluster.becomes("t", partition, lambda state: len(state.isr) == 2)
-    assert sizes[0] > 2
+    assert sizes[0] > 3, "two checks and more than one state"
     assert has_conflict or len(sizes) < 10
