@@ -319,9 +319,12 @@ class ControllerContext:
             match operation:
                 case Set(path, value, _) | Create(path, value) if where := znodes.partition_of_state_path(path):
                     name, partition = where
-                    version = result.version if isinstance(result, coordination.Stat) else 0
-                    self._topics[name].states[partition] = (PartitionState.decode(value, path), version)
-                    if isinstance(operation, Create):
+                    state = PartitionState.decode(value, path)
+                    if isinstance(result, coordination.Stat):
+                        # The metadata watch may already have delivered the leader's next write.
+                        self.state_read(name, partition, state, result.version)
+                    else:
+                        self._topics[name].states[partition] = (state, 0)
                         created.setdefault(name, set()).add(partition)
                 case Set(path, value, _) if path.startswith(f"{znodes.TOPICS}/") and isinstance(
                     result, coordination.Stat

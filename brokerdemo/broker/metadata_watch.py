@@ -21,7 +21,6 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.controller_context import in_batches
 from brokerdemo.broker.event_channel import Channel
-from brokerdemo.broker.membership import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata_cache import LiveBroker, MetadataCache, topic_id_bytes
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.znodes import Master, PartitionState, Topic, Worker, ZnodeValueError
@@ -63,6 +62,9 @@ class MetadataWatch:
         self._state_changed = trio.Event()
         self._unread: set[tuple[str, int | None]] = {(znodes.WORKERS, None), (znodes.TOPICS, None)}
         """Still to be read in this session: the lists of brokers and topics, each topic, and each partition state."""
+        self._listed: set[int] = set()
+        """The ids under /workers, as last read."""
+        self._worker_mzxids: dict[int, int] = {}
         self._changes_seen = 0
         """The number of broker arrivals and departures seen, for comparison with the cversion of /workers."""
 
@@ -132,7 +134,8 @@ class MetadataWatch:
                         self._rejected(error)
                         self._was_read(name)
                         continue
-                    if before is not UNREAD and topic.topic_id != before.topic_id:  # deleted and created again
+                    cached = self._cache.topics.get(name)  # perhaps from an earlier session
+                    if cached is not None and cached.topic_id != topic_id_bytes(topic.topic_id):  # it was recreated
                         _cancel_all(watches)
                         await self._forget(name)
                         before = UNREAD
@@ -258,16 +261,15 @@ class MetadataWatch:
     # --- brokers
 
     async def _watch_brokers(self) -> None:
-        seen: set[int] = set()
         look = trio.CancelScope()
         async with trio.open_nursery() as nursery, self._zk.watch_children(znodes.WORKERS) as changes:
             async for names in changes:
                 present = {broker for name in names or () if (broker := znodes.parse_id(name)) is not None}
                 for broker_id in self._cache.brokers.keys() - present:
                     self._cache.remove_broker(broker_id)
-                nursery.start_soon(self._read_brokers, present - seen)
-                self._changes_seen += len(present ^ seen)
-                seen = present
+                nursery.start_soon(self._read_brokers, present - self._listed)
+                self._changes_seen += len(present ^ self._listed)
+                self._listed = present
                 look.cancel()  # when many brokers start together, one check after the last is enough
                 look = trio.CancelScope()
                 nursery.start_soon(self._recheck, present, look)
@@ -291,22 +293,21 @@ class MetadataWatch:
 
     async def _read_broker(self, broker_id: int) -> None:
         path = znodes.worker_path(broker_id)
-        while True:
-            try:
-                value, stat = await self._zk.get(path)
-                self._cache.put_broker(broker_id, LiveBroker(stat.czxid, Worker.decode(value, path)))
-            except OUTCOME_UNKNOWN:
-                # The watch does not fire after a reconnect, so retry here.
-                await self._zk.wait_for(coordination.ConnectionState.CONNECTED)
-                continue
-            except coordination.NoNodeError:
-                return  # the watch reports the deletion
-            except ZnodeValueError as error:
-                self._rejected(error)
-                return
-            if broker_id != self._replicas.broker_id:
-                self._replicas.stay_connected(broker_id)
+        try:
+            value, stat = await self._zk.get(path)
+            worker = Worker.decode(value, path)
+        except coordination.NoNodeError:
+            return  # the watch reports the deletion
+        except ZnodeValueError as error:
+            self._rejected(error)
             return
+        # Tasks whose replies arrive together run in any order, so another may have seen a later state already.
+        if broker_id not in self._listed or stat.mzxid < self._worker_mzxids.get(broker_id, 0):
+            return
+        self._worker_mzxids[broker_id] = stat.mzxid
+        self._cache.put_broker(broker_id, LiveBroker(stat.czxid, worker))
+        if broker_id != self._replicas.broker_id:
+            self._replicas.stay_connected(broker_id)
 
     async def _watch_joined(self) -> None:
         async with self._zk.watch_children(znodes.DATA_DIRECTORIES) as changes:

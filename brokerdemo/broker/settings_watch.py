@@ -131,7 +131,10 @@ class ConfigWatch:
                     nursery.start_soon(self._watch, scope, znode, watches[znode])
                 for znode in watches.keys() - present:
                     watches.pop(znode).cancel()
-                    await self._withdraw(znode)
+                # This includes the znodes that were deleted between two sessions.
+                for znode in [path for path in self._live.znodes if path.startswith(f"{parent}/")]:
+                    if znode not in present:
+                        await self._withdraw(znode)
 
     async def _watch(self, scope: str, znode: str, cancel: trio.CancelScope) -> None:
         with cancel:

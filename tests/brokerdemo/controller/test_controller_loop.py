@@ -16,6 +16,7 @@ from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.fence import Fence
 from brokerdemo.broker.metadata_cache import MetadataCache
 from brokerdemo.broker.settings_watch import LiveSettings
+from brokerdemo.controller.model import Set
 from brokerdemo.settings.definitions import SETTINGS
 from brokerdemo.settings.model import CLUSTER, Value
 from brokerdemo.znodes import Config, MasterEpoch, Topic, TopicRequest, Worker
@@ -250,6 +251,20 @@ def test_a_slow_read_of_a_topic_does_not_replace_a_newer_state() -> None:
         for _ in ("not cached yet", "cached"):
             await context.read_topics(["t"])
             assert context.view.topics["t"].states[0][1] == cluster.server.nodes[path][1].version
+
+    simulate(story)
+
+
+def test_the_reply_to_an_own_write_does_not_replace_a_newer_state() -> None:
+    async def story(cluster: Cluster) -> None:
+        client, path = cluster.server.client(), znodes.state_path("t", 0)
+        context = ControllerContext(client, print, lambda _: range(6))
+        await context.read_topics(["t"])
+        state, version = context.view.topics["t"].states[0]
+        results = await client.multi([coordination.Set(path, state.encode(), version)])
+        context.state_read("t", 0, state, version + 2)
+        context.wrote([Set(path, state.encode(), version)], results)
+        assert context.view.topics["t"].states[0] == (state, version + 2)
 
     simulate(story)
 
