@@ -24,6 +24,8 @@ from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.frames import Chunk
 from brokerdemo.kafka.server_connection import Answer, Event, Request, ServerConnection, Violation
 from brokerdemo.storage.segment import LogSlice
+from coordination.errors import SessionExpiredError
+from coordination.exception_groups import first_leaf
 from coordination.faults.sockets import TcpSocket, network
 
 # Reading from a client pauses while it has more than this many pending responses.
@@ -251,25 +253,28 @@ class Connection:
                 self._call_handler(request, pending)
             else:
                 serve(self._apis, request, pending, partial(self._call_handler, request, pending))
-        except Exception:
-            self._failed(request)
+        except Exception as error:
+            self._failed(request, error)
 
     def _call_handler(self, request: Request, pending: PendingResponse) -> None:
         try:
             later = HANDLERS[request.api](self._apis, request, pending)
             if later is not None:
                 self._nursery.start_soon(self._answer_later, request, later)
-        except Exception:
-            self._failed(request)
+        except Exception as error:
+            self._failed(request, error)
 
     async def _answer_later(self, request: Request, later: Any) -> None:
         try:
             await later
-        except Exception:
-            self._failed(request)
+        except Exception as error:
+            self._failed(request, error)
 
-    def _failed(self, request: Request) -> None:
-        """Log an unexpected exception from a handler, and close only this connection."""
+    def _failed(self, request: Request, error: Exception) -> None:
+        """Close only this connection after a handler has raised an exception. Log it if it is unexpected."""
+        if isinstance(first_leaf(error), SessionExpiredError):
+            self.end("this broker's session expired during the request")  # the client will try another broker
+            return
         self._apis.channel.log("error", "request_failed", request=str(request.api), traceback=traceback.format_exc())
         self.end()
 
