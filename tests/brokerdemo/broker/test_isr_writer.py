@@ -10,12 +10,21 @@ from brokerdemo.replication.partition import IsrChange
 from tests.brokerdemo.broker.conftest import Cluster
 
 
+async def recreate(cluster: Cluster) -> None:
+    since = len(cluster.events.heard)
+    await cluster.zk.create(znodes.delete_topic_path("t"))
+    await cluster.events.first(since, event="topic_deleted")
+    await cluster.topic("t", (2,))
+
+
 @pytest.mark.parametrize("delayed_call", ["exists", "multi"])
 async def test_a_delayed_write_does_not_match_a_recreated_topic(cluster: Cluster, monkeypatch, delayed_call) -> None:
     await cluster.up(1)
     await cluster.up(2)  # not the controller
     await cluster.topic("t", (2,))
+    await recreate(cluster)  # from now on, each new topic has the same versions
     manager = cluster.brokers[2].broker.replicas
+    await manager.metadata.until(lambda: manager.metadata.topics["t"].version == 1, 20)
     replica, writer = manager.replicas["t", 0], manager.isr_writer
     call, is_delayed, is_recreated = getattr(writer._zk, delayed_call), trio.Event(), trio.Event()
 
@@ -31,9 +40,7 @@ async def test_a_delayed_write_does_not_match_a_recreated_topic(cluster: Cluster
     monkeypatch.setattr(type(replica.partition), "isr_written", lambda *_: answered.set())
     writer.write(replica, IsrChange(replace(replica.partition.state, leader_epoch=99), 0))
     await is_delayed.wait()
-    await cluster.zk.create(znodes.delete_topic_path("t"))
-    await cluster.events.first(event="topic_deleted")
-    await cluster.topic("t", (2,))
+    await recreate(cluster)
     recreated = await cluster.state("t", 0)
     is_recreated.set()
     await answered.wait()
