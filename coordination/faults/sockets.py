@@ -419,6 +419,8 @@ class TcpStream(trio.abc.Stream):
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         while True:
+            if self._connection.fileno() < 0:
+                raise trio.ClosedResourceError
             await trio.lowlevel.wait_readable(self._connection)
             try:
                 return self._connection.recv(max_bytes or RECEIVE_BYTES)

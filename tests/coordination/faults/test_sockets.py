@@ -178,3 +178,10 @@ async def test_a_client_closes_its_connection_while_the_link_heals(link: Link) -
     with trio.fail_after(5):
         await trio.to_thread.run_sync(connection.close, abandon_on_cancel=True)
     assert connection.fileno() == -1
+
+
+async def test_receiving_from_a_closed_stream_raises_the_error_of_trio_streams() -> None:
+    stream = TcpStream(TcpSocket())
+    await stream.aclose()
+    with pytest.raises(trio.ClosedResourceError):
+        await stream.receive_some()
