@@ -1,6 +1,7 @@
 # brokerdemo: `make up` and `make test` need Python >= 3.11 and make, nothing else.
 PYTHON ?= python3
 N ?= 5
+SEEDS ?= 1-200
 # The number of pytest workers: two more than there are cores, because many tests wait for subprocesses. Each worker
 # collects all tests, so more than eight do not pay off.
 WORKERS ?= $(shell $(PYTHON) -c 'import os; print(min(8, (os.cpu_count() or 1) + 2))')
@@ -15,7 +16,7 @@ COMPILE := $(BIN)/python -m compileall -q brokerdemo coordination
 # Let pytest cache the bytecode of the tests. Otherwise every worker would compile every file.
 PYTEST := env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest
 
-.PHONY: up test test-long unit check format examples bench reference pictures peers dist clean
+.PHONY: up test test-long simulate unit check format examples bench reference pictures peers dist clean
 
 up: $(PRODUCT)  ## run five brokers in the foreground; Ctrl-C stops them
 	@$(COMPILE)
@@ -29,6 +30,10 @@ test: $(STAMP)  ## run the whole suite: unit tests, real processes, and then the
 test-long: $(STAMP)  ## run the checks that are too slow for every commit
 	@$(COMPILE)
 	$(PYTEST) -m long -o faulthandler_timeout=0 tests/
+
+simulate: $(STAMP)  ## run the real brokers in a deterministic simulation, once for each of the SEEDS
+	@$(COMPILE)
+	@$(BIN)/python -m tests.simulation $(SEEDS)
 
 unit: $(STAMP)  ## test the sans-IO cores only, without their long simulations
 	$(PYTEST) -n $(WORKERS) --dist worksteal -k 'not simulation and not histories' \

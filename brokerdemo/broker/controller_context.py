@@ -92,7 +92,7 @@ class ControllerContext:
         await side_by_side(reads if urgent else [*reads, self._read_moves, self._read_elections, self._read_stopping])
         if self._states_requested > SINGLE_READS_MAX:
             await self.read_workers()  # the states took long, and brokers that start together have registered meanwhile
-        await self.read_topics(self.view.deletions & self._topics.keys())
+        await self.read_topics(sorted(self.view.deletions & self._topics.keys()))
 
     async def read_after_rejection(self, operations: Sequence[Operation]) -> None:
         """Refresh the cache after a multi was rejected.
@@ -151,7 +151,7 @@ class ControllerContext:
                 self._read_stopping,
             ]
         )
-        await self.read_topics(self.view.deletions & self._topics.keys())
+        await self.read_topics(sorted(self.view.deletions & self._topics.keys()))
 
     async def _read_deletions(self) -> None:
         names = await self._children(znodes.DELETE_TOPICS)

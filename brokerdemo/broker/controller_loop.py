@@ -143,7 +143,7 @@ class ControllerLoop:
         async with self._zk.watch_children(znodes.WORKERS) as changes:
             async for names in changes:
                 self._read_soon(context.read_workers)
-                for name in set(names or ()) - watched:
+                for name in sorted(set(names or ()) - watched):
                     watched.add(name)
                     nursery.start_soon(self._watch_worker, name, context)
 
@@ -159,7 +159,7 @@ class ControllerLoop:
         async with trio.open_nursery() as nursery, self._zk.watch_children(znodes.TOPICS) as changes:
             async for names in changes:
                 present = set(names or ())
-                for name in present - scopes.keys():
+                for name in sorted(present - scopes.keys()):
                     scopes[name] = trio.CancelScope()
                     nursery.start_soon(self._watch_topic, name, scopes[name], context)
                 for name in scopes.keys() - present:
@@ -223,7 +223,7 @@ class ControllerLoop:
             topics, self._unread_topics = self._unread_topics, set()
             for read in reads:
                 await read()
-            await context.read_topics(topics)
+            await context.read_topics(sorted(topics))
 
     async def _write_plans(
         self, controller: Controller, context: ControllerContext, *, is_watching: bool = True

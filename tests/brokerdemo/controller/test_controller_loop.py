@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 import trio
-from trio.testing import MockClock
 
 import coordination
 from brokerdemo import znodes
@@ -21,6 +20,7 @@ from brokerdemo.settings.definitions import SETTINGS
 from brokerdemo.settings.model import CLUSTER, Value
 from brokerdemo.znodes import Config, MasterEpoch, Topic, TopicRequest, Worker
 from tests.brokerdemo.histories import seeds
+from tests.simulation.system.trio_process import run_with_seed
 
 from .simulated_zookeeper import SimulatedClient, SimulatedZooKeeper
 
@@ -106,7 +106,7 @@ def simulate(story: Callable[[Cluster], Any], *, seed: int = 0, lost_answers: fl
             await story(cluster)
             nursery.cancel_scope.cancel()
 
-    trio.run(main, clock=MockClock(autojump_threshold=0))
+    run_with_seed(seed, main)
 
 
 def test_replicas_move_when_their_delay_is_over_whoever_dies_second() -> None:

@@ -1,19 +1,24 @@
 """After any mix of faults and administrative operations, a simulated cluster finishes its work and goes quiet."""
 
+import os
 import random
+import subprocess
+import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
+from pathlib import Path
 
 import pytest
 import trio
-from trio.testing import MockClock
 
 from brokerdemo import znodes
 from brokerdemo.errors import ClusterError
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.kafka.errors import KafkaError
 from tests.brokerdemo.histories import seeds
+from tests.simulation.system.trio_process import run_with_seed
 
 from .simulated_administration import AdministeredCluster, CheckedZooKeeper
 
@@ -21,6 +26,7 @@ ACTIONS = """
 kill_a_broker kill_a_broker pause_a_broker pause_coordination add restart_one restart_all drain change_a_setting
 create_by_command create_automatically create_internal_topic delete add_partitions reassign
 """.split()  # noqa: SIM905
+ROOT = Path(__file__).parents[3]
 SETTLE_S = 60
 QUIET_S = 600
 
@@ -84,12 +90,25 @@ async def history(seed: int) -> None:
         for broker in cluster.members:
             cluster.start(broker)
         await check_convergence(cluster)
+        print(*(f"{event['at_s']} {event['source']} {event['event']}" for event in cluster.events), sep="\n")
         nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("seed", seeds(10))
 def test_the_cluster_converges(seed: int) -> None:
-    trio.run(history, seed, clock=MockClock(autojump_threshold=0))
+    run_with_seed(seed, partial(history, seed))
+
+
+def test_a_history_replays_in_another_process() -> None:
+    program = f"from {__name__} import *; test_the_cluster_converges(1); test_the_cluster_converges(2)"
+    histories = set()
+    for hash_seed in ("1", "2"):
+        environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
+        run = subprocess.run(
+            [sys.executable, "-c", program], cwd=ROOT, env=environment, capture_output=True, check=True
+        )
+        histories.add(run.stdout)
+    assert len(histories) == 1
 
 
 @pytest.mark.long

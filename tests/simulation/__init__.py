@@ -1,0 +1,21 @@
+"""A deterministic simulation of a whole cluster in one process: real brokers, simulated time, network and faults.
+
+    make simulate SEEDS=1-200
+    python -m tests.simulation 17 --verbose
+
+A seed decides every parameter, fault, delay and scheduling decision, so a history replays exactly. `history.py` is the
+place to start reading.
+
+    system/                  what the operating system provides: clock, processes, threads, TCP and disks
+    cluster.py               starts `Broker.run`, unchanged, in simulated processes
+    coordination_server.py   runs the coordination server's real request pipeline
+    parameters.py            the sizes, limits and timeouts of a seed
+    clients/                 producers, group members and a transactional service
+    faults.py, moments.py    the faults, and the moments at which they are aimed
+    operations.py            what an operator does meanwhile
+    checks/                  the invariants of every step, and the checks at the end
+    breakages.py             bugs that the simulation must find, as a test of the simulation itself
+
+Not simulated: the supervisor, the server's own loop and log files, ensembles, TLS and request faults. A process is
+paused or killed between two turns of its event loop, never within one.
+"""

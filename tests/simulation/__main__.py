@@ -1,0 +1,151 @@
+"""Runs seeds on all cores, each in a forked child, and prints one line for each. Exits with 1 if a seed fails."""
+
+import argparse
+import gc
+import io
+import os
+import resource
+import signal
+import sys
+import tempfile
+import traceback
+from collections.abc import Iterator
+from pathlib import Path
+from types import FrameType
+
+from .breakages import BREAKAGES
+from .system import seams
+from .system.kernel import START_S, kernel
+
+LAST_EVENTS = 40
+# A history takes a few seconds. This limit only ends one in which a process loops without yielding, or spins.
+CPU_LIMIT_S = 40
+
+
+def parse_seeds(text: str) -> list[int]:
+    seeds = []
+    for part in text.split(","):
+        first, _, last = part.partition("-")
+        if not first.isdecimal() or not (last or first).isdecimal() or int(last or first) < int(first):
+            raise argparse.ArgumentTypeError(f"{part!r} is neither a seed nor a range of seeds, such as 1-200")
+        seeds += range(int(first), int(last or first) + 1)
+    return seeds
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
+    parser.add_argument("seeds", type=parse_seeds, help="for example 17, 1-200 or 3,5,10-20")
+    parser.add_argument("--verbose", action="store_true", help="print every event")
+    parser.add_argument("--first", action="store_true", help="stop at the first seed that fails")
+    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="how many seeds run at once")
+    parser.add_argument("--breakage", choices=BREAKAGES, help="run with a known bug, to test the simulation")
+    return parser.parse_args()
+
+
+def compile_codecs() -> None:
+    """Generate the codecs of the Kafka messages now, so that not every child has to."""
+    from brokerdemo.broker.connection import HANDLERS
+    from brokerdemo.kafka.message_codec import reader, writer
+
+    for api in HANDLERS:
+        for compiler in (reader, writer):
+            for message in (api.request, api.response):
+                compiler(message, api.last_version, api.flexible(api.last_version))
+
+
+def report_of(seed: int, options: argparse.Namespace) -> str:
+    """Describe the history that has just run."""
+    lines = list(kernel.trace) if options.verbose else []
+    summary = f"trace={kernel.checksum:08x} events={len(kernel.trace)} seconds={kernel.now - START_S:.1f}"
+    if not kernel.failure:
+        return "\n".join([*lines, f"seed {seed} ok {summary}"])
+    reason, *details = kernel.failure.splitlines()
+    lines.append(f"seed {seed} FAILED {summary}: {reason}")
+    if not options.verbose:
+        details += ["last events:", *kernel.trace[-LAST_EVENTS:]]
+    breakage = f" --breakage {options.breakage}" if options.breakage else ""
+    details.append(f"replay: {os.path.relpath(sys.executable)} -m tests.simulation {seed}{breakage} --verbose")
+    return "\n".join([*lines, *(f"    {line}" for line in details)])
+
+
+def run_in_child(seed: int, report: Path, options: argparse.Namespace) -> None:
+    """Run one seed, write its report and exit, without running the finalizers of the simulated processes."""
+    from .history import simulate
+
+    def finish() -> None:
+        report.write_text(report_of(seed, options))
+        os._exit(1 if kernel.failure else 0)
+
+    def give_up(_signal: int, frame: FrameType | None) -> None:
+        kernel.fail(f"no end after {CPU_LIMIT_S} s of CPU time\n{''.join(traceback.format_stack(frame))}")
+        finish()
+
+    sys.stderr = io.StringIO()  # a broker that gives up also prints its reason, which the trace has already
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    signal.signal(signal.SIGPROF, give_up)
+    signal.setitimer(signal.ITIMER_PROF, CPU_LIMIT_S)
+    try:
+        simulate(seed, report.parent)
+    except BaseException:
+        kernel.fail(f"the simulation crashed\n{traceback.format_exc()}")
+    finally:
+        finish()
+
+
+def run_all(options: argparse.Namespace) -> Iterator[tuple[bool, str]]:
+    """Yield whether each seed has passed, and its report, in the order of the seeds."""
+    memory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+    unstarted = list(enumerate(options.seeds))[::-1]
+    running: dict[int, tuple[int, tempfile.TemporaryDirectory[str]]] = {}
+    results: dict[int, tuple[bool, str]] = {}
+    try:
+        for position in range(len(options.seeds)):
+            while position not in results:
+                while unstarted and len(running) < max(1, options.jobs):
+                    index, seed = unstarted.pop()
+                    directory = tempfile.TemporaryDirectory(prefix="simulation-", dir=memory)
+                    if (pid := os.fork()) == 0:
+                        run_in_child(seed, Path(directory.name, "report"), options)
+                    running[pid] = index, directory
+                pid, status = os.wait()
+                index, directory = running.pop(pid)
+                with directory:
+                    report = Path(directory.name, "report")
+                    died = f"seed {options.seeds[index]} FAILED: its process ended with the status {status}"
+                    results[index] = status == 0, report.read_text() if report.exists() else died
+            yield results.pop(position)
+    finally:
+        for pid, (_, directory) in running.items():
+            os.kill(pid, signal.SIGKILL)
+            os.waitpid(pid, 0)
+            directory.cleanup()
+
+
+def main() -> int:
+    options = parse_options()
+    if os.environ.get("PYTHONHASHSEED") != "0":  # the hashes of strings decide the order of sets
+        os.execve(sys.executable, sys.orig_argv, {**os.environ, "PYTHONHASHSEED": "0"})
+    gc.disable()  # a collection would finalize objects at moments that depend on more than the seed
+    _, open_files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(10_000, open_files_max % (1 << 63)), open_files_max))
+    if options.breakage:
+        BREAKAGES[options.breakage].install()
+    seams.install()
+    from . import history  # noqa: F401 - once for all children
+
+    compile_codecs()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the children are ended too
+    failures = 0
+    for has_passed, report in run_all(options):
+        print(report, flush=True)
+        failures += not has_passed
+        if failures and options.first:
+            break
+    if failures:
+        print(f"{failures} of {len(options.seeds)} seeds failed" if not options.first else "stopped", file=sys.stderr)
+    return 1 if failures else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,94 @@
+"""What the cluster must achieve by itself once the faults have stopped. Each function yields what is still missing."""
+
+from collections.abc import Iterator
+
+from brokerdemo import znodes
+from brokerdemo.broker.metadata_cache import topic_id_bytes
+from brokerdemo.broker.replica import Replica
+from brokerdemo.replication.partition import Role
+from tests.simulation.cluster import BrokerProcess, Cluster
+from tests.simulation.stored_state import StoredPartition
+
+REQUEST_PARENTS = (znodes.DELETE_TOPICS, znodes.DRAINING, znodes.STOPPING, znodes.LOST_BROKERS)
+
+
+def replicas_of(cluster: Cluster, partition: StoredPartition) -> dict[int, Replica]:
+    """Return the replicas that the brokers have of a partition, by broker id."""
+    brokers = cluster.brokers.values()
+    return {broker.id: replica for broker in brokers for replica in broker.replicas if replica.key == partition.key}
+
+
+def problems_of_znodes(cluster: Cluster) -> Iterator[str]:
+    """Yield what keeps the stored state from being that of a healthy cluster with no operation in progress."""
+    stored = cluster.stored
+    if stored.broker_epochs.keys() != cluster.brokers.keys():
+        yield f"the brokers {sorted(stored.broker_epochs)} are registered, instead of {sorted(cluster.brokers)}"
+    if stored.master is None:
+        yield "there is no controller"
+    for parent in REQUEST_PARENTS:
+        for child in stored.children(parent):
+            yield f"{parent}/{child} still exists"
+    for name, topic in stored.topics.items():
+        if not topic.partitions:
+            yield f"topic {name} has no partitions"
+    for partition in stored.partitions.values():
+        state, assignment = partition.state, partition.assignment
+        if state is None or state.leader == znodes.NO_LEADER:
+            yield f"{partition} has no leader: {state}"
+        elif state.broker_epochs != {replica: stored.broker_epochs.get(replica) for replica in assignment.replicas}:
+            yield f"{partition} has the ISR {dict(state.broker_epochs)} and the replicas {assignment.replicas}"
+        elif assignment.moving:
+            yield f"{partition} is still being reassigned: {assignment}"
+        elif state.leader != assignment.replicas[0]:
+            yield f"{partition} is not led by its preferred replica"
+
+
+def problems_of_brokers(cluster: Cluster) -> Iterator[str]:
+    """Yield the ways in which a broker's view of the cluster differs from the znodes."""
+    for broker in cluster.brokers.values():
+        for problem in _problems_of_broker(cluster, broker):
+            yield f"{broker.name} {problem}"
+
+
+def _problems_of_broker(cluster: Cluster, broker: BrokerProcess) -> Iterator[str]:
+    stored, cache = cluster.stored, broker.broker.metadata
+    if not broker.is_alive or not cache.complete or broker.broker._fence.fenced:
+        yield "does not serve"
+        return
+    if cache.epochs != stored.broker_epochs:
+        yield f"lists the brokers {cache.epochs} instead of {stored.broker_epochs}"
+    if cache.unreachable & cache.epochs.keys():
+        yield f"considers the brokers {cache.unreachable} unreachable"
+    if stored.master is not None and cache.controller != stored.master.broker:
+        yield f"takes broker {cache.controller} for the controller"
+    topic_ids = {name: topic_id_bytes(topic.topic_id) for name, topic in stored.topics.items()}
+    if {name: topic.topic_id for name, topic in cache.topics.items()} != topic_ids:
+        yield "has not noticed that a topic was created or deleted"
+    configs = [znodes.CONFIG_CLUSTER, *map(znodes.topic_config_path, stored.children(znodes.CONFIG_TOPICS))]
+    if broker.broker._live.answered != {path: stored.tree.nodes[path].mzxid for path in configs}:
+        yield f"applies the settings of {broker.broker._live.answered}, which are not the current ones"
+    replicas = {replica.key: replica for replica in broker.replicas}
+    for partition in stored.partitions.values():
+        cached = cache.partition(partition.topic, partition.key[1])
+        if cached is None or (cached.assignment, cached.state) != (partition.assignment, partition.state):
+            yield f"has cached {cached} for {partition}"
+        if broker.id in partition.assignment.replicas and partition.state is not None:
+            role = Role.LEADER if partition.state.leader == broker.id else Role.FOLLOWER
+            if (replica := replicas.pop(partition.key, None)) is None:
+                yield f"has no replica of {partition}"
+            elif (replica.partition.state, replica.partition.role) != (partition.state, role):
+                yield f"is the {replica.partition.role.value} of {partition} in {replica.partition.state}"
+    for replica in replicas.values():
+        yield f"keeps a replica of {replica.topic}/{replica.number} that is not assigned to it"
+
+
+def problems_of_logs(cluster: Cluster) -> Iterator[str]:
+    """Yield the replicas that lack records, or that have an open transaction. The clients must have stopped writing."""
+    for partition in cluster.stored.partitions.values():
+        replicas = replicas_of(cluster, partition)
+        end = max((replica.log.log_end_offset for replica in replicas.values()), default=0)
+        for broker_id, replica in replicas.items():
+            if replica.partition.high_watermark != end:
+                yield f"broker {broker_id} has committed {partition} up to {replica.partition.high_watermark} of {end}"
+            elif (stable := replica.log.last_stable_offset(end)) < end and not cluster.has_lost_records:
+                yield f"broker {broker_id} has an open transaction at offset {stable} of {partition}"

@@ -1,0 +1,179 @@
+"""Members of a consumer group, with the classic protocol and with the consumer protocol of KIP-848."""
+
+import uuid
+
+from brokerdemo.kafka import record_batch
+from brokerdemo.kafka.api import group_membership as membership
+from brokerdemo.kafka.api import group_offsets as offsets
+from brokerdemo.kafka.api.fetch import FETCH, READ_COMMITTED, FetchPartition, FetchRequest, FetchTopic, PartitionData
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.kafka.record_batch import Record
+from tests.simulation.system.kernel import kernel
+
+from .client import Client, Coordinator, Leader
+from .ledger import Ledger
+from .offsets import commit_request, fetch_and_check_offset
+
+LOST_MEMBERSHIP = (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH, ErrorCode.GROUP_ID_NOT_FOUND)
+STALE_GENERATION = (ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.ILLEGAL_GENERATION, ErrorCode.STALE_MEMBER_EPOCH)
+GROUP_ERRORS = (*LOST_MEMBERSHIP, *STALE_GENERATION)
+
+
+class Member:
+    """A member that subscribes to one topic. `positions` has the next offset of the partitions that it has begun."""
+
+    def __init__(self, client: Client, ledger: Ledger, group: str, topic: str) -> None:
+        self.client = client
+        self.ledger = ledger
+        self.group = group
+        self.topic = topic
+        self.coordinator = Coordinator(membership.GROUP, group)
+        self.member_id = ""
+        self.generation = 0
+        self.partitions: list[int] = []
+        self.positions: dict[int, int] = {}
+        self.timeout_ms = int(2000 * client.cluster.parameters.session_s)
+
+    async def poll(self) -> None:
+        """Send a heartbeat, and join the group if necessary. Afterwards, `partitions` is the current assignment."""
+        raise NotImplementedError
+
+    def assign(self, generation: int, partitions: list[int]) -> None:
+        if (generation, partitions) != (self.generation, self.partitions):
+            kernel.note(self.client.name, f"has {partitions} in generation {generation}")
+            self.generation, self.partitions, self.positions = generation, partitions, {}
+
+    async def read(self, number: int) -> tuple[list[Record], int]:
+        """Fetch the next committed records of a partition. Return them, and the position after them."""
+        where = Leader(self.topic, number)
+        if number not in self.positions:
+            self.positions[number] = max(0, await fetch_and_check_offset(self.client, self.ledger, self.group, where))
+        wanted = FetchPartition(partition=number, fetch_offset=self.positions[number], partition_max_bytes=2000)
+        request = FetchRequest(
+            max_wait_ms=kernel.random.choice((0, 100)),
+            min_bytes=1,
+            isolation_level=READ_COMMITTED,
+            topics=[FetchTopic(topic=self.topic, partitions=[wanted])],
+        )
+        response = await self.client.call(where, FETCH, request)
+        records, position = _committed_records(response.responses[0].partitions[0], wanted.fetch_offset)
+        for record in records:
+            self.ledger.saw(self.client.name, where, record.offset, record.value)
+            self.ledger.consumed[where].add(record.offset)
+        return records, position
+
+
+class ClassicMember(Member):
+    async def poll(self) -> None:
+        try:
+            if self.generation > 0:
+                request = membership.HeartbeatRequest(
+                    group_id=self.group, generation_id=self.generation, member_id=self.member_id
+                )
+                await self.client.call(self.coordinator, membership.HEARTBEAT, request)
+            else:
+                await self._join()
+        except KafkaError as error:
+            if error.code not in GROUP_ERRORS:
+                raise
+            if error.code in LOST_MEMBERSHIP:
+                self.member_id = ""
+            self.assign(0, [])
+
+    async def _join(self) -> None:
+        protocol = membership.JoinGroupRequestProtocol(
+            name="roundrobin", metadata=membership.encode_subscription([self.topic])
+        )
+        request = membership.JoinGroupRequest(
+            group_id=self.group,
+            session_timeout_ms=self.timeout_ms,
+            rebalance_timeout_ms=self.timeout_ms,
+            member_id=self.member_id,
+            protocol_type="consumer",
+            protocols=[protocol],
+        )
+        accept = [ErrorCode.MEMBER_ID_REQUIRED]
+        joined = await self.client.call(self.coordinator, membership.JOIN_GROUP, request, accept=accept)
+        self.member_id = joined.member_id
+        if joined.error_code:
+            await self._join()
+            return
+        numbers = range(self.client.cluster.parameters.partitions[self.topic])
+        assignments = [
+            membership.SyncGroupRequestAssignment(
+                member_id=member.member_id,
+                assignment=membership.encode_assignment({self.topic: list(numbers[index :: len(joined.members)])}),
+            )
+            for index, member in enumerate(joined.members)
+        ]
+        request = membership.SyncGroupRequest(
+            group_id=self.group, generation_id=joined.generation_id, member_id=self.member_id, assignments=assignments
+        )
+        synced = await self.client.call(self.coordinator, membership.SYNC_GROUP, request)
+        self.assign(joined.generation_id, [number for _, number in membership.assigned_partitions(synced.assignment)])
+
+
+class ConsumerProtocolMember(Member):
+    async def poll(self) -> None:
+        self.member_id = self.member_id or str(uuid.uuid4())
+        topic_id, _ = self.client.cluster.stored.key_of(self.topic, 0)
+        owned = [membership.TopicPartitions(topic_id=topic_id, partitions=self.partitions)] if self.partitions else []
+        request = membership.ConsumerGroupHeartbeatRequest(
+            group_id=self.group,
+            member_id=self.member_id,
+            member_epoch=self.generation,
+            rebalance_timeout_ms=self.timeout_ms,
+            subscribed_topic_names=[self.topic],
+            topic_partitions=owned,
+        )
+        response = await self.client.call(
+            self.coordinator, membership.CONSUMER_GROUP_HEARTBEAT, request, accept=LOST_MEMBERSHIP
+        )
+        if response.error_code:
+            self.assign(membership.JOIN, [])
+        elif response.assignment is None:
+            self.assign(response.member_epoch, self.partitions)
+        else:
+            assigned = [number for topic in response.assignment.topic_partitions for number in topic.partitions]
+            self.assign(response.member_epoch, sorted(assigned))
+
+
+async def consume(member: Member) -> None:
+    """Read the assigned partitions and commit their offsets, until cancelled."""
+    while True:
+        await member.poll()
+        for number in member.partitions:
+            _, position = await member.read(number)
+            if position > member.positions[number]:
+                await _commit(member, number, position)
+        await member.client.think()
+
+
+async def _commit(member: Member, number: int, position: int) -> None:
+    acknowledge = member.ledger.begin_commit(member.group, Leader(member.topic, number), position)
+    lost_responses = member.client.lost_responses
+    request = commit_request(member.group, Leader(member.topic, number), position, member.generation, member.member_id)
+    response = await member.client.call(member.coordinator, offsets.OFFSET_COMMIT, request, accept=GROUP_ERRORS)
+    if member.client.lost_responses > lost_responses:
+        member.ledger.begin_commit(member.group, Leader(member.topic, number), position)  # it may still arrive
+    if response.topics[0].partitions[0].error_code:
+        del member.positions[number]
+    else:
+        member.positions[number] = position
+        acknowledge()
+
+
+def _committed_records(data: PartitionData, position: int) -> tuple[list[Record], int]:
+    """Return the records from `position` on, without those of aborted transactions, and the next position."""
+    records = []
+    aborted = sorted(data.aborted_transactions or [], key=lambda each: each.first_offset)
+    aborting_producers = set()
+    for header, batch in record_batch.batches(data.records or b""):
+        while aborted and aborted[0].first_offset <= header.last_offset:
+            aborting_producers.add(aborted.pop(0).producer_id)
+        if header.is_control:
+            aborting_producers.discard(header.producer_id)
+        elif header.producer_id not in aborting_producers:
+            records += [record for record in record_batch.records(batch) if record.offset >= position]
+        position = header.last_offset + 1
+    return records, position

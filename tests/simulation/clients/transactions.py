@@ -1,0 +1,124 @@
+"""A read-process-write service: for each order, it writes an invoice to every partition of the output topic."""
+
+import itertools
+from collections import Counter
+
+from brokerdemo.kafka.api import group_offsets as offsets
+from brokerdemo.kafka.api import transactions
+from brokerdemo.kafka.api.group_membership import TRANSACTION
+from brokerdemo.kafka.api.produce import PRODUCE
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from tests.simulation.parameters import INVOICES, SCRATCH
+from tests.simulation.system.kernel import kernel
+
+from .client import Coordinator, Leader, error_of
+from .members import GROUP_ERRORS, Member
+
+ABORTED_SHARE = 0.2
+TIMED_OUT = (ErrorCode.PRODUCER_FENCED, ErrorCode.INVALID_PRODUCER_EPOCH)
+_numbers = itertools.count()
+
+
+class BillingService:
+    """One instance of the service. A restarted instance has the same transactional id, which is its client's name."""
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+        self._client = member.client
+        self._coordinator = Coordinator(TRANSACTION, self._client.name)
+        self._producer: dict[str, int] = {}
+        self._sequences = Counter[Leader]()
+
+    async def run(self) -> None:
+        """Process orders until cancelled. After an error that a correct client can get, begin a new producer epoch."""
+        member = self._member
+        while True:
+            try:
+                if not self._producer:
+                    await self._init_producer()
+                await member.poll()
+                for number in member.partitions:
+                    await self._process(number)
+            except KafkaError as error:
+                if error.code not in (*TIMED_OUT, *GROUP_ERRORS):
+                    raise
+                self._producer, member.positions = {}, {}
+            await self._client.think()
+
+    async def _init_producer(self) -> None:
+        request = transactions.InitProducerIdRequest(
+            transactional_id=self._client.name, transaction_timeout_ms=2 * self._member.timeout_ms
+        )
+        response = await self._client.call(self._coordinator, transactions.INIT_PRODUCER_ID, request)
+        self._producer = {"producer_id": response.producer_id, "producer_epoch": response.producer_epoch}
+        self._sequences.clear()
+
+    async def _process(self, number: int) -> None:
+        """Process the next orders of a partition in one transaction. Abort some transactions on purpose."""
+        member, ledger = self._member, self._member.ledger
+        orders, position = await member.read(number)
+        if not orders:
+            return
+        lost_responses, name = self._client.lost_responses, b"t%d" % next(_numbers)
+        is_committed = not ledger.is_writing or kernel.random.random() > ABORTED_SHARE
+        outputs = [Leader(INVOICES, each) for each in range(self._client.cluster.parameters.partitions[INVOICES])]
+        for output in outputs:
+            await self._client.call(self._coordinator, transactions.ADD_PARTITIONS_TO_TXN, self._add(output))
+            await self._client.call(output, PRODUCE, self._write(output, [name + b" " + each.value for each in orders]))
+        is_clean = await self._write_to_scratch(name)
+        await self._commit_offset(number, position)
+
+        if is_committed:
+            acknowledge = ledger.begin_commit(member.group, Leader(member.topic, number), position)
+        request = transactions.EndTxnRequest(**self._identity, committed=is_committed)
+        await self._client.call(self._coordinator, transactions.END_TXN, request)
+        kernel.note(self._client.name, f"has {'committed' if is_committed else 'aborted'} {name.decode()}")
+        ledger.outcomes[name] = is_committed
+        if is_committed:
+            member.positions[number] = position
+            acknowledge()
+        if self._client.lost_responses > lost_responses or not is_clean:
+            # In this version of Kafka's protocol, a delayed EndTxn would end the next transaction of the same epoch.
+            await self._init_producer()
+
+    async def _write_to_scratch(self, name: bytes) -> bool:
+        """Sometimes write to the topic that is being recreated, without retries. Return False if a write failed."""
+        output = Leader(SCRATCH, 0)
+        if self._sequences[output] or kernel.random.random() < 0.7:
+            return True
+        added = await self._client.attempt(self._coordinator, transactions.ADD_PARTITIONS_TO_TXN, self._add(output))
+        if not added or error_of(added):
+            return bool(added)
+        written = await self._client.attempt(output, PRODUCE, self._write(output, [name]))
+        return bool(written) and not error_of(written)
+
+    async def _commit_offset(self, number: int, position: int) -> None:
+        member = self._member
+        request = transactions.AddOffsetsToTxnRequest(**self._identity, group_id=member.group)
+        await self._client.call(self._coordinator, transactions.ADD_OFFSETS_TO_TXN, request)
+        offset = offsets.TxnOffsetCommitRequestPartition(
+            partition_index=number, committed_offset=position, committed_metadata=""
+        )
+        request = offsets.TxnOffsetCommitRequest(
+            **self._identity,
+            group_id=member.group,
+            generation_id=member.generation,
+            member_id=member.member_id,
+            topics=[offsets.TxnOffsetCommitRequestTopic(name=member.topic, partitions=[offset])],
+        )
+        await self._client.call(member.coordinator, offsets.TXN_OFFSET_COMMIT, request)
+
+    @property
+    def _identity(self) -> dict[str, object]:
+        return {"transactional_id": self._client.name, **self._producer}
+
+    def _add(self, output: Leader) -> transactions.AddPartitionsToTxnRequest:
+        topic = transactions.AddPartitionsToTxnTopic(name=output.topic, partitions=[output.partition])
+        return transactions.AddPartitionsToTxnRequest(**self._identity, topics=[topic])
+
+    def _write(self, output: Leader, values: list[bytes]) -> object:
+        sequence = self._sequences[output]
+        self._sequences[output] += len(values)
+        return self._client.produce_request(
+            output, values, transaction=self._client.name, base_sequence=sequence, **self._producer
+        )

@@ -1,0 +1,71 @@
+"""The clients of one history, each in a process of its own."""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from brokerdemo.kafka.errors import KafkaError
+from tests.simulation.cluster import Cluster
+from tests.simulation.parameters import INVOICES, ORDERS
+from tests.simulation.system.kernel import kernel
+from tests.simulation.system.trio_process import TrioProcess
+
+from .client import CLIENT_HOST, Client, Leader
+from .ledger import Ledger
+from .members import ClassicMember, ConsumerProtocolMember, Member, consume
+from .offsets import commit_to_scratch
+from .producers import produce_idempotently, produce_to_scratch
+from .transactions import BillingService
+
+BILLING, AUDIT = "billing", "audit"
+
+
+class Workload:
+    """Producers write orders, the group `billing` turns them into invoices, and the group `audit` reads the result.
+
+    Attributes:
+        groups: The topic of each group. A history may lack either group, which makes it faster.
+        producers: The processes that end by themselves once `Ledger.is_writing` is False.
+        members: The current process of each group member.
+    """
+
+    def __init__(self, cluster: Cluster, ledger: Ledger) -> None:
+        self._cluster = cluster
+        self._ledger = ledger
+        self.groups: dict[str, str] = {}
+        self.producers: list[TrioProcess] = []
+        self.members: dict[str, TrioProcess] = {}
+
+    def start(self) -> None:
+        for number in range(self._cluster.parameters.partitions[ORDERS]):
+            main = partial(produce_idempotently, ledger=self._ledger, where=Leader(ORDERS, number))
+            self.producers.append(self._spawn(f"producer {number}", main))
+        self.producers.append(self._spawn("scratch", partial(produce_to_scratch, ledger=self._ledger)))
+        if kernel.random.random() < 0.4:
+            self.producers.append(self._spawn("bookmarks", partial(commit_to_scratch, ledger=self._ledger)))
+        if kernel.random.random() < 0.6:
+            self.groups[BILLING] = ORDERS
+        if kernel.random.random() < 0.5:
+            self.groups[AUDIT] = INVOICES if BILLING in self.groups else ORDERS
+        for group in self.groups:
+            for number in range(kernel.random.randint(1, 2)):
+                self.start_member(f"{group} {number}")
+
+    def start_member(self, name: str) -> None:
+        """Start or restart a group member, with either protocol. A group with both has to migrate between them."""
+        group = name.split()[0]
+        protocol = kernel.random.choice((ClassicMember, ConsumerProtocolMember))
+
+        async def main(client: Client) -> None:
+            member: Member = protocol(client, self._ledger, group, self.groups[group])
+            await (BillingService(member).run() if group == BILLING else consume(member))
+
+        self.members[name] = self._spawn(name, main)
+
+    def _spawn(self, name: str, main: Callable[[Client], Awaitable[None]]) -> TrioProcess:
+        async def run() -> None:
+            try:
+                await main(Client(self._cluster, name))
+            except KafkaError as error:
+                self._ledger.fail(str(error))
+
+        return TrioProcess(name, CLIENT_HOST, run)

@@ -1,0 +1,240 @@
+"""The simulated cluster: broker processes, their disks and the coordination server. It starts and kills them."""
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import outcome
+import trio
+
+from brokerdemo import migrations
+from brokerdemo.broker.connection import PendingResponse
+from brokerdemo.broker.event_channel import Channel
+from brokerdemo.broker.main import Broker
+from brokerdemo.broker.replica import Replica
+from brokerdemo.errors import Code
+from brokerdemo.kafka.server_connection import Request
+from brokerdemo.settings.startup import StartSettings
+from coordination.client.close_session import CloseOutcome, close_session
+
+from . import coordination_server
+from .coordination_server import CoordinationServer
+from .parameters import Parameters
+from .stored_state import StoredState
+from .system.disk import INJECTED, Disk
+from .system.kernel import kernel
+from .system.network import network
+from .system.trio_process import TrioProcess
+
+RESTART_S = 0.3
+UNREMARKABLE_FIELDS = ("event", "t_ns", "source", "incarnation", "host", "port", "secure_port")
+
+
+def host_of(broker_id: int) -> str:
+    return f"broker {broker_id}"
+
+
+def port_of(broker_id: int) -> int:
+    return 9000 + broker_id
+
+
+class Observer:
+    """The interface through which checks and aimed faults watch the brokers. Each method does nothing by default."""
+
+    def stepped(self, broker: "BrokerProcess") -> None:
+        """Called after each turn of a broker's event loop."""
+
+    def emitted(self, broker: "BrokerProcess", event: dict[str, Any]) -> None:
+        """Called with each event that a broker sends to its supervisor."""
+
+    def responded(self, broker: "BrokerProcess", request: Request, response: Any) -> None:
+        """Called when a broker has decided on its response to a Kafka request."""
+
+    def lost_data(self, broker_id: int, *, is_disk_lost: bool) -> None:
+        """Called after a dead broker has lost its disk, or its unsynced data."""
+
+
+class BrokerProcess(TrioProcess):
+    """One incarnation of a broker. `data_losses` is how often its disk had lost data when it started."""
+
+    def __init__(self, cluster: "Cluster", broker_id: int) -> None:
+        super().__init__(host_of(broker_id), host_of(broker_id), self._main)
+        self.id = broker_id
+        self.disk = cluster.disks[broker_id]
+        self.data_losses = cluster.data_losses.get(broker_id, 0)
+        self.had_disk_error = self.is_stopping = False
+        self.session: tuple[int, bytes] | None = None
+        self._cluster = cluster
+        self._stop = trio.Event()
+        start = StartSettings(
+            broker_id=broker_id,
+            port=port_of(broker_id),
+            connect=coordination_server.ADDRESS,
+            session_timeout_ms=int(cluster.parameters.session_s * 1000),
+            data_dir=str(self.disk.path),
+        )
+        self.broker = Broker(start, _TracedChannel(self, cluster))
+
+    @property
+    def replicas(self) -> list[Replica]:
+        return list(self.broker.replicas.replicas.values()) if hasattr(self.broker, "replicas") else []
+
+    def terminate(self) -> None:
+        """Ask for a controlled shutdown, as SIGTERM does."""
+        self.is_stopping = True
+        self.call_soon(self._stop.set)
+
+    async def _main(self) -> int:
+        await trio.sleep(kernel.random.uniform(0.005, 0.05))
+        self.disk.path.mkdir(exist_ok=True)
+        migrations.migrate(self.disk.path)
+        return await self.broker.run(self._stop)
+
+    def step(self) -> float:
+        timeout_s = super().step()
+        for observer in self._cluster.observers:
+            observer.stepped(self)
+        return timeout_s
+
+    def exited(self, result: outcome.Outcome) -> None:
+        """Fail the history unless the exit has a cause. Restart a broker that was not asked to stop."""
+        kernel.note(self.name, f"exits with {getattr(result, 'value', 'an exception')}")
+        self._cluster.certify_death(self)
+        if isinstance(result, outcome.Error):
+            if not (self.had_disk_error and _is_injected(result.error)):
+                super().exited(result)
+        elif not self._may_exit_with(result.value):
+            kernel.fail(f"{self.name} exited with code {result.value} for no reason")
+        if not self.is_stopping:
+            kernel.call_later(RESTART_S, self._cluster.start, self.id)
+
+    def _may_exit_with(self, code: int) -> bool:
+        if code == Code.CONFLICT:
+            # With a new disk it has a new owner id, and gives up if its old registration lasts too long.
+            return self.data_losses > 0
+        return self.had_disk_error if code == Code.ENVIRONMENT else self.is_stopping
+
+
+def _is_injected(error: BaseException) -> bool:
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_injected, error.exceptions))
+    return INJECTED in str(error)
+
+
+class _TracedChannel(Channel):
+    """A broker's channel to its supervisor, which leads to the trace and the observers instead."""
+
+    def __init__(self, process: BrokerProcess, cluster: "Cluster") -> None:
+        super().__init__(process.id)
+        self._process = process
+        self._cluster = cluster
+        self.listeners.append(self._emitted)
+
+    def certificate(self, session_id: int, password: bytes) -> None:
+        self._process.session = session_id, password
+        self._cluster.session_owners[session_id] = self._process
+
+    def log(self, level: str, event: str, **fields: object) -> None:
+        text = self._describe(event, fields)
+        kernel.note(self._process.name, f"{level}: {text}")
+        is_expected = INJECTED in text or event == "broker_gives_up"  # `exited` judges the exit
+        if event == "committed_records_lost":
+            is_expected = self._cluster.has_lost_records
+        if level == "error" and not is_expected:
+            kernel.fail(f"{self._process.name} logged an error: {text}")
+
+    def _emitted(self, event: dict[str, Any]) -> None:
+        fields = {name: value for name, value in event.items() if name not in UNREMARKABLE_FIELDS}
+        if fields["broker"] == self._process.id:
+            del fields["broker"]
+        kernel.note(self._process.name, self._describe(event["event"], fields))
+        self._cluster.last_event_s = kernel.now
+        for observer in self._cluster.observers:
+            observer.emitted(self._process, event)
+
+    def _describe(self, event: str, fields: dict[str, object]) -> str:
+        text = " ".join([event, *(f"{name}={value}" for name, value in fields.items())])
+        return text.replace(str(self._cluster.directory), "")
+
+
+class Cluster:
+    """The machines of one history. `brokers` has the latest process of each member, whether it is alive or not."""
+
+    def __init__(self, parameters: Parameters, directory: Path) -> None:
+        self.parameters = parameters
+        self.directory = directory
+        self.stored = StoredState()
+        self.brokers: dict[int, BrokerProcess] = {}
+        self.disks: dict[int, Disk] = {}
+        self.data_losses: dict[int, int] = {}
+        self.session_owners: dict[int, BrokerProcess] = {}
+        self.has_lost_records = False
+        """True once faults have destroyed the last copy of a committed record, as docs/storage.md allows."""
+        self.last_event_s = kernel.now
+        self.observers: list[Observer] = []
+        self._txn_log: list[bytes] = []
+        self.server = CoordinationServer(self._txn_log, self.stored.applied)
+        network.has_small_buffers = parameters.has_small_socket_buffers
+        PendingResponse.answer = self._observed(PendingResponse.answer)
+
+    def _observed(self, answer: Callable[[PendingResponse, Any], None]) -> Callable[[PendingResponse, Any], None]:
+        def observe_and_answer(pending: PendingResponse, response: Any) -> None:
+            for observer in self.observers:
+                observer.responded(kernel.current, pending.request, response)
+            answer(pending, response)
+
+        return observe_and_answer
+
+    def add_broker(self) -> None:
+        broker_id = len(self.disks) + 1
+        self.disks[broker_id] = Disk(self.directory / str(broker_id))
+        network.hosts[port_of(broker_id)] = host_of(broker_id)
+        self.brokers[broker_id] = BrokerProcess(self, broker_id)
+
+    def start(self, broker_id: int) -> None:
+        """Start a broker, unless it is running or has been removed."""
+        if broker_id in self.brokers and not self.brokers[broker_id].is_alive:
+            kernel.note(host_of(broker_id), "starts")
+            self.brokers[broker_id] = BrokerProcess(self, broker_id)
+
+    def kill(self, broker: BrokerProcess) -> None:
+        if broker.is_alive:
+            kernel.note(broker.name, "is killed")
+            broker.kill()
+            self.certify_death(broker)
+
+    def cut_power(self, broker: BrokerProcess, *, is_disk_lost: bool = False) -> None:
+        """Stop a broker's machine. Its peers get no FIN, and nobody closes its session."""
+        kernel.note(broker.name, "loses its disk" if is_disk_lost else "loses power")
+        for socket in list(broker.sockets):
+            socket.vanish()
+        broker.kill()
+        if is_disk_lost:
+            broker.disk.wipe()
+        else:
+            broker.disk.lose_power()
+        self.data_losses[broker.id] = self.data_losses.get(broker.id, 0) + 1
+        for observer in self.observers:
+            observer.lost_data(broker.id, is_disk_lost=is_disk_lost)
+
+    def start_server(self) -> None:
+        if not self.server.is_alive:
+            kernel.note(self.server.name, "starts")
+            self.server = CoordinationServer(self._txn_log, self.stored.applied)
+
+    def certify_death(self, broker: BrokerProcess) -> None:
+        if self.parameters.has_death_certificates:
+            self.close_session(broker)
+
+    def close_session(self, broker: BrokerProcess) -> None:
+        """Close a broker's session in the background, as the supervisor does."""
+        session = broker.session
+
+        async def close() -> None:
+            while True:
+                if await close_session(coordination_server.ADDRESS, *session) is not CloseOutcome.UNREACHABLE:
+                    return
+                await trio.sleep(RESTART_S)
+
+        if session is not None:
+            TrioProcess("supervisor", "supervisor", close)

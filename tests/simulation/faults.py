@@ -1,0 +1,187 @@
+"""The faults. Each public method of `Faults` takes a broker id, and returns when it has undone what it can."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+
+import trio
+
+from . import coordination_server
+from .clients.workload import Workload
+from .cluster import Cluster, host_of
+from .system.kernel import Load, Process, kernel
+from .system.network import ANY_HOST, CUT, LinkFault, Socket, network
+from .system.trio_process import until
+
+DURATIONS = (0.01, 0.1, 0.4, 0.75, 0.75, 1.3, 1.3, 2.2)
+"""In session timeouts. A broker is fenced after two thirds of one, and loses its session after one."""
+STOP_WITHIN_S = 10
+
+
+class Faults:
+    """The faults of one history."""
+
+    def __init__(self, cluster: Cluster, workload: Workload) -> None:
+        self._cluster = cluster
+        self._workload = workload
+        self._session_s = cluster.parameters.session_s
+        self._random = kernel.random
+
+    async def _wait(self) -> None:
+        await trio.sleep(self._random.choice(DURATIONS) * self._session_s * self._random.uniform(0.9, 1.1))
+
+    def _another(self, broker_id: int) -> int:
+        return self._random.choice([other for other in self._cluster.brokers if other != broker_id])
+
+    # --- processes
+
+    async def kill(self, broker_id: int) -> None:
+        self._cluster.kill(self._cluster.brokers[broker_id])
+        await self._wait()
+        self._cluster.start(broker_id)
+
+    async def kill_all(self, _broker_id: int) -> None:
+        async with trio.open_nursery() as nursery:
+            for broker_id in self._cluster.brokers:
+                nursery.start_soon(self.kill, broker_id)
+
+    async def restart(self, broker_id: int) -> None:
+        broker = self._cluster.brokers[broker_id]
+        broker.terminate()
+        with trio.move_on_after(STOP_WITHIN_S):
+            await until(lambda: not broker.is_alive)
+        self._cluster.kill(broker)
+        self._cluster.start(broker_id)
+
+    async def pause(self, broker_id: int) -> None:
+        with _paused(self._cluster.brokers[broker_id]):
+            await self._wait()
+
+    async def starve(self, broker_id: int) -> None:
+        """Let a broker run only for an instant between pauses, each of which almost costs it its session."""
+        for _ in range(3):
+            with _paused(self._cluster.brokers[broker_id]):
+                await trio.sleep(self._random.uniform(0.67, 0.75) * self._session_s)
+            await trio.sleep(self._random.uniform(0, 0.0015))
+            if broker_id not in self._cluster.brokers:
+                return
+
+    async def overload_machine(self, _broker_id: int) -> None:
+        kernel.load = Load(0.5, self._session_s / 50)
+        await self._wait()
+        kernel.load = self._cluster.parameters.load
+
+    async def kill_member(self, _broker_id: int) -> None:
+        if members := self._workload.members:
+            name = self._random.choice(list(members))
+            members[name].kill()
+            self._workload.start_member(name)
+
+    async def pause_member(self, _broker_id: int) -> None:
+        if members := self._workload.members:
+            with _paused(self._random.choice(list(members.values()))):
+                await trio.sleep(self._random.uniform(1, 5) * self._session_s)
+
+    # --- disks
+
+    async def cut_power(self, broker_id: int, *, is_disk_lost: bool = False) -> None:
+        self._cluster.cut_power(self._cluster.brokers[broker_id], is_disk_lost=is_disk_lost)
+        await self._impair(LinkFault(ANY_HOST, host_of(broker_id), CUT))
+        self._cluster.start(broker_id)
+
+    async def cut_power_to_all(self, _broker_id: int) -> None:
+        async with trio.open_nursery() as nursery:
+            for broker_id in self._cluster.brokers:
+                nursery.start_soon(self.cut_power, broker_id)
+
+    async def lose_disk(self, broker_id: int) -> None:
+        await self.cut_power(broker_id, is_disk_lost=True)
+
+    async def fail_disk_call(self, broker_id: int) -> None:
+        """Fail one call to a broker's disk. Logs are opened and read mostly after a restart, so sometimes kill it."""
+        disk = self._cluster.disks[broker_id]
+        disk.failing_call = self._random.choice(("open", "read", "write"))
+        if self._random.random() < 0.5:
+            await self.kill(broker_id)
+        await self._wait()
+        disk.failing_call = ""
+
+    # --- the coordination service
+
+    async def expire_session(self, broker_id: int) -> None:
+        self._cluster.close_session(self._cluster.brokers[broker_id])
+
+    async def pause_coordination(self, _broker_id: int) -> None:
+        with _paused(self._cluster.server):
+            await self._wait()
+
+    async def restart_coordination(self, _broker_id: int) -> None:
+        self._cluster.server.kill()
+        await self._wait()
+        self._cluster.start_server()
+
+    # --- the network
+
+    async def isolate(self, broker_id: int) -> None:
+        await self._impair_link(host_of(broker_id), ANY_HOST, CUT)
+
+    async def cut_link_to_broker(self, broker_id: int) -> None:
+        await self._impair_link(host_of(broker_id), host_of(self._another(broker_id)), CUT)
+
+    async def cut_link_to_coordination(self, broker_id: int) -> None:
+        await self._impair_link(host_of(broker_id), coordination_server.HOST, CUT)
+
+    async def slow_down_link_to_broker(self, broker_id: int) -> None:
+        delay_s = self._random.choice((0.02, 0.1, 0.4)) * self._session_s
+        await self._impair_link(host_of(broker_id), host_of(self._another(broker_id)), delay_s, rounds=2)
+
+    async def slow_down_link_to_coordination(self, broker_id: int) -> None:
+        delay_s = self._random.choice((0.02, 0.06, 0.12)) * self._session_s
+        await self._impair_link(host_of(broker_id), coordination_server.HOST, delay_s, rounds=4)
+
+    async def churn_behind_slow_link(self, broker_id: int) -> None:
+        """Keep the other brokers leaving and joining ISRs, while this one's ISR writes queue behind a slow link."""
+        delay_s = self._random.choice((0.02, 0.05, 0.1)) * self._session_s
+        slow_link = LinkFault(host_of(broker_id), coordination_server.HOST, delay_s)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(partial(self._impair, slow_link, rounds=6))
+            for _ in range(6):
+                await self.expire_session(self._another(broker_id))
+                await trio.sleep(self._random.uniform(0, 6) * delay_s)
+
+    async def reset_connections(self, broker_id: int) -> None:
+        for socket in self._some_connections(broker_id):
+            socket.reset()
+
+    async def black_hole_connections(self, broker_id: int) -> None:
+        """Drop everything on some connections for ever, as a firewall does when it has forgotten them."""
+        for socket in self._some_connections(broker_id):
+            socket.is_silent = True
+
+    def _some_connections(self, broker_id: int) -> list[Socket]:
+        sockets = self._cluster.brokers[broker_id].sockets
+        return [socket for socket in sockets if socket.remote is not None and self._random.random() < 0.4]
+
+    async def _impair_link(self, one: str, other: str, delay_s: float, rounds: int = 1) -> None:
+        """Delay or cut a link, in one direction or in both."""
+        there, back = LinkFault(one, other, delay_s), LinkFault(other, one, delay_s)
+        await self._impair(*self._random.choice(((there,), (back,), (there, back), (there, back))), rounds=rounds)
+
+    async def _impair(self, *faults: LinkFault, rounds: int = 1) -> None:
+        for fault in faults:
+            kernel.note("network", f"delays {fault.source} -> {fault.target} by {fault.delay_s:.3f} s")
+            network.add_fault(fault)
+        for _ in range(rounds):
+            await self._wait()
+        for fault in faults:
+            kernel.note("network", f"heals {fault.source} -> {fault.target}")
+            network.remove_fault(fault)
+
+
+@contextmanager
+def _paused(process: Process) -> Iterator[None]:
+    kernel.note(process.name, "is paused")
+    process.pause()
+    yield
+    kernel.note(process.name, "is resumed")
+    process.resume()

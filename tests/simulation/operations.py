@@ -1,0 +1,156 @@
+"""What an operator does during the faults. Each operation retries until it is done, so each must end eventually."""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import trio
+
+import coordination
+from brokerdemo import znodes
+from brokerdemo.broker.settings_watch import change_config
+from brokerdemo.kafka.api import reassignments, topics
+from brokerdemo.kafka.errors import ErrorCode
+
+from . import coordination_server
+from .clients.client import ANY_BROKER, Client, Leader
+from .cluster import Cluster
+from .parameters import SCRATCH
+from .system.kernel import kernel
+from .system.trio_process import until
+
+REPLICATION_FACTOR = 3
+BROKERS_MAX = 6
+RETRY_S = 0.1
+SCRATCH_SETTINGS = (
+    {},
+    {"segment.bytes": "600", "retention.bytes": "1200"},
+    {"segment.bytes": "600", "cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.1"},
+)
+
+
+async def create_topic(cluster: Cluster, name: str, partitions: int, settings: dict[str, str]) -> None:
+    configs = [topics.CreatableTopicConfig(name=key, value=value) for key, value in settings.items()]
+    topic = topics.CreatableTopic(
+        name=name, num_partitions=partitions, replication_factor=REPLICATION_FACTOR, assignments=[], configs=configs
+    )
+    request = topics.CreateTopicsRequest(topics=[topic], timeout_ms=1000)
+    # A broker whose metadata is stale may claim that the topic exists, or that there are too few brokers.
+    accept = (ErrorCode.TOPIC_ALREADY_EXISTS, ErrorCode.INVALID_REPLICATION_FACTOR)
+    while name not in cluster.stored.topics:
+        response = await Client(cluster, "operator").call(ANY_BROKER, topics.CREATE_TOPICS, request, accept=accept)
+        if not response.topics[0].error_code:
+            return
+        await trio.sleep(RETRY_S)
+
+
+async def write_znodes(write: Callable[[coordination.Client], Awaitable[object]]) -> None:
+    """Call `write` with a new session, until it gets through without losing its connection."""
+    while True:
+        with suppress(coordination.NotConnectedError, coordination.SessionExpiredError):
+            async with coordination.connect(coordination_server.ADDRESS) as zk:
+                with suppress(coordination.ConnectionLossError):
+                    await write(zk)
+                    return
+
+
+class Operations:
+    """The operations, as public methods. Like a fault, each takes the id of a broker that it may involve."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._stored = cluster.stored
+        self._random = kernel.random
+        self._draining: set[int] = set()
+
+    def _client(self) -> Client:
+        return Client(self._cluster, "operator")
+
+    async def recreate_topic(self, _broker_id: int) -> None:
+        request = topics.DeleteTopicsRequest(topics=[topics.DeleteTopicState(name=SCRATCH)], timeout_ms=1000)
+        await self._client().call(
+            ANY_BROKER, topics.DELETE_TOPICS, request, accept=[ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
+        )
+        await create_topic(self._cluster, SCRATCH, self._random.randint(1, 3), self._random.choice(SCRATCH_SETTINGS))
+
+    async def recreate_topic_during_pause(self, broker_id: int) -> None:
+        """Recreate the topic while a broker is paused, so that the broker never sees it missing."""
+        broker = self._cluster.brokers[broker_id]
+        broker.pause()
+        kernel.call_later(self._random.choice((0.3, 0.6, 1.3)) * self._cluster.parameters.session_s, broker.resume)
+        await self.recreate_topic(broker_id)
+
+    async def add_partitions(self, _broker_id: int) -> None:
+        topic = topics.CreatePartitionsTopic(name=SCRATCH, count=self._random.randint(2, 8), assignments=None)
+        request = topics.CreatePartitionsRequest(topics=[topic], timeout_ms=1000, validate_only=False)
+        accept = (
+            ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+            ErrorCode.INVALID_PARTITIONS,
+            ErrorCode.INVALID_REPLICATION_FACTOR,
+        )
+        await self._client().call(ANY_BROKER, topics.CREATE_PARTITIONS, request, accept=accept)
+
+    async def delete_records(self, _broker_id: int) -> None:
+        partition = topics.DeleteRecordsPartition(partition_index=0, offset=-1)
+        request = topics.DeleteRecordsRequest(
+            topics=[topics.DeleteRecordsTopic(name=SCRATCH, partitions=[partition])], timeout_ms=1000
+        )
+        await self._client().attempt(Leader(SCRATCH, 0), topics.DELETE_RECORDS, request)
+
+    async def reassign(self, _broker_id: int) -> None:
+        """Move some partitions of a topic. Sometimes cancel the move, or replace it with another."""
+        name = self._random.choice([name for name, topic in self._stored.topics.items() if topic.partitions])
+        numbers = list(self._stored.topics[name].partitions)
+        numbers = self._random.sample(numbers, self._random.randint(1, min(3, len(numbers))))
+        await self._move(name, {number: self._some_replicas() for number in numbers})
+        if self._random.random() < 0.4:
+            await trio.sleep(self._random.choice((0, 0.005, 0.3)))
+            await self._move(name, {number: self._random.choice((None, self._some_replicas())) for number in numbers})
+
+    def _some_replicas(self) -> list[int]:
+        return self._random.sample(list(self._cluster.brokers), self._random.choice((2, 3, 3, 3)))
+
+    async def _move(self, name: str, replicas: dict[int, list[int] | None]) -> None:
+        partitions = [reassignments.ReassignablePartition(partition_index=n, replicas=r) for n, r in replicas.items()]
+        request = reassignments.AlterPartitionReassignmentsRequest(
+            topics=[reassignments.ReassignableTopic(name=name, partitions=partitions)]
+        )
+        accept = (
+            ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+            ErrorCode.NO_REASSIGNMENT_IN_PROGRESS,
+            ErrorCode.INVALID_REPLICA_ASSIGNMENT,  # a broker is being drained
+        )
+        await self._client().call(ANY_BROKER, reassignments.ALTER_PARTITION_REASSIGNMENTS, request, accept=accept)
+
+    async def change_settings(self, _broker_id: int) -> None:
+        changed = {
+            "reassign.delay.ms": self._random.choice(("0", "1000")),
+            "replica.lag.time.max.ms": self._random.choice(("800", "5000")),
+        }
+        await write_znodes(lambda zk: change_config(zk, znodes.CONFIG_CLUSTER, lambda old: {**old, **changed}))
+
+    async def add_broker(self, _broker_id: int) -> None:
+        if len(self._cluster.disks) < BROKERS_MAX:
+            self._cluster.add_broker()
+
+    async def drain_broker(self, broker_id: int) -> None:
+        """Move all replicas off a broker and remove it, with the znode writes of `brokerdemo remove`."""
+        if broker_id in self._draining or len(self._cluster.brokers.keys() - self._draining) <= REPLICATION_FACTOR:
+            return
+        self._draining.add(broker_id)
+
+        async def mark(zk: coordination.Client) -> None:
+            with suppress(coordination.MultiError):  # an earlier attempt has succeeded
+                await zk.multi(
+                    [coordination.Set(znodes.DRAINING, b""), coordination.Create(znodes.draining_path(broker_id))]
+                )
+
+        async def forget(zk: coordination.Client) -> None:
+            for path in (znodes.data_directory_path(broker_id), znodes.draining_path(broker_id)):
+                with suppress(coordination.NoNodeError):
+                    await zk.delete(path)
+
+        await write_znodes(mark)
+        await until(lambda: all(broker_id not in each.assignment.replicas for each in self._stored.partitions.values()))
+        self._cluster.kill(self._cluster.brokers.pop(broker_id))
+        await until(lambda: broker_id not in self._stored.broker_epochs)
+        await write_znodes(forget)

@@ -1,0 +1,94 @@
+"""The sizes, limits and timeouts of one history, all drawn from its seed."""
+
+import random
+from dataclasses import dataclass
+from importlib import import_module
+
+from .system.kernel import Load
+
+ORDERS, INVOICES, SCRATCH, IDLE = "orders", "invoices", "scratch", "idle"
+"""The topics: the input and the output of the transactions, one that is recreated, and one without records."""
+
+LIMITS = {
+    "broker.connection.COPIED_BYTES_MAX": (0,),
+    "broker.connection.UNANSWERED_MAX": (1,),
+    "broker.controller_context.READS_IN_FLIGHT": (1, 3),
+    "broker.controller_context.READS_PER_BATCH": (2,),
+    "broker.controller_context.SINGLE_READS_MAX": (0, 5),
+    "broker.controller_loop.FEW_PARTITIONS": (1,),
+    "broker.coordinator_runtime.BATCH_BYTES": (200,),
+    "broker.coordinator_runtime.READ_BYTES": (1,),
+    "broker.isr_writer.MULTI_BYTES": (1, 500),
+    "broker.isr_writer.MULTIS_IN_FLIGHT": (1,),
+    "broker.metadata_watch.OWN_WATCHES_MAX": (0, 6),
+    "broker.metadata_watch.STEPS_PER_TURN": (1,),
+    "broker.replica_fetcher.MANY_REJECTED": (1,),
+    "broker.replica_fetcher.NAMED_MAX": (1, 4),
+    "broker.replica_fetcher.PARTITION_BYTES_MAX": (1, 300),
+    "broker.replica_manager.CHECKPOINT_INTERVAL_S": (0.5,),
+    "broker.replica_manager.CONNECTED_MAX": (0,),
+    "broker.transaction_coordinator_service.BLOCK_SIZE": (1,),
+    "controller.controller.FEW_PARTITIONS": (1,),
+    "controller.controller.STEPS_MAX": (2, 7),
+    "controller.model.MULTI_OPERATIONS_MAX": (6,),
+    "storage.partition_log._UNSAVED_BATCHES_MAX": (3,),
+    "storage.segment.INDEX_INTERVAL_BYTES": (150,),
+}
+"""Low values for constants of the product. With them, a small cluster takes the code paths of a large one."""
+
+LOADS = (Load(), Load(), Load(0.1, 0.002), Load(0.3, 0.005), Load(0.05, 0.05))
+
+
+@dataclass(frozen=True)
+class Parameters:
+    """The configuration of one history. Most durations in it are multiples of `session_s`, the session timeout."""
+
+    brokers: int
+    session_s: float
+    load: Load
+    has_death_certificates: bool
+    has_small_socket_buffers: bool
+    syncs_every_record: bool
+    partitions: dict[str, int]
+    settings: dict[str, object]
+    """The cluster's settings, in /config/cluster."""
+    limits: dict[str, float]
+
+    @classmethod
+    def draw(cls, rng: random.Random) -> "Parameters":
+        session_s = rng.choice((1.5, 2, 2, 4))
+        syncs_every_record = rng.random() < 0.5
+        settings = {
+            "auto.create.topics.enable": False,
+            "group.consumer.session.timeout.ms": int(2000 * session_s),
+            "group.initial.rebalance.delay.ms": rng.choice((0, 300)),
+            "leader.imbalance.check.interval.seconds": rng.choice((0, 1, 3)),
+            "log.retention.check.interval.ms": 2000,
+            "log.segment.bytes": rng.choice((1500, 4000, 1 << 30)),
+            "offsets.topic.num.partitions": rng.randint(1, 2),
+            "reassign.delay.ms": rng.choice((0, 1000, 10_000, 10_000)),
+            "replica.lag.time.max.ms": rng.choice((800, 1500, 1500, 5000)),
+            "transaction.state.log.num.partitions": rng.randint(1, 2),
+        }
+        if syncs_every_record:
+            settings["log.flush.interval.messages"] = 1
+        elif rng.random() < 0.3:
+            settings["log.flush.interval.ms"] = 200
+        return cls(
+            brokers=rng.choice((3, 3, 4, 4, 5)),
+            session_s=session_s,
+            load=rng.choice(LOADS),
+            has_death_certificates=rng.random() < 0.7,
+            has_small_socket_buffers=rng.random() < 0.3,
+            syncs_every_record=syncs_every_record,
+            partitions={ORDERS: rng.randint(1, 3), INVOICES: rng.randint(1, 2), IDLE: rng.choice((1, 6, 15))},
+            settings=settings,
+            limits={name: rng.choice(values) for name, values in LIMITS.items() if rng.random() < 0.5},
+        )
+
+    def apply_limits(self) -> None:
+        for name, value in self.limits.items():
+            module_name, _, constant = name.rpartition(".")
+            module = import_module(f"brokerdemo.{module_name}")
+            assert hasattr(module, constant), f"the product has no constant {name}"
+            setattr(module, constant, value)

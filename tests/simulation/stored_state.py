@@ -1,0 +1,115 @@
+"""The cluster's znodes, decoded, as the coordination server has committed them. Faults and checks read them here."""
+
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from brokerdemo import znodes
+from brokerdemo.broker.metadata_cache import topic_id_bytes
+from brokerdemo.znodes import Master, PartitionState, ReplicaAssignment, Topic
+from coordination.tree.data_tree import DataTree
+
+from .system.kernel import kernel
+
+Key = tuple[bytes, int]
+"""A topic id and a partition number. A recreated topic has other keys."""
+
+
+class StoredPartition(NamedTuple):
+    topic: str
+    key: Key
+    assignment: ReplicaAssignment
+    state: PartitionState | None
+
+    def __str__(self) -> str:
+        return f"{self.topic}/{self.key[1]}"
+
+
+class StoredState:
+    """The current znodes, and every version that a topic or a partition state has had.
+
+    `listeners` are called after each txn that changes a znode, with the topics and the partitions as they were before.
+    """
+
+    def __init__(self) -> None:
+        self.tree = DataTree()
+        self.zxid = 0
+        self.changed_s = kernel.now
+        self.topics: dict[str, Topic] = {}
+        self.partitions: dict[Key, StoredPartition] = {}
+        self.topic_versions: dict[tuple[bytes, int], Topic] = {}
+        self.state_versions: dict[tuple[Key, int], PartitionState] = {}
+        self.sessions: dict[int, int] = {}
+        """The session that created each registration, by broker epoch."""
+        self.listeners: list[Callable[[dict[Key, StoredPartition]], None]] = []
+        self._paths = set(self.tree.nodes)
+
+    def children(self, path: str) -> list[str]:
+        node = self.tree.nodes.get(path)
+        return sorted(node.children or ()) if node else []
+
+    @property
+    def broker_epochs(self) -> dict[int, int]:
+        ids = znodes.parse_ids(self.children(znodes.WORKERS))
+        return {broker_id: self.tree.nodes[znodes.worker_path(broker_id)].czxid for broker_id in ids}
+
+    @property
+    def master(self) -> Master | None:
+        node = self.tree.nodes.get(znodes.MASTER)
+        return Master.decode(node.data) if node else None
+
+    def key_of(self, topic: str, number: int) -> Key:
+        return topic_id_bytes(self.topics[topic].topic_id), number
+
+    def applied(self, tree: DataTree) -> None:
+        """Take note of the txn that the server has just applied. Skip the txns that a restarted server replays."""
+        if tree.last_zxid < self.zxid:
+            return
+        self.tree = tree
+        if tree.last_zxid == self.zxid:
+            return
+        self.zxid = tree.last_zxid
+        changed = [path for path, node in tree.nodes.items() if node.mzxid == self.zxid]
+        deleted = sorted(self._paths - tree.nodes.keys())
+        if not changed and not deleted:
+            return
+        self._paths, self.changed_s = set(tree.nodes), kernel.now
+        for path in deleted:
+            kernel.note("znode", f"{path} deleted")
+        for path in changed:
+            self._note_change(path)
+        names = self.children(znodes.TOPICS)
+        self.topics = {name: Topic.decode(tree.nodes[znodes.topic_path(name)].data) for name in names}
+        before, self.partitions = self.partitions, {each.key: each for each in self._read_partitions()}
+        for listener in self.listeners:
+            listener(before)
+
+    def _note_change(self, path: str) -> None:
+        node = self.tree.nodes[path]
+        text = (node.data or b"").decode()
+        if where := znodes.partition_of_state_path(path):
+            state = PartitionState.decode(node.data)
+            self.state_versions[(topic_id_bytes(state.topic_id), where[1]), node.version] = state
+            text = f"leader={state.leader} epoch={state.leader_epoch} isr={dict(state.broker_epochs)}"
+            if state.log_ends is not None:
+                text += f" log_ends={ {broker: tuple(end) for broker, end in state.log_ends.items()} }"
+        elif path.rpartition("/")[0] == znodes.TOPICS:
+            topic = Topic.decode(node.data)
+            self.topic_versions[topic_id_bytes(topic.topic_id), node.version] = topic
+            text = " ".join(f"{number}:{_describe(assignment)}" for number, assignment in topic.partitions.items())
+        elif path.rpartition("/")[0] == znodes.WORKERS:
+            self.sessions[node.czxid] = node.owner
+            text = f"epoch={node.czxid}"
+        kernel.note("znode", f"{path} v{node.version} {text}")
+
+    def _read_partitions(self) -> Iterator[StoredPartition]:
+        for name, topic in self.topics.items():
+            for number, assignment in topic.partitions.items():
+                node = self.tree.nodes.get(znodes.state_path(name, number))
+                state = PartitionState.decode(node.data) if node else None
+                yield StoredPartition(name, self.key_of(name, number), assignment, state)
+
+
+def _describe(assignment: ReplicaAssignment) -> str:
+    """Return the replicas in the form "1,-2,+3", where broker 2 is being removed and broker 3 is being added."""
+    signs = dict.fromkeys(assignment.adding, "+") | dict.fromkeys(assignment.removing, "-")
+    return ",".join(f"{signs.get(broker, '')}{broker}" for broker in assignment.replicas)

@@ -1,0 +1,61 @@
+"""Runs the simulation in a subprocess, because it replaces the clock and the sockets of the process that it runs in."""
+
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.simulation.breakages import BREAKAGES
+
+ROOT = Path(__file__).parents[2]
+
+
+def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "tests.simulation", *arguments]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+
+
+@pytest.mark.parametrize("seeds", ["1-3", "4-6", "7-9"])
+def test_some_seeds_pass(seeds: str) -> None:
+    run = simulate(seeds, "--jobs", "1")
+    assert run.returncode == 0, run.stdout + run.stderr
+    assert run.stdout.count(" ok trace=") == 3
+
+
+def test_a_seed_replays_exactly_whatever_ran_before_it() -> None:
+    other, second = simulate("10,11").stdout.splitlines()
+    assert simulate("11").stdout.splitlines() == [second]
+    assert other.split()[3] != second.split()[3], "the checksums of different histories are equal"
+
+
+def test_a_failure_shows_its_last_events_and_a_command_that_replays_it() -> None:
+    run = simulate("1-200", "--first", "--jobs", "1", "--breakage", "never-rechecks-isr-write")
+    assert run.returncode == 1
+    assert "last events:" in run.stdout
+    failure = next(line for line in run.stdout.splitlines() if " FAILED " in line)
+    command = shlex.split(run.stdout.rpartition("replay: ")[2])
+    assert failure in subprocess.run(command, cwd=ROOT, capture_output=True, text=True).stdout.splitlines()
+
+
+@pytest.mark.parametrize("name", BREAKAGES)
+def test_the_breakage_still_applies_to_the_source(name: str) -> None:
+    breakage = BREAKAGES[name]
+    source = (ROOT / f"{breakage.module.replace('.', '/')}.py").read_text()
+    assert breakage.apply_to(source) != source
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("first_seed", range(1, 1001, 250))
+def test_a_thousand_seeds_pass(first_seed: int) -> None:
+    run = simulate(f"{first_seed}-{first_seed + 249}")
+    assert run.returncode == 0, run.stdout + run.stderr
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("name", BREAKAGES)
+def test_the_breakage_is_found_within_200_seeds(name: str) -> None:
+    assert " FAILED " in simulate("1-200", "--first", "--breakage", name).stdout
