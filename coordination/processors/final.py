@@ -183,7 +183,9 @@ class Final:
             read = reads.get(kind)
             if read is None:
                 self._answer_other(connection, request)
-            elif not connection.closing:
+            elif connection.closing:
+                waiting.clear()  # the reply to a later write would be out of order without this one
+            else:
                 if not out:  # check before the read, because setWatches emits events ahead of its reply
                     self._responses.to_send.append(connection)
                 try:

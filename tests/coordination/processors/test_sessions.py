@@ -231,6 +231,14 @@ def test_eof_does_not_end_a_session(machine: Machine) -> None:
     assert again.session_id == client.session_id
 
 
+def test_the_old_connection_of_a_resumed_session_skips_no_reply(machine: Machine) -> None:
+    """A client takes a gap in the xids for a protocol error, and gives up."""
+    client = machine.client()
+    client.send(create("/a", xid=1), requests.Exists(2, "/a", False), create("/b", xid=3))
+    machine.client(session_id=client.session_id, password=password_of(client.session_id))
+    assert xids(client.received()) == [1]
+
+
 def test_a_resumed_session_has_the_new_timeout_and_one_connection(machine: Machine) -> None:
     client = machine.client(timeout_ms=40_000)
     again = machine.client(session_id=client.session_id, password=password_of(client.session_id), timeout_ms=200)
