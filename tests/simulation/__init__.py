@@ -11,8 +11,9 @@ place to start reading.
     coordination_server.py   runs the coordination server's real request pipeline
     parameters.py            the sizes, limits and timeouts of a seed
     clients/                 producers, group members and a transactional service
-    faults.py, moments.py    the faults, and the moments at which they are aimed
-    operations.py            what an operator does meanwhile
+    faults.py, operations.py what goes wrong, and what an operator does meanwhile
+    burst.py, moments.py     which of them a seed chooses, and the moments at which it aims them
+    stored_state.py          the committed znodes, against which the brokers are checked
     checks/                  the invariants of every step, and the checks at the end
     breakages.py             bugs that the simulation must find, as a test of the simulation itself
 

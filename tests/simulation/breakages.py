@@ -42,7 +42,7 @@ BREAKAGES = {
         "brokerdemo.replication.partition",
         {
             " and self._pending.change is change:": ":",
-            "= change.state, change.version + 1, None": "= self._pending.change.state, change.version + 1, None",
+            "= change.state,": "= self._pending.change.state,",
         },
     ),
     "loses-log-end-report": Breakage("brokerdemo.replication.partition", {"(new_registration or self": "(self"}),

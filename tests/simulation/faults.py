@@ -57,6 +57,10 @@ class Faults:
         with _paused(self._cluster.brokers[broker_id]):
             await self._wait()
 
+    async def pause_until_expiry(self, broker_id: int) -> None:
+        with _paused(self._cluster.brokers[broker_id]):
+            await trio.sleep(1.2 * self._session_s)
+
     async def starve(self, broker_id: int) -> None:
         """Let a broker run only for an instant between pauses, each of which almost costs it its session."""
         for _ in range(3):

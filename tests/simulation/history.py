@@ -1,7 +1,7 @@
-"""One history: start a cluster and its clients, inject faults, stop injecting, and check that everything recovers."""
+"""One history: start a cluster and its clients, inject bursts of faults, and check that everything recovers."""
 
 import random
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from pathlib import Path
 
@@ -12,6 +12,7 @@ from brokerdemo import znodes
 from brokerdemo.broker.settings_watch import change_config
 
 from . import operations
+from .burst import Burst
 from .checks import recovery
 from .checks.fence_invariants import FenceInvariants
 from .checks.records import problems_of_records
@@ -23,16 +24,12 @@ from .clients.offsets import fetch_and_check_offset
 from .clients.workload import Workload
 from .cluster import Cluster
 from .faults import Faults
-from .moments import LOG_END_REQUEST, MOMENTS, Moments
+from .moments import Moments
 from .operations import Operations
 from .parameters import SCRATCH, Parameters
 from .system.kernel import Load, kernel
 from .system.trio_process import TrioProcess
 
-Action = Callable[[int], Awaitable[None]]
-
-WEIGHTS = {"churn_behind_slow_link": 2, "cut_power_to_all": 3, "recreate_topic_during_pause": 3}
-"""These are chosen more often than the others, because they alone lead to some code paths."""
 # The longest timeout of a broker is 30 s, and one may follow another.
 RECOVER_WITHIN_S = 90
 POLL_S = 0.25
@@ -62,6 +59,8 @@ class _Director(TrioProcess):
 
 
 class History:
+    """The course of one history, and the checks at its end."""
+
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._session_s = cluster.parameters.session_s
@@ -71,17 +70,25 @@ class History:
         cluster.observers += [replication, ZnodeInvariants(cluster), FenceInvariants(cluster), self._moments]
         self._ledger = Ledger(cluster, replication)
         self._workload = Workload(cluster, self._ledger)
-        self._in_progress: list[str] = []
+        self._faults = Faults(cluster, self._workload)
+        self._operations = Operations(cluster)
 
     async def run(self) -> None:
         await self._set_up()
-        async with trio.open_nursery() as nursery:
-            await self._inject_faults(nursery)
-            kernel.note("history", "injects no more faults")
-            await self._expect("every operation ends", lambda: self._in_progress)
-        kernel.load = Load()
-        await self._check_recovery()
+        # The cluster must recover after each burst, because a later fault could repair what an earlier one has broken.
+        for _ in range(self._random.randint(1, 3)):
+            await self._inject_faults()
+            await self._expect("the cluster recovers", self._problems_of_cluster)
+        await self._check_records()
         await self._check_quiet()
+
+    async def _inject_faults(self) -> None:
+        kernel.load = self._cluster.parameters.load
+        async with trio.open_nursery() as nursery:
+            burst = Burst(self._cluster, self._moments, nursery)
+            await burst.run(self._faults, self._operations)
+            await self._expect("every fault and operation ends", lambda: burst.in_progress)
+        kernel.load = Load()
 
     async def _set_up(self) -> None:
         cluster, parameters = self._cluster, self._cluster.parameters
@@ -98,69 +105,11 @@ class History:
         await operations.create_topic(cluster, SCRATCH, 2, self._random.choice(operations.SCRATCH_SETTINGS))
         self._workload.start()
         await trio.sleep(self._random.uniform(0, self._session_s))
-        kernel.load = parameters.load
 
-    # --- faults
-
-    async def _inject_faults(self, nursery: trio.Nursery) -> None:
-        """Start faults and operations in `nursery`, some at random times and some at chosen moments.
-
-        A history uses only a few kinds of each, so that those occur often enough to overlap (swarm testing).
-        """
-        faults = Faults(self._cluster, self._workload)
-        actions = self._some_of(faults, self._random.randint(2, 6))
-        actions += self._some_of(Operations(self._cluster), self._random.randint(0, 3))
-        interruptions = [faults.kill, faults.pause, faults.expire_session, faults.cut_link_to_coordination]
-        async with trio.open_nursery() as aiming:
-            aiming.start_soon(self._aim, LOG_END_REQUEST, interruptions, nursery)
-            for moment in self._random.sample(MOMENTS, 4):
-                aiming.start_soon(self._aim, moment, self._random.choice((actions, interruptions)), nursery)
-            for _ in range(self._random.randint(4, 12)):
-                self._start(self._random.choice(actions), self._some_broker(), "", nursery)
-                await trio.sleep(self._random.expovariate(1 / self._random.choice((0.01, 0.3, 1))) * self._session_s)
-            await trio.sleep(2 * self._session_s)
-            aiming.cancel_scope.cancel()
-
-    async def _aim(self, moment: str, actions: list[Action], nursery: trio.Nursery) -> None:
-        for _ in range(self._random.randint(1, 3)):
-            for _ in range(self._random.randint(1, 3)):
-                broker_id = await self._moments.next(moment)
-            await trio.sleep(self._random.choice((0, 0, 0.0003, 0.002)))
-            if self._random.random() < 0.3:
-                broker_id = self._some_broker()
-            self._start(self._random.choice(actions), broker_id, f" at {moment}", nursery)
-            await trio.sleep(self._random.uniform(0, self._session_s))
-
-    def _some_of(self, provider: object, count: int) -> list[Action]:
-        """Choose among the public methods of `provider`."""
-        names = [name for name in dir(provider) if not name.startswith("_")]
-        weights = [WEIGHTS.get(name, 1) for name in names]
-        return [getattr(provider, name) for name in self._random.choices(names, weights, k=count)]
-
-    def _some_broker(self) -> int:
-        master = self._cluster.stored.master
-        if master is not None and self._random.random() < 0.2:
-            return master.broker
-        return self._random.choice(list(self._cluster.brokers))
-
-    def _start(self, action: Action, broker_id: int, moment: str, nursery: trio.Nursery) -> None:
-        name = f"{action.__name__}({broker_id}){moment}"
-
-        async def run() -> None:
-            if broker_id in self._cluster.brokers:
-                kernel.note("history", name)
-                await action(broker_id)
-            self._in_progress.remove(name)
-
-        self._in_progress.append(name)
-        nursery.start_soon(run)
-
-    # --- the checks at the end
-
-    async def _check_recovery(self) -> None:
+    async def _check_records(self) -> None:
+        """Let the clients finish their work, and compare the logs with what the clients were told."""
         cluster, workload = self._cluster, self._workload
         self._ledger.is_writing = False
-        await self._expect("the cluster recovers", self._problems_of_cluster)
         await self._expect("the clients finish", self._problems_of_clients)
         for process in (*workload.producers, *workload.members.values()):
             process.kill()
@@ -169,9 +118,13 @@ class History:
         )
         for problem in problems_of_records(cluster, self._ledger, workload):
             kernel.fail(problem)
-        with trio.fail_after(RECOVER_WITHIN_S):
+        if cluster.has_lost_records:
+            return
+        with trio.move_on_after(RECOVER_WITHIN_S):
             for group, where in self._subscriptions():
                 await fetch_and_check_offset(Client(cluster, "history"), self._ledger, group, where)
+            return
+        kernel.fail(f"the committed offsets cannot be fetched within {RECOVER_WITHIN_S} s")
 
     async def _check_quiet(self) -> None:
         """Check that the znodes stop changing, that the brokers stop emitting events, and that none of them spins."""

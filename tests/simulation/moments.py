@@ -36,7 +36,7 @@ EVENTS = ("broker_fenced", "broker_registered", "broker_stopping", "controller_e
 """A broker has emitted an event."""
 
 LOG_END_REQUEST = "log end request"
-"""A broker has read a state in which the controller asks for the ends of the logs, which only follows a data loss."""
+"""A broker has read its first state in which the controller asks for the ends of the logs, after a data loss."""
 
 MOMENTS = (*ZNODE_WRITES, *REQUESTS.values(), *EVENTS)
 
@@ -47,6 +47,7 @@ class Moments(Observer):
     def __init__(self) -> None:
         self._process = kernel.current
         self._waiting: dict[str, list[trio.MemorySendChannel[int]]] = defaultdict(list)
+        self._asked_for_log_ends: set[BrokerProcess] = set()
         network.send_listeners.append(self._sent)
         network.receive_listeners.append(self._received)
 
@@ -76,5 +77,6 @@ class Moments(Observer):
             return
         if socket.port and data[4:6] in REQUESTS:
             self._occurred(REQUESTS[data[4:6]], socket.process)
-        elif b'"log_ends"' in data:
+        elif b'"log_ends"' in data and socket.process not in self._asked_for_log_ends:
+            self._asked_for_log_ends.add(socket.process)
             self._occurred(LOG_END_REQUEST, socket.process)

@@ -10,6 +10,8 @@ ORDERS, INVOICES, SCRATCH, IDLE = "orders", "invoices", "scratch", "idle"
 """The topics: the input and the output of the transactions, one that is recreated, and one without records."""
 
 LIMITS = {
+    "broker.broker_requests.CONNECTIONS_MAX": (1,),
+    "broker.broker_requests.RESPONSE_TIMEOUT_S": (3,),
     "broker.connection.COPIED_BYTES_MAX": (0,),
     "broker.connection.UNANSWERED_MAX": (1,),
     "broker.controller_context.READS_IN_FLIGHT": (1, 3),
@@ -25,6 +27,7 @@ LIMITS = {
     "broker.replica_fetcher.MANY_REJECTED": (1,),
     "broker.replica_fetcher.NAMED_MAX": (1, 4),
     "broker.replica_fetcher.PARTITION_BYTES_MAX": (1, 300),
+    "broker.replica_fetcher.RESPONSE_TIMEOUT_S": (3,),
     "broker.replica_manager.CHECKPOINT_INTERVAL_S": (0.5,),
     "broker.replica_manager.CONNECTED_MAX": (0,),
     "broker.transaction_coordinator_service.BLOCK_SIZE": (1,),

@@ -17,6 +17,7 @@ from .network import network
 
 # The mean time of a blocking call in a worker thread, such as an fsync.
 BLOCKING_CALL_S = 0.003
+TIME_SLICE_S = 0.001
 
 
 class Thread(greenlet.greenlet):
@@ -80,7 +81,7 @@ class Event:
         if not self._is_set:
             thread.block(timeout, self)
         elif isinstance(thread, Thread):
-            thread.block(0)  # nothing else could preempt a thread that loops around this call
+            thread.block(TIME_SLICE_S)  # nothing else could preempt a thread that loops around this call
         return self._is_set
 
 
