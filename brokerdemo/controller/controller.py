@@ -83,11 +83,9 @@ class Controller:
         creations = list(islice(self._creations(view, topics), STEPS_MAX))
         moves, move_facts = self.replica_moves.plan(view, topics, now_ms)
         facts += move_facts
-        groups = [
-            *self._elections(view, topics, now_ms),
-            creations,
-            list(replica_moves.steps(view, topics, moves)),
-        ]
+        groups = [*self._elections(view, topics, now_ms), creations]
+        electing = {where for group in groups for step in group for where in step.partitions}
+        groups.append(list(replica_moves.steps(view, topics, moves, electing)))
         groups += self._deletions(view)
         touched = {where for group in groups for step in group for where in step.partitions}
         balanced = balanced_brokers.multis(view, self.replica_moves.balanced)

@@ -27,7 +27,7 @@ from dataclasses import dataclass, field, replace
 
 from brokerdemo import znodes
 from brokerdemo.controller import balanced_brokers, placement
-from brokerdemo.controller.model import ControllerView, Delete, Fact, Set, Step, TopicView, names
+from brokerdemo.controller.model import Check, ControllerView, Delete, Fact, Set, Step, TopicView, names
 from brokerdemo.internal_topics import INTERNAL_TOPICS, OWN_TOPICS
 from brokerdemo.znodes import (
     NO_LEADER,
@@ -101,6 +101,8 @@ def reject(
     return None
 
 
+FINISHED_MAX = 1000
+"""How many moves of a topic finish in one write, so that their checks fit into a multi beside the topic's znode."""
 JOIN_DELAY_MS = 1_000
 """Brokers that join within this interval of each other are rebalanced in one plan, which takes fewer moves."""
 
@@ -360,22 +362,29 @@ def _rejected(rejection: ZnodeValueError) -> Fact:
     )
 
 
-def steps(view: ControllerView, topics: Mapping[str, TopicView], moves: Moves) -> Iterator[Step]:
+def steps(
+    view: ControllerView, topics: Mapping[str, TopicView], moves: Moves, electing: AbstractSet[tuple[str, int]]
+) -> Iterator[Step]:
     """Yield one write per topic that starts the `moves` and finishes the complete ones.
 
+    Finishing a move checks the version of the partition's state, because its leader may just have added a replica that
+    is now to be removed. For the partitions in `electing`, an earlier write of this plan has checked that version.
     A last step deletes the operator's request, if there is one.
     """
     live, wished = view.live, moves.targets
     for name, topic in topics.items():
         changed: dict[int, ReplicaAssignment] = {}
         finished: list[tuple[str, int]] = []
+        checks: list[Check] = []
         for partition, assignment in topic.topic.partitions.items():
             state, _ = topic.states.get(partition, (None, None))
             if (name, partition) in wished:
                 changed[partition] = begin(assignment, wished[name, partition])
-            elif (done := finish(assignment, state, live)) is not None:
+            elif len(finished) < FINISHED_MAX and (done := finish(assignment, state, live)) is not None:
                 changed[partition] = done
                 finished.append((name, partition))
+                if (name, partition) not in electing:
+                    checks.append(Check(znodes.state_path(name, partition), topic.states[partition][1]))
         value = replace(topic.topic, partitions={**topic.topic.partitions, **changed}) if changed else topic.topic
         if name in moves.by_hand:
             value = replace(value, placed_without=())
@@ -384,7 +393,8 @@ def steps(view: ControllerView, topics: Mapping[str, TopicView], moves: Moves) -
         if changed or value.placed_without != topic.topic.placed_without:
             facts = (Fact("replica_moves_finished", {"partitions": names(finished)}),) if finished else ()
             write = Set(znodes.topic_path(name), value.encode(), topic.version)
-            checks = view.draining.checks if len(finished) < len(changed) else ()
+            if len(finished) < len(changed):
+                checks += view.draining.checks
             yield Step(
                 (*checks, write), facts, replicas=tuple((name, p, a.replicas) for p, a in sorted(changed.items()))
             )

@@ -1,6 +1,7 @@
 """Examples of the controller's plans: what it writes and reports after each change to a model cluster."""
 
 from collections import Counter
+from dataclasses import replace
 from unittest import mock
 
 import pytest
@@ -179,6 +180,17 @@ def test_a_cancelled_move_returns_to_the_same_replicas_in_the_same_order() -> No
     tree.change_partition("t", 0, replica_moves.cancel(moving))
     run_until_idle(tree, controller, version)
     assert tree.topic("t") == HOME
+
+
+def test_a_move_does_not_finish_if_the_replica_to_remove_has_just_joined_the_isr() -> None:
+    tree, controller, version = cluster(4, HOME)
+    moving = replica_moves.begin(HOME.partitions[0], (1, 2, 4))
+    tree.change_partition("t", 0, replica_moves.cancel(moving))
+    (finishing,) = controller.step(tree.view(version), 0).multis
+    state = tree.states("t")[0]
+    tree.put(znodes.state_path("t", 0), replace(state, isr=(*state.isr, 4)).encode())  # it was read too early
+    with pytest.raises(coordination.MultiError):
+        tree.write(finishing)
 
 
 def test_preferred_leaders_are_elected_on_request() -> None:
