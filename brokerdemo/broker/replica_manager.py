@@ -389,6 +389,8 @@ class ReplicaManager:
         finally:
             self._write_checkpoint()
             for replica in self.replicas.values():
+                if (fetcher := self._fetchers.get(replica.partition.leader)) is not None:
+                    fetcher.remove(replica)  # it may have a response in hand
                 replica.log.close()
 
     def _write_checkpoint(self) -> None:

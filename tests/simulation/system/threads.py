@@ -6,6 +6,7 @@ A thread runs until it blocks. It is then resumed by the kernel, with the schedu
 import math
 import select
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import greenlet
@@ -115,7 +116,8 @@ async def run_in_thread(function: Callable[..., Any], *arguments: object, abando
     def work() -> None:
         thread.block(kernel.random.expovariate(1 / BLOCKING_CALL_S))
         results.append(outcome.capture(function, *arguments))
-        token.run_sync_soon(finished.set)
+        with suppress(trio.RunFinishedError):  # the call was abandoned
+            token.run_sync_soon(finished.set)
 
     thread = Thread(work)
     thread.start()
