@@ -6,8 +6,8 @@ appear anywhere on the command line.
 
 import importlib
 import os
-import shutil
 import signal
+import sys
 import traceback
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -217,8 +217,7 @@ def _run(words: list[str]) -> int:
 
 def _wants_short_help(words: list[str]) -> bool:
     """Return True without arguments, and for `--help` on a screen. A pipe gets the full help."""
-    has_screen = shutil.get_terminal_size(fallback=(0, 0)).lines > 0
-    return not words or (words in (["--help"], ["-h"]) and has_screen)
+    return not words or (words in (["--help"], ["-h"]) and sys.stdout.isatty())
 
 
 def _deleted_working_directory(error: Exception) -> ClusterError | None:

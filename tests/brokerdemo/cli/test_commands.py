@@ -299,7 +299,9 @@ def test_help_ends_with_the_examples_and_lists_no_alias(cli: Cli) -> None:
 
 
 @pytest.mark.parametrize("line", ["", "--help"])
-def test_the_first_help_fits_a_small_screen_and_points_to_the_full_one(line: str, cli: Cli) -> None:
+def test_the_first_help_fits_a_small_screen_and_points_to_the_full_one(line: str, cli: Cli, monkeypatch) -> None:
+    assert "\n  certify " in cli("--help", LINES="24").out, "a pipe gets the full help, even if LINES is exported"
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     ran = cli(line, COLUMNS="80", LINES="24")
     lines = (ran.out + ran.err).splitlines()
     assert (len(lines) < 24, max(map(len, lines)) <= 80) == (True, True)
