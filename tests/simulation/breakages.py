@@ -38,6 +38,9 @@ class Breakage(NamedTuple):
 
 
 BREAKAGES = {
+    "commits-without-followers": Breakage(
+        "brokerdemo.replication.partition", {"for member in self.maximal_isr:": "for member in ():"}
+    ),
     "adopts-unwritten-isr": Breakage(
         "brokerdemo.replication.partition",
         {
@@ -53,7 +56,8 @@ BREAKAGES = {
         "brokerdemo.broker.fence", {"if fence.now_s() - asked_s <= fence.limit_s:": "if True:"}
     ),
     "never-rechecks-isr-write": Breakage(
-        "brokerdemo.broker.isr_writer", {"nursery.start_soon(self._recheck, zk, write)": "pass"}
+        "brokerdemo.broker.isr_writer",
+        {"        replica.partition.isr_not_written(write.change)\n": "        return\n"},
     ),
     "misses-recreated-topic": Breakage(
         "brokerdemo.broker.metadata_watch",

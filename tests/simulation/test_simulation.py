@@ -31,7 +31,7 @@ def test_a_seed_replays_exactly_whatever_ran_before_it() -> None:
 
 
 def test_a_failure_shows_its_last_events_and_a_command_that_replays_it() -> None:
-    run = simulate("1-200", "--first", "--jobs", "1", "--breakage", "never-rechecks-isr-write")
+    run = simulate("1-200", "--first", "--jobs", "1", "--breakage", "commits-without-followers")
     assert run.returncode == 1
     assert "last events:" in run.stdout
     failure = next(line for line in run.stdout.splitlines() if " FAILED " in line)
