@@ -80,8 +80,11 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
 
     # --- outputs of the state machines
 
-    def process_outputs(self, shard: GroupMetadataManager, group: AnyGroup) -> None:
-        """Send the group's pending responses, append its pending writes, and schedule its next timer."""
+    def process_outputs(self, shard: GroupMetadataManager, group: AnyGroup, *, may_convert: bool = True) -> None:
+        """Send the group's pending responses, append its pending writes, and schedule its next timer.
+
+        With `may_convert`, a group that has only classic members left is converted to the classic protocol.
+        """
         while group.answers:
             answer = group.answers.pop(0)
             answer.respond(answer.response)
@@ -96,7 +99,7 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
         if shard.groups.get(group.group_id) is not group:
             return  # the group object was replaced by a protocol change or a reload
         self._note_standstill(shard, group)
-        if isinstance(group, MixedGroup) and group.is_classic:
+        if may_convert and isinstance(group, MixedGroup) and group.is_classic:
             self.process_outputs(shard, shard.classic_group(group, monotonic_ms()))
             return
         if group.is_idle and not group.is_stored and group.group_id not in shard.offsets:
@@ -129,7 +132,8 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
         stays = error not in (ErrorCode.NONE, ErrorCode.NOT_COORDINATOR)
         if stays and any(not isinstance(key, GroupKey) for key, _ in write.changes):
             shard.load_again(group.group_id, monotonic_ms())
-            self.process_outputs(shard, shard.groups[group.group_id])
+            # The failed write may have been the conversion. The group's next request or timer tries it again.
+            self.process_outputs(shard, shard.groups[group.group_id], may_convert=False)
 
     def _time_passed(self, state: GroupMetadataManager, name: str) -> None:
         group = state.groups.get(name)

@@ -3,6 +3,7 @@
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -31,7 +32,7 @@ from brokerdemo.kafka.api.group_offsets import (
     OffsetFetchRequestTopic,
     OffsetFetchResponse,
 )
-from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.znodes import PartitionState, ReplicaAssignment
 
@@ -203,3 +204,26 @@ async def test_a_consumer_protocol_group_survives_a_coordinator_change(broker: B
         broker.groups.member_served(successor, "g")
     assert [(e["event"], e["protocol"], e["members"]) for e in events] == [("group_resumed", "consumer", 1)]
     assert successor.groups["g"].members == group.members
+
+
+async def test_a_rejected_conversion_to_the_classic_protocol_is_not_retried_at_once(broker: Broker, monkeypatch):
+    broker.metadata.complete = True
+    broker.reads(1, 0)
+    shard = await broker.shard()
+    join = ConsumerGroupHeartbeatRequest(
+        group_id="g",
+        member_id="m",
+        member_epoch=0,
+        rebalance_timeout_ms=1,
+        subscribed_topic_names=[],
+        topic_partitions=[],
+    )
+    group = shard.consumer_group("g", 0, joins=True)
+    group.consumer_heartbeat(ConsumerHeartbeat(join, "client", "/127.0.0.1", lambda _: None), 0)
+    broker.groups.process_outputs(shard, group)
+    check_append = Mock(side_effect=KafkaError(ErrorCode.NOT_ENOUGH_REPLICAS))
+    monkeypatch.setattr(broker.replicas, "check_append", check_append)
+    monkeypatch.setattr(type(group), "is_classic", True)
+    broker.groups.process_outputs(shard, group)
+    assert check_append.call_count == 1
+    assert list(shard.groups["g"].members) == ["m"]
