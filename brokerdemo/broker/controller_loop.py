@@ -230,8 +230,9 @@ class ControllerLoop:
     ) -> bool:
         """Plan and write until nothing is left to do. Return False if this controller has been deposed.
 
-        Until the watches are set, the brokers are read after each large plan. Otherwise the controller would keep
-        removing a broker that has registered meanwhile from the ISRs to which the leaders keep adding it.
+        Until the watches are set, read the brokers after each large plan, and return after the first small one.
+        Otherwise the controller would keep removing a broker that has registered meanwhile from the ISRs to which
+        the leaders keep adding it.
         """
         rejections = 0
         while True:
@@ -256,7 +257,9 @@ class ControllerLoop:
                 # Any change in the cluster ends the backoff, so that a failing plan never delays a failover.
                 with trio.move_on_after(min(PAUSE_FIRST_S * 2 ** (rejections - REJECTIONS_AT_ONCE), PAUSE_MAX_S)):
                     await self._changed.wait()
-            if not is_watching and sum(len(multi.operations) for multi in plan.multis) > FEW_PARTITIONS:
+            if not is_watching:
+                if sum(len(multi.operations) for multi in plan.multis) <= FEW_PARTITIONS:
+                    return not self._deposed
                 self._unread[context.read_workers] = None
             await self._read_changes(context)
 

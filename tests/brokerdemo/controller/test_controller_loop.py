@@ -281,13 +281,14 @@ def test_an_epoch_of_a_later_release_is_left_alone() -> None:
     simulate(story)
 
 
-def test_a_new_controller_sees_brokers_that_register_during_its_first_plans(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("few_partitions", [1, 100], ids=["large plans", "small plans"])
+def test_a_new_controller_sees_brokers_that_register_during_its_first_plans(monkeypatch, few_partitions) -> None:
     async def story(cluster: Cluster) -> None:
         topic = Topic("other", dict.fromkeys(range(30), znodes.ReplicaAssignment((2,))))
         cluster.server.put(znodes.topic_path("u"), topic.encode())
         await trio.sleep(SLACK_S)
         monkeypatch.setattr("brokerdemo.controller.controller.STEPS_MAX", 1)
-        monkeypatch.setattr("brokerdemo.broker.controller_loop.FEW_PARTITIONS", 1)
+        monkeypatch.setattr("brokerdemo.broker.controller_loop.FEW_PARTITIONS", few_partitions)
         for broker in list(cluster.running):
             await cluster.kill(broker, 0)
         cluster.events.clear()
