@@ -232,7 +232,7 @@ class CleanRuns:
         if self.plan.has_check:
             return "" if self.can_check_fail else CHECK_CANNOT_FAIL
         declared = self._declared_outputs
-        if declared and declared.isdisjoint(self.methods):
+        if declared & self.plan.expected_outputs and declared.isdisjoint(self.methods):
             return f"no clean run wrote to {', '.join(sorted(declared))}; name each output with --topic"
         if self.outputs:
             return ""

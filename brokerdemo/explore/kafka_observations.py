@@ -318,7 +318,9 @@ class KafkaObservations:
         """True if the program has written to one of its declared outputs, or to any topic if there are none."""
         written = {topic for topic, _ in self.history.writes.partitions}
         declared = set(self.plan.topics) - {topic for topic, _ in self.history.positions}
-        return bool(written & (declared or written))
+        if declared & self.plan.expected_outputs:
+            return bool(written & declared)
+        return bool(written)
 
     @property
     def _late_write_ns(self) -> int:

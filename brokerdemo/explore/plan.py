@@ -1,5 +1,6 @@
 """What is known before a run: the user's input and promises, and the baseline from the program's clean runs."""
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
@@ -10,6 +11,10 @@ FIRST = "instance 1"
 """The instance that the faults hit."""
 SPLITS_TRIED = 10
 """How many sizes around the middle are tried for the first instalment, so that neither instalment becomes tiny."""
+_MAY_STAY_EMPTY = re.compile(
+    "(?i:dl[qt]|dead|error|fail|invalid|park|poison|quarantin|reject|retry)|changelog|repartition"
+)
+"""The usual names of dead-letter and internal topics. They count only for a topic that the program never uses."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,6 +37,15 @@ class Plan:
     def names(self) -> list[str]:
         """The names of the instances."""
         return [f"instance {number + 1}" for number in range(self.instances)]
+
+    @property
+    def expected_outputs(self) -> set[str]:
+        """The declared topics of which a clean run must write to at least one.
+
+        No request shows whether an unused topic is for errors, or is the output of a program that rejects its input.
+        Released commands pass with an unused dead-letter topic beside an undeclared output, so here the name decides.
+        """
+        return {topic for topic in self.topics if not _MAY_STAY_EMPTY.search(topic)}
 
     @property
     def half(self) -> int:

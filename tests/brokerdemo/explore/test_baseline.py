@@ -1,4 +1,4 @@
-"""How the baseline that a simulated service shows in its clean runs affect the runs with a fault."""
+"""How the baseline that a simulated service shows in its clean runs affects the runs with a fault."""
 
 import pytest
 
@@ -28,7 +28,8 @@ def test_only_a_service_that_commits_rarely_is_stopped_after_a_rejected_write(wo
     [
         (["invoices"], "no clean run wrote to invoices; name each output with --topic"),
         (["invoices", "stage"], ""),
-        (["failed"], "no clean run wrote to failed; name each output with --topic"),
+        (["invoices.dlq"], ""),
+        (["invoices.dlq", "invoices"], "no clean run wrote to invoices, invoices.dlq; name each output with --topic"),
     ],
 )
 def test_another_topic_is_no_substitute_for_the_declared_outputs(topics, doubt):
