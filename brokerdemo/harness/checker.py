@@ -21,7 +21,7 @@ def problems_of(found: RecordsChecked, status: Status, events: Iterable[Event]) 
     if found["unreadable"]:
         problems.append(f"{plural(found['unreadable'], 'acknowledged record')} cannot be read")
     rows = {row["id"]: row for row in status["brokers"]}
-    (topic,) = (topic for topic in status["internal_topics"] if topic["name"] == found["topic"])
+    (topic,) = (topic for topic in (*status["topics"], *status["internal_topics"]) if topic["name"] == found["topic"])
     for row, end_offset in zip(topic["partitions"], found["end_offsets"], strict=True):
         name = f"{topic['name']}-{row['partition']}"
         logs = {b: Path(data_dir) / name for b in row["isr"] if (data_dir := rows[b].get("data_dir"))}

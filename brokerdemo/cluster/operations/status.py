@@ -20,7 +20,6 @@ from brokerdemo.cluster.coordination_client import READ_WITHIN_S
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer
 from brokerdemo.cluster.processes.host import rss_bytes
-from brokerdemo.cluster.processes.prober import TOPIC
 from brokerdemo.cluster.replies import (
     BrokerState,
     BrokerStatus,
@@ -75,7 +74,7 @@ async def status(context: ClusterContext, request: Request) -> Status:
         "prober": None
         if prober is None
         else {
-            "topic": TOPIC,
+            "topic": context.prober.topic,
             "rate_per_s": context.prober.rate_per_s,
             "reached_per_s": context.prober.reached_per_s,
             "stalled": context.prober.stalled,

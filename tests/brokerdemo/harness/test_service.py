@@ -4,11 +4,14 @@ import inspect
 import os
 import signal
 import sys
+import time
+from unittest.mock import Mock
 
 import pytest
 from confluent_kafka import Producer
 
 from brokerdemo.harness.service import Service
+from brokerdemo.harness.synchronous_cluster import Brokers
 
 pytestmark = pytest.mark.brokers(n=3, session_timeout="8s", topics={}, settings={"min.insync.replicas": "2"})
 
@@ -56,9 +59,61 @@ def test_a_service_that_has_ended_by_itself(brokers, tmp_path, ended_by, next_ca
     assert read_properties(service) == running | {"exit_code": exit_code}
 
 
+def methods_of(cls):
+    return {name for name, _ in inspect.getmembers(cls, inspect.isfunction) if not name.startswith("_")}
+
+
 def test_no_method_of_a_service_is_left_out():
-    methods = {name for name, _ in inspect.getmembers(Service, inspect.isfunction) if not name.startswith("_")}
-    assert methods == {"start", "stop", "kill"}
+    assert methods_of(Service) == {"start", "stop", "kill"}
+
+
+@pytest.mark.parametrize("has_crashed", [pytest.param(False, marks=pytest.mark.long), True])
+def test_every_method_of_the_brokers_works_beside_a_service(brokers, tmp_path, has_crashed):
+    spy, within = Mock(wraps=brokers), "60s"
+    (tmp_path / "shop.py").write_text(WAITS)
+    service = spy.service([sys.executable, tmp_path / "shop.py"])
+    spy.until(lambda: service.output, within=within)
+    if has_crashed:
+        os.kill(service.pid, signal.SIGUSR1)
+        spy.until(lambda: service.exit_code == 3, within=within)
+
+    since, since_ns, topic = spy.now(), time.monotonic_ns(), spy.topic("orders", partitions=1)
+    spy.create_topic("short-lived", partitions=1, within=within)
+    spy.delete_topic("short-lived", within=within)
+    spy.configure(f"topic:{topic}", {"retention.ms": "600000"})
+    spy.mark("one")
+    spy.emit({"event": "mark", "label": "two"})
+    assert spy.event("mark", label="two", since=since, within=within) in spy.events(since=since)
+    assert spy.leader(topic, 0) in spy.isr(topic, 0)
+    spy.controller_is(spy.refresh().controller, within=within)
+
+    producer = Producer({"bootstrap.servers": brokers.bootstrap, "log_level": 0})
+    with spy.watch(), spy.on("Produce", topic=topic).delay("1ms") as fault:
+        producer.produce(topic, b"order")
+        assert producer.flush(60) == 0
+        spy.struck(fault, within=within)
+    with spy.paused(1), spy.cut(2, "clients"), spy.slow(2, 3, "1ms"), spy.disk(3, "slow", "1ms"):
+        assert spy.view().status["faults"]
+    spy.end(spy.begin("cut", 1, peers=["clients"]))
+    spy.pause(1)
+    spy.resume(1)
+
+    spy.load("20/s", topic=topic)
+    assert spy.refresh().status["prober"]["topic"] == topic
+    killed = spy.kill(1)
+    spy.recovered(killed, within=within)
+    assert spy.timeline(killed.id)["recovered"]
+    spy.led(within=within)
+    spy.restart(1, within=within)
+    spy.in_sync(within=within)
+    assert (spy.check().lost, spy.last_check(since_ns, within_ms=60_000)["lost"]) == (0, 0)
+    spy.terminate(2)
+    spy.kill_together(1, 3)
+    spy.heal(within=within)
+    spy.steady(within=within)
+
+    called_by_the_plugin = {"keep", "begin_test", "stop_services", "explain", "clean_up"}
+    assert {name for name, *_ in spy.method_calls} == methods_of(Brokers) - called_by_the_plugin
 
 
 def test_the_properties_of_the_fixtures_can_be_read(brokers, zookeeper):
