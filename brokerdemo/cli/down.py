@@ -38,18 +38,27 @@ def down(
     every: Annotated[bool, typer.Option("--all", help="Stop all running clusters.")] = False,
     yes: Annotated[bool, typer.Option("-y", "--yes", help="Skip the confirmation prompt of --all.")] = False,
     as_json: opt.Json = False,
+    within: Annotated[
+        str,
+        typer.Option(
+            "--within", metavar="DURATION", help="Kill a process that has not shut down after this time (default: 5s)."
+        ),
+    ] = "",
 ) -> None:
     """Stop the cluster.
 
     Stops the brokers, the coordination servers and the supervisor. The cluster's data is deleted, unless you pass
     --keep-data or the cluster was started with --data.
     """
+    how: dict[str, int] = {"force": force, "keep_data": keep_data}
+    if (within_ms := opt.duration_ms(within, "--within")) is not None:
+        how["within_ms"] = within_ms
     names = state_dir.running() if every else [state_dir.select().name]
     if every and names and not yes:
         opt.confirm(f"Stop {len(names)} clusters ({', '.join(names)})?", "brokerdemo down --all -y")
     stopped = []
     for name in names:
-        result = stop_cluster(name, None if as_json else screen.say_step, force=force, keep_data=keep_data)
+        result = stop_cluster(name, None if as_json else screen.say_step, **how)
         stopped.append({"cluster": name, **result})
         if not as_json:
             screen.out(f'Cluster "{name}" is down after {result["ms"]:.0f} ms.')
@@ -59,7 +68,7 @@ def down(
         screen.out("No cluster is running.")
 
 
-def stop_cluster(name: str, on_step: Callable[[dict[str, Any]], None] | None = None, **how: bool) -> "DownReply":
+def stop_cluster(name: str, on_step: Callable[[dict[str, Any]], None] | None = None, **how: int) -> "DownReply":
     """Stop a cluster, wait until its supervisor has exited, and return the response to `down`.
 
     With `force`, an unresponsive supervisor is killed. Its child processes exit with it, and their data is kept.

@@ -34,12 +34,14 @@ def reset(
         bool, typer.Option("-y", "--yes", help="Do not ask, and reset even a cluster with persistent data (up --data).")
     ] = False,
     as_json: opt.Json = False,
+    within: opt.Within = "",
 ) -> None:
     """Reset the cluster to its initial state.
 
     Heals all faults, restarts dead brokers, and deletes all records, consumer groups and settings. Only the topics
     that the cluster was started with remain. On a terminal, it asks first if you started the cluster by hand.
     """
+    opt.duration_ms(within, "--within")  # reject an invalid duration before anything is changed
     place = state_dir.select()
     bootstrap = os.environ.get("KAFKA_BOOTSTRAP_SERVERS")
     if bootstrap and not heal_only and not os.environ.get("BROKERDEMO_CLUSTER"):
@@ -60,12 +62,12 @@ def reset(
         question = f'Delete all records, consumer groups and settings of the cluster "{place.name}"?'
         opt.confirm(question, opt.command(*sys.argv[1:], "--yes"))
     began = time.monotonic()
-    from brokerdemo.harness.shell_fixture import ShellFixture
+    from brokerdemo.harness.shell_fixture import STEADY_WITHIN, ShellFixture
 
     if heal_only:
-        ShellFixture(place).heal()
+        ShellFixture(place).heal(within or STEADY_WITHIN)
     else:
-        ShellFixture(place).reset(started["topics"])
+        ShellFixture(place).reset(started["topics"], within or STEADY_WITHIN)
     ms = round((time.monotonic() - began) * 1000, 1)
     if as_json:
         screen.emit({"cluster": place.name, "ms": ms}, schema="brokerdemo.reset/1")

@@ -177,19 +177,20 @@ class ClusterContext:
         *,
         force: bool = False,
         keep_data: bool = False,
+        grace_s: float = GRACE_S,
         reason: str,
         on_stopped: Callable[[str], None] = lambda _name: None,
     ) -> DownReply:
         """Stop all processes except the supervisor, brokers first, and delete the data unless it is to be kept.
 
-        `force` sends SIGKILL at once, even during a graceful stop. `on_stopped` is called with the name of each process
-        that has exited. No process can be started once this method has been called.
+        A process gets SIGKILL after `grace_s`, or with `force` at once, even during a graceful stop. `on_stopped` is
+        called with the name of each process that has exited. No process can be started after this call.
         """
         began_ns = time.monotonic_ns()
         if not self.brokers.stopping:
             self.log.emit({"event": "cluster_stopping", "reason": reason})
         self.brokers.stopping = True
-        grace_s = 0 if force else GRACE_S
+        grace_s = 0 if force else grace_s
         await self.faults.heal()  # a broker that is cut off cannot close its session
         await self.prober.stop()  # first, or it would see the shutdown as an outage
         killed = await self.brokers.stop(list(self.brokers.by_id.values()), grace_s=grace_s, on_stopped=on_stopped)

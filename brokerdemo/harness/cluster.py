@@ -275,30 +275,34 @@ class Cluster(ClusterObserver):
                     self._record(metric, ms, "")
         return done
 
-    async def heal(self) -> None:
+    async def heal(self, *, within: str = "20s") -> None:
         """Undo all faults, resume paused processes, restart dead brokers, and wait for the steady state.
 
+        Args:
+            within: The timeout.
+
         Raises:
-            NotInTime: If the cluster does not reach the steady state within 20 seconds.
+            NotInTime: If the cluster does not reach the steady state in time.
         """
+        within_ms = parse_ms(within)
         await self._ask("heal")
         await self.refresh()
         if not self.external:
             # This includes the coordination servers, which brokers need in order to register again.
-            await self._ask("resume", targets=["all"], within_ms=HEAL_WITHIN_MS)
+            await self._ask("resume", targets=["all"], within_ms=within_ms)
 
         async def look() -> list[str]:
             rows = (await self.refresh()).status.get("brokers", ())
             if paused := [b["id"] for b in rows if b["state"] == "paused"]:
-                await self._ask("resume", targets=paused, within_ms=HEAL_WITHIN_MS)
+                await self._ask("resume", targets=paused, within_ms=within_ms)
             # Go by the process table: the coordination service may take a session timeout to notice a dead broker.
             if gone := [b["id"] for b in rows if b.get("pid") is None and b.get("local", True)]:
                 with suppress(NotInTime):
-                    await self._ask("restart", targets=gone, within_ms=HEAL_STEP_MS)
+                    await self._ask("restart", targets=gone, within_ms=min(within_ms / 2, HEAL_STEP_MS))
             return (await self.refresh()).not_steady()
 
         # Repeat after every event, because the last signal may not have taken effect yet.
-        await self._waiter.view(look, since=self._since, within_ms=HEAL_WITHIN_MS)
+        await self._waiter.view(look, since=self._since, within_ms=within_ms)
 
     async def recovered(self, fault: Fault, *, within: str = WITHIN) -> Recovery:
         """Wait until every partition that a fault affected is being served again.

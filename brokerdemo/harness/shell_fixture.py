@@ -81,19 +81,19 @@ class ShellFixture:
 
     # --- reset
 
-    def heal(self) -> None:
+    def heal(self, within: str = STEADY_WITHIN) -> None:
         """Undo all faults, and wait for the steady state."""
-        _run(self._cluster.heal)
+        _run(partial(self._cluster.heal, within=within))
 
-    def reset(self, topics: Iterable[Sequence[Any]]) -> None:
+    def reset(self, topics: Iterable[Sequence[Any]], within: str = STEADY_WITHIN) -> None:
         """Heal the cluster, and reset it to these empty topics, given as (name, partitions, replication factor)."""
         from brokerdemo.harness.isolation import Baseline, Topic
 
         self._watch_file.unlink(missing_ok=True)
-        self.heal()
+        self.heal(within)
         baseline = Baseline.at_start({name: Topic(partitions, rf) for name, partitions, rf in topics})
         _run(partial(baseline.restore, self._cluster, keep_records=False))
-        _run(partial(self._cluster.steady, within=STEADY_WITHIN))
+        _run(partial(self._cluster.steady, within=within))
         if self._journal.exists():
             self._note("start", self._now())
 

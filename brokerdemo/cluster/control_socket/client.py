@@ -44,7 +44,7 @@ VERBS: dict[str, tuple[str, ...]] = {
     "restart": ("targets", "rolling", "clean", "within_ms"),
     "add": ("brokers", "within_ms"),
     "remove": ("targets", "drain", "within_ms"),
-    "down": ("force", "keep_data"),
+    "down": ("force", "keep_data", "within_ms"),
     "events": ("follow", "since"),
     "timeline": ("fault",),
     "await": ("event", "since", "within_ms"),

@@ -338,6 +338,7 @@ async def down(context: ClusterContext, request: Request) -> DownReply:
         return await context.stop(
             force=request.flag("force"),
             keep_data=request.flag("keep_data"),
+            grace_s=request.ms("within_ms", GRACE_S * 1000) / 1000,
             reason="down",
             on_stopped=lambda name: request.step("stopped", name),
         )
