@@ -66,6 +66,9 @@ def steps(faults: Sequence[FaultTimeline], before: Mapping[str, Any], events: It
         changes, caption, ms = state.apply(event), captions.caption_of(event), faults[0].ms(t_ns)
         if caption is None and not changes:
             continue
+        if replay and event["event"] == "fault_injected" and t_ns == faults[0].t0_ns:
+            replay[0]["changes"] |= changes  # the opening caption is about all processes
+            continue
         wait_s = min((ms - last_ms) * SLOWER / 1000, WAIT_MAX_S - waited_s)
         at_s, last_ms, waited_s = at_s + wait_s, ms, 0.0 if caption else waited_s + wait_s
         title, detail, stands_s = caption or ("", "", 0.0)

@@ -5,6 +5,7 @@ recovery and one check by the prober: a stage is reached when it is reached for 
 every report counts, is lost once.
 """
 
+import re
 from collections.abc import Iterable, Sequence
 from typing import Final, cast
 
@@ -15,6 +16,7 @@ from brokerdemo.observe.fault_report import FaultReport, ReplicaMovesReport
 from brokerdemo.observe.timeline import STAGES
 
 _LISTS: Final = ("roles", "led", "follows", "offline", "refused", "probed")
+_PARTITION: Final = re.compile(r"\S+/\d+")
 
 
 def joint_report(reports: Sequence[FaultReport]) -> FaultReport:
@@ -75,11 +77,12 @@ def _union(lists: Iterable[Iterable[str]]) -> list[str]:
 
 
 def _notes(reports: Sequence[FaultReport]) -> list[str]:
-    """Return each note once. A note that says "it" begins with the processes that it is about."""
+    """Return each note once. A note that calls a process "it" begins with the processes that it is about."""
     notes = []
     for note in _union(report.get("notes", ()) for report in reports):
         owners = [report["target"] for report in reports if note in report.get("notes", ())]
-        notes.append(f"{processes_name(owners)}: {note}" if "it" in note.split() else note)
+        is_about_process = "it" in note.split() and not _PARTITION.match(note)
+        notes.append(f"{processes_name(owners)}: {note}" if is_about_process else note)
     return notes
 
 

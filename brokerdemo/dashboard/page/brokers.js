@@ -80,7 +80,7 @@ class Brokers {
     this.table.parentNode.classList.toggle("long", isLong);
     if (isLong) all.sort((a, b) => first.has(b) - first.has(a));
     const partitions = all.slice(0, this.rowsMax);
-    const shapeNow = JSON.stringify([brokers, partitions, all.length, replay?.fault]);
+    const shapeNow = JSON.stringify([brokers, partitions, all.length, replay?.fault, replay?.steps.length]);
     if (shapeNow !== this.shape) {
       this.build(brokers, partitions, all.length);
       this.roles = replay && rolesIn(replay, partitions);

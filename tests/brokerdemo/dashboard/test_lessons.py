@@ -92,6 +92,8 @@ def test_a_power_cut_of_all_brokers_is_one_fault_that_is_not_called_proven(start
     assert "in this simulation" in summary["questions"][0]["ask"]
     titles = titles_of(recording.replay("f2"))
     assert titles[0] == "Brokers 1,2 lose power, and their unsynced records."
+    opening = recording.replay("f2")["steps"][0]["changes"]
+    assert (opening["broker 1"]["state"], opening["broker 2"]["state"]) == ("dead", "dead")
     assert "Broker 2: its death is reported at once." in titles
 
 

@@ -29,6 +29,12 @@ def test_a_record_that_every_check_misses_is_lost_once():
     assert chart_of(joint).effects == ("longest wait 50 ms", "9 of 130 acknowledged records lost")
 
 
+def test_only_a_note_about_a_process_names_that_process():
+    about_record = "demo/2: 1 acknowledged record at offset 1 is gone: another batch covers it"
+    joint = joint_report([{**FAULT, "notes": [about_record]}, {**OTHER, "notes": [about_record, "it stopped itself"]}])
+    assert joint["notes"] == [about_record, "broker 3: it stopped itself"]
+
+
 def test_a_shared_reassignment_is_counted_once():
     moves = {"moves": 6, "due_ms": 9.0, "returned_ms": None, "started_ms": 10.0, "finished_ms": 20.0}
     joint = joint_report([{**FAULT, "replica_moves": moves}, {**OTHER, "replica_moves": moves}])
