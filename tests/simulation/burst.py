@@ -34,20 +34,22 @@ class Burst:
         actions += self._some_of(operations, self._random.randint(0, 2))
         interruptions = [faults.kill, faults.pause, faults.expire_session, faults.cut_link_to_coordination]
         async with trio.open_nursery() as aiming:
-            aiming.start_soon(self._aim, LOG_END_REQUEST, [faults.pause_until_expiry] * 3 + [faults.cut_power])
+            # A later report makes up for a lost one, so the last broker that is asked must be hit too.
+            during_log_recovery = [faults.pause_until_expiry] * 3 + [faults.cut_power]
+            aiming.start_soon(self._aim, LOG_END_REQUEST, during_log_recovery, len(self._cluster.brokers))
             for moment in self._random.sample(MOMENTS, 3):
-                aiming.start_soon(self._aim, moment, self._random.choice((actions, interruptions)))
+                aimed = self._random.choice((actions, interruptions))
+                aiming.start_soon(self._aim, moment, aimed, self._random.randint(1, 3))
             for _ in range(self._random.randint(2, 7)):
                 self._start(self._random.choice(actions), self._some_broker())
                 await trio.sleep(self._random.expovariate(1 / self._random.choice((0.01, 0.1, 0.6))) * self._session_s)
             with trio.move_on_after(3 * self._session_s):
                 await until(lambda: not self.in_progress)
-                await trio.sleep(self._session_s / 4)  # many moments occur only during the recovery
+            await trio.sleep(self._session_s / 2)  # many moments occur only during the recovery
             aiming.cancel_scope.cancel()
 
-    async def _aim(self, moment: str, actions: list[Action]) -> None:
-        """Start an action at some occurrences of a moment, mostly on the broker that the moment concerns."""
-        remaining = self._random.randint(1, 3)
+    async def _aim(self, moment: str, actions: list[Action], remaining: int) -> None:
+        """Start an action at `remaining` occurrences of a moment, mostly on the broker that the moment concerns."""
         while remaining:
             broker_id = await self._moments.next(moment)
             if self._random.random() < 0.5:
