@@ -60,6 +60,9 @@ class Fence:
         self.until_tick.cancel()
 
     def detach(self) -> None:
+        """Stop tracking a session that is ending. Nothing checks it any more, so fence the broker without a report."""
+        if self._zk is not None and not self.fenced:
+            self._become_fenced()
         self._zk = None
 
     @property
@@ -91,10 +94,13 @@ class Fence:
             self._fence(reason)
 
     def _fence(self, reason: str) -> None:
+        self._become_fenced()
+        self._on_fenced(reason)
+
+    def _become_fenced(self) -> None:
         self.fenced = True
         self._lifted = trio.Event()
         self._became_fenced.set()
-        self._on_fenced(reason)
 
     def lift(self) -> None:
         self._checked_s = self.now_s()

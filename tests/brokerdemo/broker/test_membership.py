@@ -295,6 +295,14 @@ def test_conditions_that_fence_a_broker(
     assert reason is None or said[0].startswith(reason)
 
 
+def test_a_broker_that_gives_up_its_session_serves_nothing_more() -> None:
+    reasons: list[str] = []
+    fence = Fence(reasons.append, now_s=lambda: 0.0)
+    fence.attach(Session())  # type: ignore[arg-type]
+    fence.detach()
+    assert (fence.fenced, reasons) == (True, [])
+
+
 async def test_until_lifted_blocks_while_fenced() -> None:
     fence = Fence(lambda _: None, now_s=lambda: 0.0)
     fence.attach(Session())  # type: ignore[arg-type]
