@@ -18,6 +18,7 @@ from coordination.moved_modules import keep_importable
 keep_importable(
     __name__,
     {
+        "brokerdemo.broker.request_interceptor": "request_faults",
         "brokerdemo.settings.definitions": "settings",
         "brokerdemo.settings.model": "setting_types",
         "brokerdemo.settings.startup": "start_settings",

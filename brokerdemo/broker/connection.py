@@ -99,7 +99,7 @@ def handles(api: Api[Any, Any]) -> Callable[[H], H]:
 class RequestFaultHook:
     """The hook through which request faults intercept requests.
 
-    `request_faults.py` sets `serve` while a fault is armed. It then decides whether and when each handler runs.
+    `request_interceptor.py` sets `serve` while a fault is armed. It then decides whether and when each handler runs.
     """
 
     serve: Callable[[Any, Request, PendingResponse, Callable[[], None]], None] | None = None

@@ -19,6 +19,7 @@ import trio
 
 import brokerdemo
 from brokerdemo.cluster import state_dir, targets
+from brokerdemo.cluster.armed_rules import RequestFaults
 from brokerdemo.cluster.cluster_state import ClusterState, RejectedSettings, StateFromEvents
 from brokerdemo.cluster.coordination_client import CoordinationClient, RemoteBrokers
 from brokerdemo.cluster.data_directories import DataDirectories, up_arguments
@@ -31,7 +32,6 @@ from brokerdemo.cluster.processes.coordination_server import CoordinationServer,
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.processes.prober import ProberProcess
 from brokerdemo.cluster.replies import DownReply
-from brokerdemo.cluster.request_faults import RequestFaults
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.cluster.targets import Candidates, Target
 from brokerdemo.cluster.up_options import SECURE_PORT_DISTANCE, UpOptions

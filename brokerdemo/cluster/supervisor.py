@@ -24,7 +24,7 @@ from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket import client
 from brokerdemo.cluster.control_socket.server import ControlServer, Handler, listen
 from brokerdemo.cluster.event_log import EventLog
-from brokerdemo.cluster.operations import brokers, faults, load, request_faults, settings, status, topics
+from brokerdemo.cluster.operations import brokers, fault_rules, faults, load, settings, status, topics
 from brokerdemo.cluster.processes.child import ForkServer
 from brokerdemo.cluster.processes.fault_table import FaultTable
 from brokerdemo.cluster.replies import UpReply
@@ -65,8 +65,8 @@ HANDLERS: dict[str, Handler] = {
     "cut": faults.cut,
     "slow": faults.slow,
     "disk": faults.disk,
-    "on": request_faults.on,
-    "strikes": request_faults.strikes,
+    "on": fault_rules.on,
+    "strikes": fault_rules.strikes,
     "heal": faults.heal,
     "restart": brokers.restart,
     "add": brokers.add,

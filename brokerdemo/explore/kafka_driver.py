@@ -18,8 +18,8 @@ from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.feed import Feed
 from brokerdemo.harness.program import client_access
-from brokerdemo.harness.request_faults import RequestFault
 from brokerdemo.harness.request_log_reader import RequestLogs
+from brokerdemo.harness.selected_request import RequestFault
 from brokerdemo.harness.waiting import NotRecovered
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.kafka.request_faults import INPUT, Action, Rule

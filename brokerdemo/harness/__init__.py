@@ -8,3 +8,7 @@
 
 Users import the public names from `brokerdemo.scenario`.
 """
+
+from coordination.moved_modules import keep_importable
+
+keep_importable(__name__, {"brokerdemo.harness.selected_request": "request_faults"})

@@ -26,7 +26,7 @@ from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.checker import problems_of, shown
 from brokerdemo.harness.observer import WITHIN, ClusterObserver
-from brokerdemo.harness.request_faults import RequestFault, SelectedRequest
+from brokerdemo.harness.selected_request import RequestFault, SelectedRequest
 from brokerdemo.harness.view import HEAL_WITHIN_MS, Checked, ConfigChange, Fault, FaultBlock, Recovery, Restarted
 from brokerdemo.harness.waiting import Event, NotInTime, NotRecovered
 from brokerdemo.harness.watch import Watch

@@ -32,7 +32,7 @@ from brokerdemo.harness.asyncio_bridge import AnyLoopCluster, in_asyncio
 from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.isolation import Baseline
 from brokerdemo.harness.observer import WITHIN
-from brokerdemo.harness.request_faults import SelectedRequest
+from brokerdemo.harness.selected_request import SelectedRequest
 from brokerdemo.harness.service import Service
 from brokerdemo.harness.view import ConfigChange
 from brokerdemo.harness.waiting import ASK_AGAIN_S, Condition, NotInTime, run_in_real_time, wants_view

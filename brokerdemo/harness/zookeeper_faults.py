@@ -17,7 +17,7 @@ from typing import Self
 import trio
 
 from brokerdemo.durations import parse_ms
-from brokerdemo.harness.request_faults import REQUESTS_SHOWN, NotStruck, Process
+from brokerdemo.harness.selected_request import REQUESTS_SHOWN, NotStruck, Process
 from brokerdemo.harness.waiting import run_in_real_time
 from brokerdemo.harness.zookeeper_history import Call, History
 from brokerdemo.harness.zookeeper_points import ZooKeeperPoint, name_and_path

@@ -12,8 +12,8 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.explore.open_transactions import has_had_its_chance, left_open
 from brokerdemo.explore.points import points_of
 from brokerdemo.external.commands import parse_bootstrap
-from brokerdemo.harness.request_faults import RequestFault
 from brokerdemo.harness.request_log_tail import RequestLogTail
+from brokerdemo.harness.selected_request import RequestFault
 from brokerdemo.harness.service import forget_dead_clients
 from brokerdemo.harness.synchronous_cluster import Brokers
 from brokerdemo.harness.waiting import run_in_real_time

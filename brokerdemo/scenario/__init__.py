@@ -14,7 +14,7 @@ from coordination.moved_modules import keep_importable
 if TYPE_CHECKING:
     from brokerdemo.errors import ClusterError, Code
     from brokerdemo.harness.cluster import Cluster
-    from brokerdemo.harness.request_faults import NotStruck, RequestFault
+    from brokerdemo.harness.selected_request import NotStruck, RequestFault
     from brokerdemo.harness.service import Service
     from brokerdemo.harness.synchronous_cluster import Brokers
     from brokerdemo.harness.view import ConfigChange, Fault, Recovery, View
@@ -30,7 +30,7 @@ __all__ = [
 _NAMES_BY_MODULE = {
     "brokerdemo.errors": ("ClusterError", "Code"),
     "brokerdemo.harness.cluster": ("Cluster",),
-    "brokerdemo.harness.request_faults": ("NotStruck", "RequestFault"),
+    "brokerdemo.harness.selected_request": ("NotStruck", "RequestFault"),
     "brokerdemo.harness.service": ("Service",),
     "brokerdemo.harness.synchronous_cluster": ("Brokers",),
     "brokerdemo.harness.view": ("ConfigChange", "Fault", "Recovery", "View"),

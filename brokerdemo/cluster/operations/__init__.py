@@ -1,1 +1,5 @@
 """The handlers for requests on the control socket. `HANDLERS` in supervisor.py maps each request to its handler."""
+
+from coordination.moved_modules import keep_importable
+
+keep_importable(__name__, {"brokerdemo.cluster.operations.fault_rules": "request_faults"})

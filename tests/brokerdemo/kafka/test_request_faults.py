@@ -6,7 +6,7 @@ import pytest
 
 from brokerdemo.broker.connection import HANDLERS
 from brokerdemo.broker.listener import SERVED
-from brokerdemo.harness.request_faults import SelectedRequest
+from brokerdemo.harness.selected_request import SelectedRequest
 from brokerdemo.kafka.error_responses import error_response
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.request_faults import LEGAL_ERRORS, Point, RequestFacts, Rule, unmet_condition
