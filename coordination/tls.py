@@ -304,7 +304,7 @@ def _load_pkcs12(data: bytes, password: Secret | None, where: str, password_key:
     except ImportError:
         raise TlsError(
             f"{where}: a PKCS#12 file, and the package cryptography, which reads it, is not installed. "
-            "Install brokerdemo[tls], or convert the file to PEM"
+            "Run pip install cryptography, or convert the file to PEM"
         ) from None
     try:
         return pkcs12.load_pkcs12(data, password.reveal() if password else None)

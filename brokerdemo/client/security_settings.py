@@ -250,4 +250,4 @@ def _key_in_pkcs12(content: bytes, password: str) -> tuple[str, str]:
 
 
 def _no_cryptography(key: str) -> ValueError:
-    return ValueError(f"{key} is a PKCS#12 file: pip install 'brokerdemo[tls]' brings the package that reads it")
+    return ValueError(f"{key} is a PKCS#12 file: pip install cryptography brings the package that reads it")

@@ -88,7 +88,8 @@ def open_admin_ports(config: Config, ports: ExitStack) -> dict[str, socket.socke
     except ImportError as error:
         raise ConfigError(
             f"the admin server and /metrics need the extra `admin`, and {error.name} is not installed. "
-            "Run: pip install 'brokerdemo[admin]', or leave admin.enableServer and metricsProvider.className out."
+            "Run: pip install starlette 'hypercorn[trio]' prometheus-client (the packages of brokerdemo[admin]), "
+            "or leave admin.enableServer and metricsProvider.className out."
         ) from None
     return {name: ports.enter_context(listen(each.host, each.port)) for name, each in enabled.items()}
 

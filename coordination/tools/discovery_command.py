@@ -60,7 +60,7 @@ def run(argv: list[str]) -> int:
     try:
         return recipe_commands.run(options, partial(ACTIONS[options.action], options))
     except ModuleNotFoundError as error:
-        hint = "pip install 'brokerdemo[discovery]'"
+        hint = "pip install dnspython starlette 'hypercorn[trio]'"
         return fail(f"{options.action} needs the package {error.name}", hint, Exit.ENVIRONMENT, options.json)
 
 

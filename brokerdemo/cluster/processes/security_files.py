@@ -34,7 +34,7 @@ def make(directory: Path, names: Sequence[str], options: UpOptions) -> None:
                 Code.ENVIRONMENT,
                 "--tls needs the package trustme to generate certificates",
                 "",
-                "pip install 'brokerdemo[tls]'",
+                "pip install trustme",
             ) from None
         authority = trustme.CA(organization_name="brokerdemo")
         own = dict.fromkeys(name for name in [*names, "localhost", "127.0.0.1", "::1"] if name not in ("0.0.0.0", "::"))
