@@ -8,7 +8,6 @@ from importlib import import_module
 from pkgutil import resolve_name
 from typing import Any, get_args, is_typeddict
 
-from brokerdemo.cli.up import OPTIONS
 from brokerdemo.observe import event_types
 from brokerdemo.observe.metrics import BUILT_IN
 from brokerdemo.settings.definitions import SETTINGS
@@ -299,14 +298,6 @@ def settings() -> Iterator[str]:
     yield table(("setting", "default", "scopes", "description"), rows)
 
 
-def up_options() -> Iterator[str]:
-    rows = [
-        (code(option.name), code(option.default) or "none", re.sub(r" ?\(default: [^)]*\)", "", option.does))
-        for option in OPTIONS.values()
-    ]
-    yield table(("option", "default", "description"), rows)
-
-
 def metrics() -> Iterator[str]:
     rows = [(code(name), metric.begins, metric.ends, metric.missing) for name, metric in BUILT_IN.items()]
     yield table(("metric", "begins with", "ends when", "has no value if"), rows)
@@ -316,6 +307,6 @@ SECTIONS: dict[str, Callable[..., Iterator[str]]] = {
     section.__name__: section
     for section in (
         events, exports, fixtures, keeper_errors, marker_brokers, marker_explore, metrics, objects, pytest_options,
-        settings, up_options,
+        settings,
     )
 }  # fmt: skip

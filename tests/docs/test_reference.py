@@ -25,8 +25,8 @@ def test_generated_parts_are_current() -> None:
 
 
 def test_a_stale_part_is_replaced_and_other_text_is_kept() -> None:
-    page = regenerate("before\n<!-- generated: up_options -->\nstale\n<!-- end -->\nafter\n")
-    assert re.fullmatch(r"before\n<!-- generated: up_options -->\n\n(\|.*\n)+\n<!-- end -->\nafter\n", page)
+    page = regenerate("before\n<!-- generated: metrics -->\nstale\n<!-- end -->\nafter\n")
+    assert re.fullmatch(r"before\n<!-- generated: metrics -->\n\n(\|.*\n)+\n<!-- end -->\nafter\n", page)
 
 
 def test_every_public_name_has_a_docstring() -> None:
