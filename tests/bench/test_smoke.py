@@ -27,6 +27,7 @@ def printed(capsys: pytest.CaptureFixture[str]) -> dict[str, Any]:
     return found
 
 
+@pytest.mark.long
 def test_coordination(capsys: pytest.CaptureFixture[str]) -> None:
     assert coordination.main(["--tiny", "--no-peer", "--json"]) == 0
     result = printed(capsys)
@@ -50,6 +51,7 @@ def test_coordination(capsys: pytest.CaptureFixture[str]) -> None:
     assert cells["fan-out to 5"]["medians"]["ceiling"] > 0
 
 
+@pytest.mark.long
 def test_kafka_codec(capsys: pytest.CaptureFixture[str]) -> None:
     assert kafka_codec.main(["--rounds", "1", "--json"]) == 0
     result = printed(capsys)
@@ -57,6 +59,7 @@ def test_kafka_codec(capsys: pytest.CaptureFixture[str]) -> None:
     assert all(line["ours_us"] > 0 and line["kio_us"] > 0 for line in result["lines"])
 
 
+@pytest.mark.long
 def test_storage(capsys: pytest.CaptureFixture[str]) -> None:
     assert storage.main(["--writes", "200", "--json"]) == 0
     stores = printed(capsys)["stores"]
@@ -64,6 +67,7 @@ def test_storage(capsys: pytest.CaptureFixture[str]) -> None:
     assert stores["SQLite (B+tree)"]["space_amplification"] > 1
 
 
+@pytest.mark.long
 def test_recipes(capsys: pytest.CaptureFixture[str]) -> None:
     assert recipes.main(["--tiny", "--json"]) == 0
     result = printed(capsys)
@@ -71,6 +75,7 @@ def test_recipes(capsys: pytest.CaptureFixture[str]) -> None:
     assert all(rate > 0 for line in result["lines"] for rate in line["medians"].values())
 
 
+@pytest.mark.long
 def test_failover(capsys: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path))  # keep away from the developer's own clusters
     assert failover.main(["--tiny", "--json"]) == 0
@@ -83,6 +88,7 @@ def test_failover(capsys: pytest.CaptureFixture[str], tmp_path: Path, monkeypatc
     assert (records["n"], records["median"]) == (1, 0)
 
 
+@pytest.mark.long
 def test_throughput(capsys: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path))
     assert throughput.main(["--tiny", "--json"]) == 0
@@ -95,6 +101,7 @@ def test_throughput(capsys: pytest.CaptureFixture[str], tmp_path: Path, monkeypa
     assert all(line["mb_per_s"]["ours"] > 0 for line in result["lines"])
 
 
+@pytest.mark.long
 def test_scale(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     picture = tmp_path / "scale.svg"
     tiny = ["--znodes", "1", "--sessions", "1", "--seconds", "0.05"]

@@ -71,6 +71,7 @@ def pytest_pyfunc_call(pyfuncitem):  # runs async tests, as pytest-asyncio would
 """
 
 
+@pytest.mark.long
 @pytest.mark.timeout(240)
 def test_the_example_tests_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "shop").write_text(f"#!{sys.executable}{SHOP}")
@@ -89,6 +90,7 @@ def test_the_example_tests_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     assert f"{len(examples)} passed" in out
 
 
+@pytest.mark.long
 @pytest.mark.brokers(n=1, session_timeout="8s", topics={"demo": (2, 1)}, isolate=False)
 @pytest.mark.parametrize(
     ("page", "shorter", "output"),
@@ -113,6 +115,7 @@ def test_the_example_program_runs(page: str, shorter: dict[str, str], output: st
     assert re.fullmatch(output, done.stdout)
 
 
+@pytest.mark.long
 def test_the_systemd_unit_starts_a_server_that_reports_readiness(tmp_path: Path) -> None:
     """Run the unit's commands as systemd would, with the page's zoo.cfg changed to a local standalone server."""
     unit = configparser.ConfigParser(interpolation=None)

@@ -114,6 +114,7 @@ def test_producers_survive_kills_and_restarts(brokers: Brokers) -> None:
         go_on("after two brokers came back")
 
 
+@pytest.mark.long
 def test_producers_survive_a_leader_that_loses_its_session(brokers: Brokers) -> None:
     with producers(brokers) as go_on:
         with brokers.paused(leader(brokers, "kafka-python")) as fault:

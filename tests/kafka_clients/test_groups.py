@@ -122,6 +122,7 @@ def test_groups_survive_killed_brokers_and_members(brokers: Brokers) -> None:
         running.read_everything("after all members were replaced")
 
 
+@pytest.mark.long
 def test_the_offsets_topic_is_trimmed_on_all_replicas(brokers: Brokers) -> None:
     topic = brokers.topic("orders", partitions=1)
     group = group_in_partition_0(topic)

@@ -29,6 +29,7 @@ def by_other_clients(settings: dict[str, str]) -> dict[str, Any]:
     }
 
 
+@pytest.mark.long
 def test_clients_of_the_secure_port_survive_a_failover(brokers: Brokers) -> None:
     settings: dict[str, Any] = {**brokers.secure_settings, "log_level": 0}
     assert (settings["security.protocol"], settings["sasl.password"]) == ("SASL_SSL", PASSWORD)

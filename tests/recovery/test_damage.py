@@ -16,6 +16,7 @@ from coordination.testing.server import serve
 from coordination.wire.requests import GetData
 
 
+@pytest.mark.long
 def test_the_repair_command_of_the_message_works(tmp_path: Path) -> None:
     """Damage in the last record is reported like any other: the record is complete, so it is not a torn write."""
     data = tmp_path / "all data"  # needs quoting in a shell

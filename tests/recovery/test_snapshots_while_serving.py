@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from coordination.storage.snapshot import Snapshot, snapshot_files
 from coordination.testing import apache
 from coordination.testing.raw_client import RawClient, create
@@ -43,6 +45,7 @@ def test_an_empty_directory_gets_a_snapshot_before_the_first_txn(tmp_path: Path)
             assert next(node[0] for node in snapshot.nodes()) == "/"
 
 
+@pytest.mark.long
 def test_snapshots_are_taken_under_load_and_old_ones_are_purged(tmp_path: Path) -> None:
     data = tmp_path / "data"
     with serve(data, options=options(tmp_path)) as server:

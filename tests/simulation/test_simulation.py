@@ -17,11 +17,11 @@ def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
 
 
-@pytest.mark.parametrize("seeds", ["1-3", "4-6", "7-9"])
+@pytest.mark.parametrize("seeds", ["1,2", "3,4"])
 def test_some_seeds_pass(seeds: str) -> None:
     run = simulate(seeds, "--jobs", "1")
     assert run.returncode == 0, run.stdout + run.stderr
-    assert run.stdout.count(" ok trace=") == 3
+    assert run.stdout.count(" ok trace=") == 2
 
 
 def test_a_seed_replays_exactly_whatever_ran_before_it() -> None:

@@ -84,6 +84,7 @@ def brokers(released: Path, tmp_path: Path) -> Iterator[Brokers]:
         yield running
 
 
+@pytest.mark.long
 def test_rolling_upgrade_of_brokers(brokers: Brokers, released: Path) -> None:
     """Each write needs all three replicas, so it succeeds only once the replaced broker is back in the ISR."""
     topic = NewTopic("orders", 3, 3, config={"min.insync.replicas": "3"})
@@ -125,6 +126,7 @@ def committed_records(bootstrap: str, count: int) -> list[str]:
     return [message.value().decode() for message in found]
 
 
+@pytest.mark.long
 def test_rolling_upgrade_of_an_ensemble(released: Path) -> None:
     def old(config: Path) -> list[str]:
         return python(released, "-m", "coordination", "serve", "--config", str(config))

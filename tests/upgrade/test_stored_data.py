@@ -10,6 +10,8 @@ import pytest
 
 from .stored_data import STORED, Run, addresses_of, found
 
+ARCHIVES = sorted(path.name.partition(".")[0] for path in STORED.glob("*.tar.xz"))
+
 
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, run_command: Any) -> Iterator[Run]:
@@ -25,7 +27,9 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, run_command: Any) -> It
     run("down", "--all", "--force")
 
 
-@pytest.mark.parametrize("stored", sorted(path.name.partition(".")[0] for path in STORED.glob("*.tar.xz")))
+@pytest.mark.parametrize(
+    "stored", [pytest.param(name, marks=() if name.endswith("-kill") else pytest.mark.long) for name in ARCHIVES]
+)
 def test_all_stored_data_is_readable(stored: str, run: Run, tmp_path: Path) -> None:
     with tarfile.open(STORED / f"{stored}.tar.xz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 and later

@@ -50,6 +50,7 @@ def test_a_careful_program_survives(careful: Path) -> None:
     assert "billing ended" in (Path(found["directory"]) / "output-second-instance.txt").read_text()
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("careful")
 def test_acks_1_is_caught_in_a_service_that_reads_and_writes() -> None:
     (service,) = (service for service in verdicts.CORPUS if str(service) == "aiokafka/acks_1")
@@ -57,6 +58,7 @@ def test_acks_1_is_caught_in_a_service_that_reads_and_writes() -> None:
     assert verdicts.is_right(run), run["table"]
 
 
+@pytest.mark.long
 def test_a_static_member_that_seeks_to_the_end_and_quits_on_errors_fails_for_both(careful: Path) -> None:
     # A static member takes over at once after the kill, without waiting for a session timeout.
     text = careful.read_text().replace('"group.id"', '"group.instance.id": "only", "error_cb": stop, "group.id"')

@@ -30,6 +30,7 @@ def limited(home: Path) -> Iterator[Limited]:
     stop_all_clusters()
 
 
+@pytest.mark.long
 def test_five_brokers_with_256_open_files(limited: Limited, cli: Cli) -> None:
     started = limited("-n 256", "up -n 5 -d --base-port auto")
     assert started.code == 0, started.err
@@ -38,6 +39,7 @@ def test_five_brokers_with_256_open_files(limited: Limited, cli: Cli) -> None:
     assert restarted.code == 0, restarted.err
 
 
+@pytest.mark.long
 def test_a_low_open_file_limit_is_reported_with_the_fix(limited: Limited) -> None:
     rejected = limited("-n 100", "up -n 5 -d --base-port auto")
     assert rejected.code == 7
@@ -86,6 +88,7 @@ def sh(home: Path) -> Iterator[Sh]:
         stop_all_clusters()
 
 
+@pytest.mark.long
 def test_up_works_without_pidfd_or_stdin_and_with_a_queue_py_in_the_cwd(sh: Sh, tmp_path: Path) -> None:
     for name, file, text in (("site", "sitecustomize.py", ODD_MACHINE), ("homework", "queue.py", "raise SystemExit")):
         (tmp_path / name).mkdir()
@@ -95,6 +98,7 @@ def test_up_works_without_pidfd_or_stdin_and_with_a_queue_py_in_the_cwd(sh: Sh, 
     assert "no pidfd" in started.out
 
 
+@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="prlimit and /proc")
 def test_a_cluster_stays_manageable_with_deleted_directories_and_a_full_disk(
     sh: Sh, cli: Cli, home: Path, tmp_path: Path
@@ -116,6 +120,7 @@ def test_a_cluster_stays_manageable_with_deleted_directories_and_a_full_disk(
     assert state_dir.running() == []
 
 
+@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="without /proc the answer takes 20 s")
 def test_a_stopped_supervisor_is_reported_and_can_be_killed(sh: Sh, cli: Cli) -> None:
     assert sh(UP).code == 0
@@ -155,6 +160,7 @@ def test_the_exit_code_survives_a_closed_pipe(line: str, code: int, fake: Fake) 
         assert subprocess.run(command, stdout=pipe, stderr=pipe, check=False).returncode == code
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs /dev/full")
 @pytest.mark.parametrize("line", ["status", "--help"])
 def test_output_to_a_full_disk_is_an_error(line: str, fake: Fake, sh: Sh) -> None:

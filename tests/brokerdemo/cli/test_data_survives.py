@@ -52,6 +52,7 @@ def suggested(ran: Ran) -> str:
     return line.partition("brokerdemo ")[2]
 
 
+@pytest.mark.long
 def test_failed_starts_leave_kept_data_and_events(shell: Shell) -> None:
     shell(f"{UP} -n 2 --topic t:2:1")
     shell("produce t -p 1", "paid\n")
@@ -93,6 +94,7 @@ def test_data_of_a_crashed_cluster_can_be_reopened_also_after_another_start(shel
     assert f"{place.state_dir}/previous-1 is in use by pid" in json.loads(in_use.out)["error"]["what"]
 
 
+@pytest.mark.long
 def test_a_failed_first_start_leaves_no_data(shell: Shell, tmp_path: Path) -> None:
     """Partial data would prevent the next start from using different options."""
     shell(f"{UP} -n 1 --data {tmp_path}/data --topic a.b:1:1 --topic a_b:1:1", code=2)

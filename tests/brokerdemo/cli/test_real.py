@@ -264,6 +264,7 @@ def up_into_head(home: Path, options: str, lines: int) -> None:
     assert len(done.stdout.splitlines()) == lines
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("lines", [1, 9], ids=["while starting", "when ready"])
 def test_a_foreground_cluster_stops_when_its_output_is_closed(home: Path, cli: Cli, lines: int) -> None:
     up_into_head(home, "", lines)

@@ -106,6 +106,7 @@ def test_a_suite_gets_verdicts_isolation_and_a_report(cli: Cli, other_address: s
     assert (state_dir.known(), Path("shared-data").exists()) == ([], False)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("victim", "number", "code"),
     [("run", signal.SIGTERM, 7), ("run", signal.SIGKILL, -9), ("runner", signal.SIGKILL, 128 + 9)],
@@ -125,6 +126,7 @@ def test_no_process_is_left_after_a_signal(victim: str, number: int, code: int) 
     assert not place.state_dir.exists()
 
 
+@pytest.mark.long
 def test_a_successful_run_leaves_nothing_and_reset_spares_kept_data(cli: Cli) -> None:
     with start_suite("-n", "1", "--data", "data", script=f"sleep 600 & {SUITE}") as suite:
         assert suite.stdout.readline()

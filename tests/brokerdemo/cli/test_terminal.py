@@ -122,6 +122,7 @@ def test_closing_the_terminal_stops_the_cluster(terminal: Callable[[str], Termin
     assert state_dir.running() == []
 
 
+@pytest.mark.long
 def test_up_and_status_watch_show_a_kill_from_another_terminal(terminal: Callable[[str], Terminal], cli: Cli) -> None:
     window = terminal("up -n 3 --base-port auto")
     window.until("Ctrl-C (twice: kill)")
@@ -139,6 +140,7 @@ def test_up_and_status_watch_show_a_kill_from_another_terminal(terminal: Callabl
     assert window.exit_code() == 130
 
 
+@pytest.mark.long
 def test_d_detaches_and_ctrl_c_in_a_kill_leaves_the_fault(terminal: Callable[[str], Terminal], cli: Cli) -> None:
     # Without certificates, `kill` waits for the long session timeout, so there is time to interrupt it.
     window = terminal("up -n 2 --base-port auto --load 0 --topic t:2:1 --no-certificates --session-timeout 20s")

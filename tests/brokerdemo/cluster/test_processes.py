@@ -91,6 +91,7 @@ def are_free(ports: range) -> bool:
     return True
 
 
+@pytest.mark.long
 def test_an_unreachable_external_service_fails_the_start(up: Up) -> None:
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))  # bound but not listening, so connections are refused
@@ -99,6 +100,7 @@ def test_an_unreachable_external_service_fails_the_start(up: Up) -> None:
     assert caught.value.code in (Code.ENVIRONMENT, Code.TIMED_OUT)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_ready", [False, True])
 def test_an_aborted_start_stops_all_processes(home: object, is_ready: bool) -> None:
     """This also holds if the cluster is ready but the launcher has not read that yet."""

@@ -88,6 +88,7 @@ async def heal(client: AsyncControlClient) -> dict[str, Any]:
     pytest.fail(f"the cluster does not recover: {found}")
 
 
+@pytest.mark.long
 async def test_the_supervisor_knows_every_process(up: Up) -> None:
     cluster: Cluster = await trio.to_thread.run_sync(lambda: up(brokers=3, session_timeout_ms=1_500, seed=SEED))
     client = AsyncControlClient(cluster.place.socket_path)

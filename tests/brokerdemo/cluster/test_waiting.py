@@ -169,6 +169,7 @@ def test_no_command_waits_for_what_cannot_happen_and_its_hint_works(up):
     assert fails_at_once(cluster, "topics_delete", name="t").do == "brokerdemo restart 1,2"
 
 
+@pytest.mark.long
 def test_a_restart_does_not_wait_for_a_dead_broker_that_has_the_records(up):
     cluster = up(brokers=2, topics=(TopicSpec(name="t", partitions=1, rf=2),), session_timeout_ms=LONG_TIMEOUT_MS)
     (first,) = cluster.call("kill", targets=1)["faults"]
@@ -178,6 +179,7 @@ def test_a_restart_does_not_wait_for_a_dead_broker_that_has_the_records(up):
     assert "broker 2 is still dead: brokerdemo restart dead" in brokerdemo("heal").stderr
 
 
+@pytest.mark.long
 def test_cancel_names_the_dead_brokers_that_it_would_need(up):
     cluster = up(topics=(TopicSpec(name="t", partitions=1, rf=1),), session_timeout_ms=LONG_TIMEOUT_MS)
     assert move("t", [1]).returncode == 0
@@ -189,6 +191,7 @@ def test_cancel_names_the_dead_brokers_that_it_would_need(up):
     assert (stuck.returncode, "broker 1 is needed, but not live" in stuck.stderr) == (5, True)
 
 
+@pytest.mark.long
 def test_reset_and_down_give_up_after_their_timeouts(up):
     cluster = up(brokers=2, topics=(TopicSpec(name="t", partitions=1, rf=2),), session_timeout_ms=LONG_TIMEOUT_MS)
     cluster.call("kill", targets=2)

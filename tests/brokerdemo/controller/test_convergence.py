@@ -99,6 +99,7 @@ def test_the_cluster_converges(seed: int) -> None:
     run_with_seed(seed, partial(history, seed))
 
 
+@pytest.mark.long
 def test_a_history_replays_in_another_process() -> None:
     program = f"from {__name__} import *; test_the_cluster_converges(1); test_the_cluster_converges(2)"
     histories = set()

@@ -74,6 +74,7 @@ TEXTS = {
 }
 
 
+@pytest.mark.long
 def test_every_page_shows_its_content(page, written):
     page.emulate_media(reduced_motion="reduce")  # a replay stays at its first step
     for pattern, texts in TEXTS.items():
@@ -81,6 +82,7 @@ def test_every_page_shows_its_content(page, written):
         assert_shows(page, path, texts)
 
 
+@pytest.mark.long
 def test_drawings_of_the_manual_show_their_text(page):
     drawings = sorted((Path(__file__).parents[3] / "docs").glob("*.svg"))
     assert drawings

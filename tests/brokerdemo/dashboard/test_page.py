@@ -125,6 +125,7 @@ PLACES = """() => ["#stage", "#brokers thead", "#brokers tbody tr:last-child", "
 })"""
 
 
+@pytest.mark.long
 def test_a_projector_shows_a_whole_replay_on_one_screen_and_nothing_jumps(page: Any, tmp_path: Path) -> None:
     """Also covers the questions before the replay, and the comparison with the answers at its end."""
     from playwright.sync_api import expect
@@ -161,6 +162,7 @@ def test_a_projector_shows_a_whole_replay_on_one_screen_and_nothing_jumps(page: 
     expect(page.locator("#predict .failed strong")).to_have_text("the operating system")  # the right answer stands out
 
 
+@pytest.mark.long
 def test_the_page_survives_a_reload_and_a_restart_of_the_server(page: Any, dashboard: Dashboard) -> None:
     from playwright.sync_api import expect
 

@@ -62,11 +62,11 @@ def test_a_failed_check_draws_what_happened(run: Run, tmp_path: Path) -> None:
     [
         "03_tree/wrong/number_by_hand.txt",
         "04_watch/wrong/reads_twice.py",
-        "06_herd/wrong/unsorted.py",
-        "08_orders/wrong/reads_before_claiming.py",
-        "09_master/wrong/no_second_create.py",
+        pytest.param("06_herd/wrong/unsorted.py", marks=pytest.mark.long),
+        pytest.param("08_orders/wrong/reads_before_claiming.py", marks=pytest.mark.long),
+        pytest.param("09_master/wrong/no_second_create.py", marks=pytest.mark.long),
         "10_election/wrong/session_id.py",
-        "13_copier/wrong/notes_first.py",
+        pytest.param("13_copier/wrong/notes_first.py", marks=pytest.mark.long),
     ],
 )
 def test_the_referee_forces_the_race_that_an_answer_has(answer: str, tmp_path: Path) -> None:
@@ -95,6 +95,7 @@ def test_the_diagram_of_a_master_shows_its_assignments_and_its_watch(tmp_path: P
     assert texts[-1] == "is the master, without a watch on /workers"
 
 
+@pytest.mark.long
 def test_a_folder_of_submissions_is_marked(run: Run, tmp_path: Path) -> None:
     for folder in ("ann/week 11", "bob"):
         (tmp_path / folder).mkdir(parents=True)
@@ -136,6 +137,7 @@ async def test_an_error_of_the_program_is_named(program: str, sentence: str, tmp
     assert sentence in describe(caught.value, str(file))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("number", "body", "verdict", "sentence"),
     [
@@ -159,6 +161,7 @@ def test_every_exercise_is_in_the_package() -> None:
     assert [one.number for one in exercises()] == list(range(1, 16))
 
 
+@pytest.mark.long
 def test_a_starting_process_is_not_reported_as_exited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """SIGUSR1, which asks a process for its current line, would kill one that has not installed its handler yet."""
     monkeypatch.setattr("brokerdemo.exercise.referee.WITHIN_S", 0)

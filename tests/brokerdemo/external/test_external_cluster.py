@@ -154,6 +154,7 @@ def test_five(brokers):
 """
 
 
+@pytest.mark.long
 def test_the_tests_of_a_user(elsewhere: tuple[ControlClient, dict[str, str]], tmp_path: Path) -> None:
     client, options = elsewhere
     (tmp_path / "pyproject.toml").write_text("")

@@ -145,10 +145,10 @@ def kill_while_another_hangs(brokers: "Brokers", leader: int, others: Sequence[i
 
 CAUSES = (
     cut_from_clients,
-    cut_one_way,
-    slow_disk,
-    full_disk,
-    two_of_three,
+    pytest.param(cut_one_way, marks=pytest.mark.long),
+    pytest.param(slow_disk, marks=pytest.mark.long),
+    pytest.param(full_disk, marks=pytest.mark.long),
+    pytest.param(two_of_three, marks=pytest.mark.long),
     kill_while_another_hangs,
 )
 

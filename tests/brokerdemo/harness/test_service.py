@@ -30,7 +30,7 @@ def read_properties(fixture):
 
 
 @pytest.mark.parametrize("next_call", ["exit_code", "start", "stop", "kill"])
-@pytest.mark.parametrize("ended_by", ["crash", "kill_client"])
+@pytest.mark.parametrize("ended_by", ["crash", pytest.param("kill_client", marks=pytest.mark.long)])
 def test_a_service_that_has_ended_by_itself(brokers, tmp_path, ended_by, next_call):
     (tmp_path / "shop.py").write_text(WAITS)
     service = brokers.service([sys.executable, tmp_path / "shop.py"])

@@ -44,6 +44,7 @@ def test_the_cluster_is_found(brokers, monkeypatch):
 """
 
 
+@pytest.mark.long
 def test_a_suite_may_change_home_and_freeze_the_clock(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("BROKERDEMO_HOME")
     monkeypatch.delenv("XDG_STATE_HOME", raising=False)

@@ -185,6 +185,7 @@ def test_a_transactional_id_outlives_the_test_that_first_used_it(service, again)
 """
 
 
+@pytest.mark.long
 def test_session_fixtures_keep_their_topics_and_groups(project: Path) -> None:
     (project / "pyproject.toml").write_text("")
     (project / "test_service.py").write_text(SERVICE)
@@ -224,6 +225,7 @@ def test_second(brokers):
 """
 
 
+@pytest.mark.long
 def test_without_isolation_tests_share_topics_with_fixed_names(project: Path) -> None:
     (project / "pyproject.toml").write_text("[tool.pytest.ini_options]\nbrokers_isolate = false\n")
     (project / "test_ordered.py").write_text(ORDERED)

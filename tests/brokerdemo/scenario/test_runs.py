@@ -260,6 +260,7 @@ def test_self_test_needs_thresholds(home: Path, call: Call) -> None:
     assert "there is no gate to test" in err
 
 
+@pytest.mark.long
 def test_ctrl_c_leaves_a_result_and_no_cluster(home: Path) -> None:
     file = write(
         home,
@@ -286,6 +287,7 @@ def test_ctrl_c_leaves_a_result_and_no_cluster(home: Path) -> None:
     assert no_cluster_left()
 
 
+@pytest.mark.long
 def test_scenarios_with_any_name_run_and_share_one_junit_file(call: Call) -> None:
     story = "from brokerdemo.scenario import scenario\n@scenario(brokers=1, topics={{}})\nasync def {}(cluster): {}\n"
     Path("scenarios").mkdir()

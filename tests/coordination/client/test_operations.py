@@ -137,6 +137,7 @@ async def test_an_untrusted_certificate_is_reported(tmp_path: Path) -> None:
                 pass
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restored", [True, False])
 async def test_after_a_long_outage_the_session_ends_only_if_writes_were_lost(tmp_path: Path, restored: bool) -> None:
     data, backup = tmp_path / "data", tmp_path / "backup"

@@ -74,6 +74,7 @@ class Shell:
             return file.read()
 
 
+@pytest.mark.long
 def test_the_page_builds_and_changes_an_ensemble(shell: Shell) -> None:
     prefixes = free_prefixes()
     page = re.sub(r"\b(218|288|388)(?=[1-4$])", lambda found: prefixes[found[0]], PAGE.read_text())

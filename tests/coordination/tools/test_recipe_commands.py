@@ -76,6 +76,7 @@ def test_no_server(run: Run, command: str) -> None:
     assert "no coordination server at 127.0.0.1:1 answered" in ran.err
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("sent", [signal.SIGTERM, signal.SIGHUP, signal.SIGKILL])
 def test_a_commands_children_do_not_outlive_its_lock(
     run: Run, zk: ForkedServer, top: str, tmp_path: Path, sent: signal.Signals
