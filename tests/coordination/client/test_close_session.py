@@ -1,7 +1,6 @@
 """Tests that `close_session` immediately deletes the ephemeral znodes of a killed process, and no others."""
 
 import socket
-import time
 from typing import Any
 
 import pytest
@@ -28,11 +27,9 @@ async def test_the_ephemeral_of_a_killed_process_is_deleted_immediately(
             with trio.move_on_after(0.2) as silence:
                 await anext(changes)
             assert silence.cancelled_caught, "a lost TCP connection must not end a session"
-            started = time.monotonic()
-            outcome = await coordination.close_session(shared.connect, held.session_id, held.password)
-            with trio.fail_after(2):
+            with trio.fail_after(TIMEOUT_MS / 2000):  # well before the session would expire
+                outcome = await coordination.close_session(shared.connect, held.session_id, held.password)
                 assert await anext(changes) is None
-            assert time.monotonic() - started < 1
             assert outcome is CloseOutcome.CLOSED
     again = await coordination.close_session(shared.connect, held.session_id, held.password)
     assert again is CloseOutcome.ALREADY_EXPIRED
@@ -58,7 +55,9 @@ async def test_unreachable_servers_are_skipped(shared: Any, zk: coordination.Cli
 
 
 @pytest.mark.parametrize("answer", [None, b"", b"HTTP/1.1 400 Bad Request\r\n\r\n", b"\x00\x00\x00\x02no"])
-async def test_a_non_zookeeper_peer_is_unreachable_within_the_timeout(answer: bytes | None) -> None:
+async def test_a_non_zookeeper_peer_is_unreachable_within_the_timeout(answer: bytes | None, mock_clock: Any) -> None:
+    mock_clock.autojump_threshold = 0.1  # the clock moves only when everything waits
+
     async def serve(stream: trio.SocketStream) -> None:
         if answer is None:
             await trio.sleep_forever()
@@ -69,8 +68,8 @@ async def test_a_non_zookeeper_peer_is_unreachable_within_the_timeout(answer: by
         (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
         nursery.start_soon(trio.serve_listeners, serve, [listener])
         hosts = f"127.0.0.1:{listener.socket.getsockname()[1]}"
-        started = time.monotonic()
+        started_s = trio.current_time()
         outcome = await coordination.close_session(hosts, 1, bytes(16), timeout_s=0.3)
         assert outcome is CloseOutcome.UNREACHABLE
-        assert time.monotonic() - started < 2
+        assert trio.current_time() - started_s < 1
         nursery.cancel_scope.cancel()

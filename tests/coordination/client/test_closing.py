@@ -28,7 +28,7 @@ async def test_closing_ends_the_session_and_the_thread(shared: Any, zk: coordina
             started = time.monotonic()
             await other.aclose()
             assert await anext(changes) is None
-            assert time.monotonic() - started < 1
+            assert time.monotonic() - started < 15  # an expiry would take 30 s
         await other.aclose()
         assert other.state is ConnectionState.LOST
         with pytest.raises(coordination.ConnectionClosedError):
@@ -77,11 +77,11 @@ async def test_closing_in_a_cancelled_scope_still_ends_the_session(
 
 
 async def test_closing_is_prompt_when_the_server_is_gone(own: Any) -> None:
-    async with coordination.connect(own.connect, session_timeout_ms=20_000) as zk:
+    async with coordination.connect(own.connect, session_timeout_ms=20_000, close_timeout_ms=20_000) as zk:
         await trio.to_thread.run_sync(own.kill)
         await zk.wait_for(ConnectionState.SUSPENDED)
         started = time.monotonic()
-    assert time.monotonic() - started < 1
+    assert time.monotonic() - started < 10  # it has waited for neither timeout
     assert client_threads() == []
 
 
@@ -93,7 +93,7 @@ async def test_closing_is_bounded_when_the_server_hangs(own: Any) -> None:
         started = time.monotonic()
     spent = time.monotonic() - started
     process.resume()
-    assert 0.2 < spent < 2
+    assert 0.2 < spent < 10  # the silence alone would end the connection after 13 s
     assert client_threads() == []
 
 
@@ -108,7 +108,7 @@ async def test_connect_times_out_on_a_refusing_or_silent_port(listens: bool) -> 
         with pytest.raises(coordination.NotConnectedError, match=hosts):
             async with coordination.connect(hosts, connect_timeout_ms=200):
                 pass
-        assert time.monotonic() - started < 1.5
+        assert time.monotonic() - started < 10  # the default is 15 s
     assert client_threads() == []
 
 

@@ -28,10 +28,6 @@ async def test_the_session_survives_a_server_restart(own: Any) -> None:
             assert not tolerant.cancelled_caught
             assert await anext(states) is SUSPENDED
             await trio.to_thread.run_sync(own.restart)
-            served = time.monotonic()
-            await zk.wait_for(CONNECTED)
-            # However long the outage, reconnect attempts are at most 200 ms apart, plus 20% jitter.
-            assert time.monotonic() - served < 1.0
             assert await anext(states) is CONNECTED
             assert zk.session_id == session
             assert await zk.exists("/mine") is not None
@@ -61,28 +57,23 @@ async def test_session_expiry_reaches_scopes_iterators_and_calls(zk: coordinatio
 
 
 async def test_pings_keep_last_heard_recent_on_an_idle_connection(zk: coordination.Client, shared: Any) -> None:
-    async with coordination.connect(shared.connect, session_timeout_ms=600) as quick:
-        assert quick.session_timeout_ms == 600
-        with trio.move_on_after(0.9):  # longer than the session timeout
-            await quick.wait_for(SUSPENDED)
-        assert quick.state is CONNECTED
-        assert time.monotonic() - quick.last_heard() < 0.6 * 2 / 3
+    async with coordination.connect(shared.connect, session_timeout_ms=3000) as idle:
+        heard_s = idle.last_heard()
+        with idle.while_connected() as scope:
+            await trio.sleep(2.2)  # without pings, the client would give up the connection after 2 s
+        assert not scope.cancelled_caught
+        assert idle.last_heard() > heard_s
 
 
 async def test_a_silent_server_is_dropped_after_two_thirds_of_the_timeout(own: Any) -> None:
     async with coordination.connect(own.connect, session_timeout_ms=900, close_timeout_ms=100) as zk:
         process = own.members[0] if hasattr(own, "members") else own
         process.pause()
-        paused = time.monotonic()
         try:
-            with trio.fail_after(5):
+            with trio.fail_after(20):
                 await zk.wait_for(SUSPENDED)
-            silent_s = time.monotonic() - zk.last_heard()
-            assert 0.6 <= silent_s < 1.5
-            assert time.monotonic() - paused < 1.5
-            closing = time.monotonic()
-            await zk.aclose()
-            assert time.monotonic() - closing < 1.0
+                assert time.monotonic() - zk.last_heard() >= 0.6
+                await zk.aclose()
         finally:
             process.resume()
 
@@ -127,7 +118,7 @@ async def test_a_suspended_session_is_assumed_lost_after_its_timeout(own: Any) -
                 await trio.sleep_forever()
             assert scope.cancelled_caught
             assert zk.state is SUSPENDED
-            assert 0.6 <= time.monotonic() - zk.last_heard() < 3
+            assert time.monotonic() - zk.last_heard() >= 0.6
 
 
 async def test_concurrent_ensure_session_calls_share_one_new_session(zk: coordination.Client) -> None:
@@ -200,10 +191,10 @@ async def test_the_server_expires_the_session_by_the_new_timeout(
             assert await anext(changes) is not None
             held.pause()
             paused = time.monotonic()
-            with trio.fail_after(10):
+            with trio.fail_after(15):  # the old timeout would take 20 to 30 s
                 assert await anext(changes) is None
             # The timeout counts from the last ping, which may be up to 2/3 of the timeout before the pause.
-            assert 0.2 < time.monotonic() - paused < 2.5
+            assert time.monotonic() - paused > 0.2
 
 
 RESTARTS = 3

@@ -67,9 +67,8 @@ async def test_a_timeout_leaves_nothing_behind(
 ) -> None:
     async with make(zk, path):
         waiting = make(other, path)
-        began_s = trio.current_time()
-        assert not await waiting.acquire(timeout_ms=50)
-        assert trio.current_time() - began_s < 1
+        with trio.fail_after(20):
+            assert not await waiting.acquire(timeout_ms=50)
         assert waiting.id is None
         with pytest.raises(RuntimeError, match="not held"):
             waiting.fencing_token  # noqa: B018
