@@ -83,7 +83,7 @@ def test_the_repr_of_settings_has_no_password(stores: Path) -> None:
 
 def test_pkcs12_without_the_package_cryptography(stores: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "cryptography.hazmat.primitives.serialization", None)
-    with pytest.raises(TlsError, match=r"brokerdemo\[tls\]"):
+    with pytest.raises(TlsError, match="pip install cryptography"):
         server_context(tls_settings(stores, keyStore_location="FILE/server.p12", keyStore_password="sesame"))
 
 
