@@ -62,14 +62,12 @@ class LogDirectory:
         write_topic_id(self.metadata_path, self.topic_id)
 
     def write_epochs(self, entries: list[EpochStart]) -> None:
-        """Write the leader epoch checkpoint if it has changed. Create the directory first if it is missing."""
+        """Write the leader epoch checkpoint if it has changed. Create the directory first if it is incomplete."""
         if entries == self.written_epochs:
             return
-        try:
-            write_epochs(self.epochs_path, entries)
-        except FileNotFoundError:
+        if not os.path.exists(self.metadata_path):
             self.make()
-            write_epochs(self.epochs_path, entries)
+        write_epochs(self.epochs_path, entries)
         self.written_epochs = list(entries)
 
     def write_recovery_point(self, offset: int) -> None:

@@ -13,7 +13,7 @@ import pytest
 
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import Record, batches, build, check, records
-from brokerdemo.storage.log_directory import remove_discarded
+from brokerdemo.storage.log_directory import read_topic_id, remove_discarded
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
 
@@ -218,6 +218,14 @@ def test_a_full_disk_rejects_records_and_loses_none(open_log: Open) -> None:
     assert values(log) == [b"before", b"after"]
     again = open_log()
     assert (values(again), again.cut_bytes) == ([b"before", b"after"], 0)
+
+
+def test_a_log_gets_its_topic_id_although_the_first_attempt_failed(open_log: Open) -> None:
+    log = open_log()
+    with files_end_at(5), pytest.raises(KafkaError, match="File too large"):
+        append(log, b"rejected")
+    append(log, b"accepted")
+    assert read_topic_id(log.files.metadata_path) == log.files.topic_id
 
 
 def test_a_torn_batch_that_cannot_be_removed_stops_the_log(open_log: Open, monkeypatch: pytest.MonkeyPatch) -> None:
