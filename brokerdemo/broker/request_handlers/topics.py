@@ -22,6 +22,7 @@ from brokerdemo.broker.membership import OUTCOME_UNKNOWN
 from brokerdemo.broker.replica import Replica
 from brokerdemo.broker.request_handlers.configs import check_config, describe_topic, settings_applied, topic_exists
 from brokerdemo.controller.limits import check_partitions
+from brokerdemo.controller.model import ANY_VERSION
 from brokerdemo.controller.placement import assign_new_topic
 from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api.topics import (
@@ -327,6 +328,16 @@ async def delete_topics(apis: KafkaApis, request: Request, pending: PendingRespo
     pending.answer(DeleteTopicsResponse(responses=results))
 
 
+async def request_deletion(zk: "coordination.Client", name: str) -> None:
+    """Mark a topic for deletion, unless it is marked or gone. A marker without a topic would delete the next one."""
+    is_present = coordination.Check(znodes.topic_path(name), ANY_VERSION)
+    try:
+        await zk.multi([is_present, coordination.Create(znodes.delete_topic_path(name))])
+    except coordination.MultiError as rejected:
+        if not isinstance(rejected.error, coordination.NoNodeError | coordination.NodeExistsError):
+            raise rejected.error from None
+
+
 async def _delete(apis: KafkaApis, name: str, timeout_s: float, result: DeletableTopicResult) -> None:
     """Ask the controller to delete a topic, and wait until it is gone."""
     if name in apis.metadata.topics:
@@ -335,8 +346,8 @@ async def _delete(apis: KafkaApis, name: str, timeout_s: float, result: Deletabl
         zk = apis.session_for_writes()
         if not await topic_exists(apis, name):
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
-        with suppress(coordination.NodeExistsError, *OUTCOME_UNKNOWN):
-            await zk.create(znodes.delete_topic_path(name), b"")
+        with suppress(*OUTCOME_UNKNOWN):
+            await request_deletion(zk, name)
         if not await apis.metadata.until(lambda: name not in apis.metadata.topics, timeout_s):
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"topic {name} has not been deleted after {timeout_s:g} s")
 

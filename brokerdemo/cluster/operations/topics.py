@@ -14,7 +14,7 @@ from typing import Any
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.controller_context import translate
-from brokerdemo.broker.request_handlers.topics import check_new_name
+from brokerdemo.broker.request_handlers.topics import check_new_name, request_deletion
 from brokerdemo.broker.settings_watch import read_config
 from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.cluster_state import ClusterState
@@ -148,10 +148,8 @@ async def topics_delete(context: ClusterContext, request: Request) -> DeletedTop
         raise no_topic(name, state.topics)
     began_ns, created_zxid = time.monotonic_ns(), state.created_zxid[name]  # a client may create it again at once
     async with context.coordination.client("topics delete") as zk:
-        try:
-            await zk.create(znodes.delete_topic_path(name), b"", makepath=True)
-        except coordination.NodeExistsError:
-            pass  # another client has already requested the deletion
+        await zk.ensure_path(znodes.DELETE_TOPICS)
+        await request_deletion(zk, name)
 
     async def check(state: ClusterState) -> str:
         return "the controller to delete it" if state.created_zxid.get(name) == created_zxid else ""

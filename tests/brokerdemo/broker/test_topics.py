@@ -11,7 +11,7 @@ from brokerdemo import znodes
 from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.metadata_cache import MetadataCache
 from brokerdemo.broker.request_handlers.configs import topic_exists
-from brokerdemo.broker.request_handlers.topics import check_topic
+from brokerdemo.broker.request_handlers.topics import check_topic, request_deletion
 from brokerdemo.client.connection import Connections
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from tests.brokerdemo.broker.conftest import Cluster
@@ -70,3 +70,11 @@ def test_a_topic_name_that_collides_in_metrics_is_rejected() -> None:
     with pytest.raises(KafkaError) as rejected:
         check_topic(apis, "col_x")
     assert rejected.value.code is ErrorCode.INVALID_TOPIC_EXCEPTION
+
+
+async def test_a_late_deletion_leaves_no_marker_for_the_next_topic_of_that_name(cluster: Cluster) -> None:
+    await cluster.zk.ensure_path(znodes.DELETE_TOPICS)
+    await cluster.zk.ensure_path(znodes.topic_path("present"))
+    for name in ("gone", "present", "present"):
+        await request_deletion(cluster.zk, name)
+    assert await cluster.zk.children(znodes.DELETE_TOPICS) == ["present"]
