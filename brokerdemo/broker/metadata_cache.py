@@ -22,7 +22,7 @@ from brokerdemo.znodes import NO_LEADER, PartitionState, ReplicaAssignment, Topi
 DELETED_KEPT = 1000
 # How long Metadata responses still list a broker that left.
 DEPARTED_LISTED_S = 5.0
-# The timeout of a topic lookup. The request then fails with a retriable error.
+# The timeout of a lookup in the coordination service. The request then fails with a retriable error.
 ANSWER_WITHIN_S = 0.5
 
 
@@ -303,3 +303,13 @@ async def _read(zk: "coordination.Client", name: str) -> tuple[bytes, int] | Non
     except coordination.NoNodeError:
         return None
     return topic_id_bytes(Topic.decode(value, path).topic_id), stat.version
+
+
+async def is_current_epoch(zk: "coordination.Client | None", topic: str, number: int, leader_epoch: int) -> bool:
+    """Return True if the coordination service confirms that the partition is still in this leader epoch."""
+    path = znodes.state_path(topic, number)
+    if zk is not None:
+        with trio.move_on_after(ANSWER_WITHIN_S), suppress(coordination.CoordinationError, ZnodeValueError):
+            await zk.sync(path)
+            return PartitionState.decode((await zk.get(path))[0], path).leader_epoch == leader_epoch
+    return False

@@ -17,7 +17,7 @@ from brokerdemo import znodes
 from brokerdemo.broker.broker_requests import BrokerRequests
 from brokerdemo.broker.coordinator_runtime import CoordinatorRuntime
 from brokerdemo.broker.membership import OUTCOME_UNKNOWN
-from brokerdemo.broker.metadata_cache import CurrentTopics, MetadataCache
+from brokerdemo.broker.metadata_cache import CurrentTopics, MetadataCache, is_current_epoch
 from brokerdemo.broker.replica import Replica, Replicas
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.timers import Timers, monotonic_ms, wall_ms
@@ -110,7 +110,7 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
     ) -> None:
         super().__init__(TRANSACTIONS_TOPIC, TransactionStateManager, replicas, timers, nursery)
         self._brokers = brokers
-        self._topics = topics
+        self.topics = topics
 
     def _loaded(self, state: TransactionStateManager) -> None:
         unreadable = state.load()
@@ -197,7 +197,7 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
             return
         topics = by_topic(partitions)
         if leader not in self._metadata.brokers:
-            if await self._topics.learn(topics):
+            if await self.topics.learn(topics):
                 left -= {where for where in partitions if self._metadata.partition(*where) is None}
             return
         marker = WritableTxnMarker(
@@ -283,13 +283,11 @@ class TransactionVerifier:
         with trio.move_on_after(WAIT_S):
             while True:
                 before = self._last_markers(producer, partitions)
-                found = await self._ask(transactional_id)
-                if found is None:
+                error = await self._ask(transactional_id, producer, partitions)
+                if error is None:
                     await trio.sleep(RETRY_S)
-                elif (error := _error(found, producer, partitions)) is not ErrorCode.NONE:
+                elif error is not ErrorCode.NONE or self._last_markers(producer, partitions) == before:
                     return error
-                elif self._last_markers(producer, partitions) == before:
-                    return ErrorCode.NONE
         return ErrorCode.NOT_ENOUGH_REPLICAS
 
     def _last_markers(self, producer: Producer, partitions: set[TopicPartition]) -> list[tuple[Replica | None, int]]:
@@ -303,20 +301,30 @@ class TransactionVerifier:
             (replica, -1 if one is None else one.marker_offset) for replica, one in zip(replicas, known, strict=True)
         ]
 
-    async def _ask(self, transactional_id: str) -> TransactionState | None:
+    async def _ask(
+        self, transactional_id: str, producer: Producer, partitions: set[TopicPartition]
+    ) -> ErrorCode | None:
+        """Return the coordinator's verdict, or None if it must be asked again.
+
+        An error is fatal to the producer. It counts only if the coordinator is confirmed to be current, because one
+        that was replaced without knowing it has not heard of the latest transaction.
+        """
         where = self._transactions.partition_of(transactional_id)
         partition = self._metadata.partition(*where) if where is not None else None
-        if where is None or partition is None:
+        if where is None or partition is None or partition.state is None or self._metadata.awaits_election(partition):
             return None
-        if self._metadata.awaits_election(partition):
-            return None
+        coordinator_epoch = partition.state.leader_epoch
         request = DescribeTransactionsRequest(transactional_ids=[transactional_id])
         response = await self._brokers.ask_leader(partition.leader, [where], DESCRIBE_TRANSACTIONS, request)
         if response is None:
             return None
         (state,) = response.transaction_states
-        known = state.error_code in (ErrorCode.NONE, ErrorCode.TRANSACTIONAL_ID_NOT_FOUND)
-        return state if known else None
+        if state.error_code not in (ErrorCode.NONE, ErrorCode.TRANSACTIONAL_ID_NOT_FOUND):
+            return None
+        error, zk = _error(state, producer, partitions), self._transactions.topics.session
+        if error is ErrorCode.NONE or await is_current_epoch(zk, *where, coordinator_epoch):
+            return error
+        return None
 
 
 def _error(found: TransactionState, producer: Producer, partitions: set[TopicPartition]) -> ErrorCode:

@@ -4,15 +4,13 @@ Kafka counterpart: KafkaApis.handleProduceRequest, DelayedProduce.
 """
 
 from collections.abc import Awaitable
-from contextlib import suppress
 from functools import partial
 
 import trio
 
-import coordination
-from brokerdemo import znodes
 from brokerdemo.broker.connection import PendingResponse, handles
 from brokerdemo.broker.kafka_apis import ELECTION_WAIT_S, KafkaApis
+from brokerdemo.broker.metadata_cache import is_current_epoch
 from brokerdemo.broker.replica import FlushWaiter
 from brokerdemo.broker.timers import Timer, wall_ms
 from brokerdemo.internal_topics import INTERNAL_TOPICS
@@ -35,12 +33,10 @@ from brokerdemo.kafka.record_batch import HEADER_BYTES, Buffer, is_transactional
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.replication.partition import Role
 from brokerdemo.replication.producer_state_manager import ProducerStateManager
-from brokerdemo.znodes import PartitionState, ZnodeValueError
 
 BATCHES_SINCE = 3  # the first Produce version with record batches instead of message sets
 # Fatal errors that depend on the producer's earlier batches, which a replaced leader may lack.
 ERRORS_OF_A_STALE_LOG = (ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode.INVALID_TXN_STATE)
-CONFIRM_LEADER_WITHIN_S = 0.5
 
 
 @handles(PRODUCE)
@@ -83,16 +79,6 @@ def _awaits_election(apis: KafkaApis, topic: str, number: int) -> bool:
     return replica is not None and replica.partition.role is Role.LEADER and len(replica.partition.isr) > 1
 
 
-async def _still_leads(apis: KafkaApis, topic: str, number: int, leader_epoch: int) -> bool:
-    """Return True if the coordination service confirms that the partition is still in this leader epoch."""
-    path, zk = znodes.state_path(topic, number), apis.session
-    if zk is not None:
-        with trio.move_on_after(CONFIRM_LEADER_WITHIN_S), suppress(coordination.CoordinationError, ZnodeValueError):
-            await zk.sync(path)
-            return PartitionState.decode((await zk.get(path))[0], path).leader_epoch == leader_epoch
-    return False
-
-
 class _Produce:
     """A Produce request in progress. If transaction verification failed, `rejection` is the error to return."""
 
@@ -133,7 +119,7 @@ class _Produce:
         for number, error, leader_epoch in self._doubtful:
             if number in self._waiting:
                 answer, (topic, _header) = self._partitions[number], self._waiting[number]
-                if await _still_leads(self._apis, topic, answer.index, leader_epoch):
+                if await is_current_epoch(self._apis.session, topic, answer.index, leader_epoch):
                     self._acknowledge(number, error)
                 else:
                     answer.error_message = None

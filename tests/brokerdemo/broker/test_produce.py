@@ -4,6 +4,7 @@ from collections.abc import Awaitable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -22,6 +23,8 @@ from brokerdemo.broker.transaction_coordinator_service import (
     TransactionCoordinatorService,
     TransactionVerifier,
 )
+from brokerdemo.coordinator.transaction import Producer
+from brokerdemo.internal_topics import TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api.produce import (
     PRODUCE,
     PartitionProduceData,
@@ -29,6 +32,7 @@ from brokerdemo.kafka.api.produce import (
     ProduceResponse,
     TopicProduceData,
 )
+from brokerdemo.kafka.api.transactions import TransactionState
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import Record, build, read_header
 from brokerdemo.kafka.server_connection import Request
@@ -205,3 +209,24 @@ async def test_only_a_confirmed_leader_reports_a_sequence_gap(
     leader = Leader(tmp_path, nursery)
     leader.apis.session = SimpleNamespace(sync=sync, get=get)
     assert [await leader.send(0), await leader.send(2)] == [ErrorCode.NONE, error]
+
+
+@pytest.mark.parametrize(
+    ("stored_epoch", "error"),
+    [(0, ErrorCode.INVALID_TXN_STATE), (1, ErrorCode.NOT_ENOUGH_REPLICAS)],
+    ids=["coordinator", "replaced"],
+)
+async def test_only_a_confirmed_coordinator_denies_a_transaction(
+    tmp_path: Path, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock, stored_epoch: int, error: ErrorCode
+) -> None:
+    ended = TransactionState(transactional_id="id", transaction_state="CompleteCommit", producer_id=7, producer_epoch=0)
+    brokers = SimpleNamespace(ask_leader=AsyncMock(return_value=SimpleNamespace(transaction_states=[ended])))
+    manager = Leader(tmp_path, nursery).manager
+    manager.metadata.put_broker(1, LiveBroker(10, Worker("127.0.0.1", 9092, "", "owner", "first")))
+    manager.metadata.put_topic(TRANSACTIONS_TOPIC, b"y" * 16, {0: ReplicaAssignment((1,))})
+    manager.metadata.put_state(TRANSACTIONS_TOPIC, 0, PartitionState(1, 0, (1,), 1))
+    topics = CurrentTopics(manager.metadata)
+    stored = PartitionState(1, stored_epoch, (1,), 1).encode()
+    topics.session = SimpleNamespace(sync=AsyncMock(), get=AsyncMock(return_value=(stored, None)))
+    transactions = TransactionCoordinatorService(manager, Timers(), nursery, brokers, topics)
+    assert await TransactionVerifier(manager, transactions, brokers).verify("id", Producer(7, 0), {("t", 0)}) == error
