@@ -143,6 +143,7 @@ class MetadataWatch:
                         name, topic_id_bytes(topic.topic_id), topic.partitions, stat.version,
                         topic.first_leader_epoch, topic.hashed_partitions,
                     )  # fmt: skip
+                    self._replicas.topic_changed(name)
                     self._watch_states(name, topic.partitions.keys() - before.partitions.keys(), watches, nursery)
                     for number, assignment in topic.partitions.items():
                         if before.partitions.get(number) == assignment:

@@ -54,6 +54,7 @@ def question(replica: Replica) -> FetchPartition:
         last_fetched_epoch=log.leader_epochs.latest,
         log_start_offset=log.log_start_offset,
         partition_max_bytes=PARTITION_BYTES_MAX,
+        topic_version=replica.partition.topic_version,
     )
 
 
@@ -100,6 +101,12 @@ class ReplicaFetcher:
             self._due.discard(replica.key)
             self._flushing.discard(replica.key)
             self._session.forget(replica.key)
+
+    def list_again(self, replica: Replica) -> None:
+        """List a partition in the next request, if it is being fetched."""
+        if replica.key in self._replicas and replica.key not in self._flushing:
+            self._due.add(replica.key)
+            self._changed.set()
 
     def fetch_again(self) -> None:
         """End the wait of the fetch in flight, by sending another."""

@@ -22,7 +22,7 @@ from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.replication.fetch_session import FetchSession
-from brokerdemo.replication.partition import Acknowledge, IsrChange, Partition, ReplicationSettings, Role
+from brokerdemo.replication.partition import UNKNOWN, Acknowledge, IsrChange, Partition, ReplicationSettings, Role
 from brokerdemo.settings.definitions import (
     LOG_RETENTION_CHECK_INTERVAL_MS,
     REPLICA_LAG_TIME_MAX_MS,
@@ -133,9 +133,24 @@ class ReplicaManager:
                 return
         if replica.partition.apply_state(state, version, assignment, self.broker_epoch, monotonic_ms()):
             self._apply_role(replica)
+        self._report_topic_version(replica)
         # A follower may have fetched before this broker knew about the replica.
         self._mark(replica)
         self._acknowledge_and_notify(replica)
+
+    def topic_changed(self, topic: str) -> None:
+        """Pass the new version of a topic's znode to its replicas. Call it as soon as the metadata cache has it."""
+        cached = self.metadata.topics[topic]
+        for number in cached.partitions:
+            if (replica := self.replicas.get((topic, number))) is not None:
+                replica.partition.topic_version = cached.version
+                self._report_topic_version(replica)
+
+    def _report_topic_version(self, replica: Replica) -> None:
+        """Tell the leader which assignment a follower has read, if that follower has yet to join the ISR."""
+        partition = replica.partition
+        if self.broker_id not in partition.isr and (fetcher := self._fetchers.get(partition.leader)) is not None:
+            fetcher.list_again(replica)
 
     def _open(self, topic: str, topic_id: bytes, number: int) -> Replica | None:
         settings, replication = self._settings_of(topic)
@@ -164,6 +179,8 @@ class ReplicaManager:
         partition = Partition(
             self.broker_id, replication, high_watermark, end, live=self.metadata.epochs, heard_ms=self.heard_ms
         )
+        if topic in self.metadata.topics:
+            partition.topic_version = self.metadata.topics[topic].version
         replica = self.replicas[topic, number] = Replica(topic, topic_id, number, partition, log)
         self._apply_flush_settings(replica)
         if settings.compact:
@@ -283,9 +300,11 @@ class ReplicaManager:
         replica.partition.wait_for(replica.log.log_end_offset, acknowledge)
         self._acknowledge_and_notify(replica)
 
-    def follower_fetched(self, replica: Replica, follower: int, broker_epoch: int, offset: int) -> None:
+    def follower_fetched(
+        self, replica: Replica, follower: int, broker_epoch: int, offset: int, topic_version: int = UNKNOWN
+    ) -> None:
         """Record that a follower in the current leader epoch has all records before `offset`."""
-        replica.partition.follower_fetched(follower, broker_epoch, offset, monotonic_ms())
+        replica.partition.follower_fetched(follower, broker_epoch, offset, monotonic_ms(), topic_version)
         self._acknowledge_and_notify(replica)
 
     def copied(self, replica: Replica, leader_high_watermark: int) -> None:

@@ -16,7 +16,8 @@ The safety of acknowledged records depends on these invariants:
 * The ISR is changed by compare-and-set, so a deposed leader cannot shrink it and commit alone.
 * Nothing is committed while fewer than `min.insync.replicas` are in sync (KAFKA-15583).
 * An ISR write is conditional on the assignment that the leader has read, and never adds a replica that is being
-  removed. No ISR therefore includes a broker that has deleted its log.
+  removed. A follower joins only after it has read that assignment too, because an older one may yet make it delete
+  its log. No ISR therefore includes a broker that has deleted its log.
 * While `flush.messages` requires a sync, only the synced part of the leader's log counts. Followers pause fetching
   until they have synced, so the same holds for their logs.
 
@@ -89,6 +90,7 @@ class Remote:
 
     caught_up_ms: int  # when it last held every record that the leader had
     broker_epoch: int = UNKNOWN
+    topic_version: int = UNKNOWN  # of the topic's znode, as the follower had read it; older brokers do not send it
     log_end_offset: int = UNKNOWN
     fetched_ms: int = UNKNOWN
     leader_end_offset: int = UNKNOWN  # the leader's log end offset at the last fetch
@@ -118,6 +120,7 @@ class Partition:
     state: PartitionState | None = None
     version: int = UNKNOWN
     assignment: ReplicaAssignment = NOT_ASSIGNED
+    topic_version: int = UNKNOWN  # the data version of the topic's znode, which holds the assignment
     broker_epoch: int = UNKNOWN
     live: Mapping[int, int] = field(default_factory=dict)  # broker epoch of each live broker
     heard_ms: Mapping[int, int] = field(default_factory=dict)  # when each broker last sent a fetch request
@@ -265,7 +268,9 @@ class Partition:
         heappush(self._unacknowledged, (end_offset, next(self._append_numbers), acknowledge))
         self._advance_high_watermark()
 
-    def follower_fetched(self, replica: int, broker_epoch: int, offset: int, now_ms: int) -> None:
+    def follower_fetched(
+        self, replica: int, broker_epoch: int, offset: int, now_ms: int, topic_version: int = UNKNOWN
+    ) -> None:
         """Record that a follower has all records before `offset`. The caller must have checked `leader_error`."""
         remote = self._remotes.get(replica)
         if remote is None or broker_epoch < remote.broker_epoch:
@@ -275,7 +280,7 @@ class Partition:
         elif remote.leader_end_offset != UNKNOWN and offset >= remote.leader_end_offset:
             # It has reached the log end as of its previous fetch. Under steady load it never reaches the current end.
             remote.caught_up_ms = max(remote.caught_up_ms, remote.fetched_ms)
-        remote.broker_epoch, remote.log_end_offset = broker_epoch, offset
+        remote.broker_epoch, remote.topic_version, remote.log_end_offset = broker_epoch, topic_version, offset
         remote.fetched_ms, remote.leader_end_offset = now_ms, self.log_end_offset
         self._advance_high_watermark()
 
@@ -407,11 +412,12 @@ class Partition:
     def _may_join(self, replica: int, remote: Remote) -> bool:
         """Return True if a follower may join the ISR.
 
-        It must not be leaving the assignment, must have the current broker epoch, and must have reached both the high
-        watermark and the start offset of the leader epoch.
+        It must have read the current assignment and not be leaving it, must have the current broker epoch, and must
+        have reached both the high watermark and the start offset of the leader epoch.
         """
         return (
-            replica not in self.assignment.removing
+            (remote.topic_version == UNKNOWN or remote.topic_version >= self.topic_version)
+            and replica not in self.assignment.removing
             and remote.log_end_offset >= max(self.high_watermark, self.epoch_start_offset)
             and remote.broker_epoch != UNKNOWN
             and remote.broker_epoch == self.live.get(replica)

@@ -137,7 +137,9 @@ class _Fetch:
                     replica.follower_starts[self._follower] = asked.log_start_offset
                     self._apis.metadata.notify()
                 if self._diverging(replica, asked) is None and asked.fetch_offset <= replica.log.log_end_offset:
-                    self._apis.replica_manager.follower_fetched(replica, self._follower, epoch, asked.fetch_offset)
+                    self._apis.replica_manager.follower_fetched(
+                        replica, self._follower, epoch, asked.fetch_offset, asked.topic_version
+                    )
 
     def _diverging(self, replica: Replica, asked: FetchPartition) -> EpochEnd | None:
         log = replica.log

@@ -38,6 +38,7 @@ class FetchPartition:
     last_fetched_epoch: Int32 = since(12, -1)
     log_start_offset: Int64 = since(5, -1)
     partition_max_bytes: Int32
+    topic_version: Int32 = tagged(10_000, 12, -1)  # not in Kafka: the version of the topic's znode at a follower
 
 
 @message

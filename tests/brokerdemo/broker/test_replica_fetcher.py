@@ -234,3 +234,20 @@ async def test_a_follower_ends_its_wait_when_the_allowed_lag_is_lowered(follow, 
         assert [(await requests.receive()).max_wait_ms for _ in range(3)] == [500, 500, 2000]
         replicas._live.put("/config/cluster", {"replica.lag.time.max.ms": 1000})
         assert (await requests.receive()).max_wait_ms == 500
+
+
+async def test_a_follower_outside_the_isr_reports_each_assignment_that_it_reads(follow) -> None:
+    send, versions = trio.open_memory_channel(10)
+
+    async def leader(request: FetchRequest) -> FetchResponse | None:
+        if not request.topics:
+            return FetchResponse(responses=[])
+        await send.send(request.topics[0].partitions[0].topic_version)
+        return None
+
+    replicas = await follow(leader, 1, [])
+    await versions.receive()
+    replicas.metadata.put_topic("t", TOPIC_ID, {0: ReplicaAssignment((1, 2))}, version=5)
+    replicas.topic_changed("t")
+    with trio.fail_after(20):
+        assert await versions.receive() == 5

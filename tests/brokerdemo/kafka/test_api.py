@@ -61,6 +61,7 @@ def all_apis() -> list[Api[Any, Any]]:
 
 APIS = all_apis()
 ONLY_IN_KIO = (68, 69)
+OWN_TAG = 10_000  # of the one field that Kafka lacks, which only a follower sends to its leader
 MESSAGES = [
     pytest.param(api, kind, id=f"{api.name}{kind.title()}")
     for api in APIS
@@ -120,7 +121,7 @@ def kafka_fields(fields: list[Any], common: dict[str, Any], version: int, prefix
 
 def our_fields(message: Any, version: int, prefix: str = "") -> Iterator[Any]:
     for name, field in message.__fields__.items():
-        if not field.since <= version <= field.until:
+        if not field.since <= version <= field.until or field.tag == OWN_TAG:
             continue
         annotation, nullable = without_none(field.type)
         is_list = get_origin(annotation) is list
@@ -162,7 +163,7 @@ def example(annotation: Any, version: int, numbers: Iterator[int], *, full: bool
                 _, nullable = without_none(field.type)
                 absent = nullable and field.nullable_since <= version and not full
                 values[name] = None if absent else example(field.type, version, numbers, full=full)
-                if field.tag is not None and not full:
+                if field.tag == OWN_TAG or (field.tag is not None and not full):
                     values[name] = field.default
         return annotation(**values)
     number = next(numbers) % 100

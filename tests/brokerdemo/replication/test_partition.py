@@ -307,6 +307,16 @@ def test_a_follower_truncates_by_epoch(leader_end: EpochEnd, own: EpochEnd, offs
     assert truncation_offset(leader_end, own, 10) == offset
 
 
+def test_a_follower_joins_only_after_it_has_read_the_current_assignment() -> None:
+    """Version 4 removed broker 3, and version 5 added it back. If it reads version 4 late, it deletes its log."""
+    partition = leader((1, 2))
+    partition.topic_version = 5
+    partition.follower_fetched(3, EPOCHS[3], 10, 0, topic_version=3)
+    assert partition.isr_change(0) is None
+    partition.follower_fetched(3, EPOCHS[3], 10, 0, topic_version=5)
+    assert partition.isr_change(0).state.isr == REPLICAS
+
+
 def test_a_replica_being_reassigned_does_not_join_on_stale_progress() -> None:
     """A replica being removed stays out of the ISR. One that is added back may have deleted its log meanwhile."""
     for assignment in (ReplicaAssignment(REPLICAS, removing=(3,)), ReplicaAssignment(REPLICAS, adding=(3,))):
