@@ -23,14 +23,12 @@ def _as_in_up(name: str) -> Any:
     return typer.Option(f"--{option.name}", metavar=option.metavar or None, help=option.does)
 
 
-Command = Annotated[
-    str,
-    typer.Argument(
-        metavar="'COMMAND ...'",
-        help="Program to test. It gets the brokers' address as {bootstrap} and in $KAFKA_BOOTSTRAP_SERVERS.",
-        show_default=False,
-    ),
-]
+COMMAND = typer.Argument(
+    metavar="'COMMAND ...'",
+    help="Program to test. It gets the brokers' address as {bootstrap} and in $KAFKA_BOOTSTRAP_SERVERS.",
+    show_default=False,
+)
+Command = Annotated[str, COMMAND]
 Host = Annotated[str, _as_in_up("host")]
 Advertise = Annotated[str, _as_in_up("advertise")]
 Tls = Annotated[bool, _as_in_up("tls")]
@@ -48,11 +46,11 @@ IdField = Annotated[
 Junit = Annotated[str, typer.Option("--junit", metavar="FILE", help="Also write JUnit XML to this file.")]
 
 
-def check_commands(command: str, check: str) -> None:
+def check_commands(command: str, *others: str) -> None:
     """Raise ClusterError (usage) if a command cannot be parsed, and warn if `python` would be uvx's interpreter."""
     from brokerdemo.harness.program import parse_command, uses_our_python
 
-    for line in filter(None, [command or " ", check]):
+    for line in filter(None, [command or " ", *others]):
         parse_command(line)
         if uses_our_python(line):
             screen.warn(f"`python` is the interpreter that uvx made for brokerdemo, without your packages: {line}")

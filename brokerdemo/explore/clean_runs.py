@@ -3,11 +3,13 @@
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S, format_ms
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.explore.destination import DestinationObservations, DestinationPoint
 from brokerdemo.explore.kafka_observations import QUIET_NS, KafkaObservations, with_margin
-from brokerdemo.explore.plan import Baseline, Plan, instalments
+from brokerdemo.explore.plan import Baseline, Plan, instalments, probe_index
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import State
 from brokerdemo.explore.zookeeper.clean_runs import ZooKeeperCleanRuns
@@ -18,6 +20,8 @@ from brokerdemo.kafka.request_faults import Point
 from brokerdemo.observe.events import some
 
 _EMPTY_DIRECTORY = "it runs in an empty directory: name its files by path, or begin the command with 'cd . && '"
+PROBE_SAMPLE = 1
+"""The number of the clean run that shows which requests to the destination one record causes."""
 CHECK_CANNOT_FAIL = (
     "the check passes although the program was never started: "
     "state survives between runs, or the check tests too little"
@@ -44,8 +48,12 @@ class CleanRuns:
         plan = self.plan.with_odd_input(point)
         if point is None and self.output_delay_ns:
             linger_ns = max(linger_ns, QUIET_NS + with_margin(self.output_delay_ns))
-        kafka = KafkaObservations(plan, self.baseline, point, instalments(plan, self.baseline, sample), linger_ns)
-        return Run(kafka, self.zookeeper.new_run(plan, point, sample))
+        destination = DestinationObservations(point if isinstance(point, DestinationPoint) else None)
+        if destination.point or sample == PROBE_SAMPLE:
+            destination.probe = probe_index(plan, self.baseline)
+        sizes = instalments(plan, self.baseline, sample, destination.probe)
+        kafka = KafkaObservations(plan, self.baseline, point, sizes, linger_ns)
+        return Run(kafka, self.zookeeper.new_run(plan, point, sample), destination)
 
     def learn(self, run: Run) -> bool:
         """Update the baseline from a run. Return False if it was made in the wrong way and must be repeated."""
@@ -58,7 +66,10 @@ class CleanRuns:
         was_fed_too_early = learned.starts_at_end and not run.baseline.starts_at_end
         was_fed_too_late = run.state is State.EXITED and not run.baseline.is_finite
         if self.plan.inputs and (was_fed_too_early or was_fed_too_late):
-            self.baseline = replace(self.baseline, starts_at_end=learned.starts_at_end, is_finite=learned.is_finite)
+            self.baseline = replace(
+                self.baseline, starts_at_end=learned.starts_at_end, is_finite=learned.is_finite,
+                input_topics=learned.input_topics,
+            )  # fmt: skip
             return False
         self.baseline = learned
         return True
@@ -77,6 +88,10 @@ class CleanRuns:
         if run.crashes:
             what = f"the program ended with exit code {run.crashes[0].code} without any fault"
             do = _EMPTY_DIRECTORY
+        elif run.kafka.is_offering:
+            what = f"input {len(run.kafka.offers.accepted) + 1} was not accepted without any fault,{waited}"
+            output = run.kafka.offers.refusal or "the feed command had not ended"
+            do = "--feed-command gets a record on stdin and must exit with 0; let a service listen on $BROKERDEMO_PORT"
         elif not run.kafka.history.requests and not run.zookeeper.is_used:
             what = f"the program sent no request{waited}"
             do = "give it the address with {bootstrap} or $KAFKA_BOOTSTRAP_SERVERS, {zookeeper} or $ZOOKEEPER_CONNECT"
@@ -84,8 +99,8 @@ class CleanRuns:
                 do = _EMPTY_DIRECTORY
             elif waited:
                 do += ", or allow more time with --within"
-        elif run.is_stuck and self.plan.inputs:
-            what = f"the program did not read all of {self.plan.inputs[0].topic} without any fault,{waited}"
+        elif run.is_stuck and run.kafka.input_topics:
+            what = f"the program did not read all of {min(run.kafka.input_topics)} without any fault,{waited}"
             do = "name its input in the first --topic, or allow more time with --within"
         elif run.is_stuck:
             what = f"the program did not end without any fault,{waited}"
@@ -93,6 +108,9 @@ class CleanRuns:
                 "give a service input with --topic orders --feed 12, or allow more time with --within; "
                 "test an endless producer with brokerdemo certify"
             )
+        elif self.plan.has_destination and not run.destination.requests:
+            what = "the program sent nothing to the proxy of --destination"
+            do = "let it connect to {destination} or $BROKERDEMO_DESTINATION, which is HOST:PORT"
         elif run.check_failure:
             what, output = "the check failed without any fault", run.check_failure
             do = "the check runs in the program's working directory, and has to exit with 0 if all is well"
@@ -121,29 +139,37 @@ class CleanRuns:
         samples, internal = [run.kafka.findings.outputs for run in self._runs], self._internal_topics
         topics = {topic for sample in samples for topic in sample if sample[topic]} - {one.topic for one in inputs[:1]}
         references, errors = [], []
+        # A record that is offered again takes another number from a counter or a database sequence.
+        reference_of = partial(Reference, has_check=self.plan.has_check, may_renumber=self.plan.has_feed_command)
         for topic in sorted(topics, key=lambda name: (name in internal, name)):
             records = [sample.get(topic, []) for sample in samples]
             try:
-                references.append(Reference(topic, inputs, records, self.id_field, has_check=self.plan.has_check))
+                references.append(reference_of(topic, inputs, records, self.id_field))
             except UnknownFieldError as error:
                 errors.append(error)
-                references.append(Reference(topic, inputs, records, None, has_check=self.plan.has_check))
+                references.append(reference_of(topic, inputs, records, None))
         if errors and len(errors) == len(topics):
             raise ClusterError(Code.USAGE, f"--id-field: {errors[0]}", "", "leave it out")
         return references
 
     def references_of(self, run: Run) -> list[Reference]:
-        return self.references if run.plan is self.plan else self.references_for(run.plan.inputs)
+        inputs = run.kafka.inputs
+        return self.references if inputs is self.plan.inputs else self.references_for(inputs)
 
     def compare(self, run: Run) -> None:
         """Compare a run that has ended with the samples as they are now."""
         run.zookeeper.reference, run.zookeeper.baseline = self.zookeeper.tree, self.zookeeper.baseline
         run.compare(self.references_of(run), run.kafka.compared_ns)
 
+    @property
+    def probe_requests(self) -> Sequence[int]:
+        """The numbers of the requests to the destination that get points."""
+        return self._runs[PROBE_SAMPLE].destination.probe_requests
+
     # --- what each topic is for
 
     @property
-    def _consumed_topics(self) -> set[str]:
+    def consumed_topics(self) -> set[str]:
         """The topics that the program fetches from."""
         consumed = set()
         for run in self._runs:
@@ -161,7 +187,7 @@ class CleanRuns:
             return set()
         requests = (entry for run in self._runs for entry in run.kafka.history.requests)
         restored = {topic for entry in requests for topic, _ in entry.latest}
-        return (self._consumed_topics | restored) - set(self.plan.topics)
+        return (self.consumed_topics | restored) - set(self.plan.topics)
 
     @property
     def _own_topics(self) -> set[str]:
@@ -169,7 +195,7 @@ class CleanRuns:
         if not self.plan.inputs:
             return set()
         status_topics = {topic for run in self._runs for topic in _status_topics(run)}
-        return self._internal_topics | self._consumed_topics | status_topics
+        return self._internal_topics | self.consumed_topics | status_topics
 
     @property
     def outputs(self) -> list[Reference]:
@@ -182,6 +208,12 @@ class CleanRuns:
         return set(self.plan.topics) - self._own_topics
 
     # --- what the clean runs leave open
+
+    @property
+    def unused_topics(self) -> list[str]:
+        """The declared topics that have no record: the program has neither written nor read one."""
+        read = {topic for run in self._runs for topic in run.kafka.history.reads.topics}
+        return [topic for topic in self.plan.topics if topic not in self.methods and topic not in read]
 
     @property
     def inputs_with_output(self) -> int | None:
@@ -207,8 +239,10 @@ class CleanRuns:
     @property
     def relies_on_check(self) -> bool:
         """True if only the check shows that the input was processed."""
+        if not self.plan.inputs and not self.baseline.is_source:
+            return False
         is_compared = any(reference.method not in ("", BY_CHECK) for reference in self.outputs)
-        return self.plan.has_check and bool(self.plan.inputs) and not is_compared
+        return self.plan.has_check and not is_compared
 
     @property
     def uses_kafka(self) -> bool:
@@ -247,7 +281,9 @@ class CleanRuns:
     @property
     def notes(self) -> list[str]:
         notes = []
-        if self.plan.inputs and not self.baseline.commits_everything:
+        if self.baseline.is_source:
+            notes.append("the program has no input and does not exit, so a run ends when it is idle")
+        if self.baseline.input_topics and not self.baseline.commits_everything:
             notes.append("the program does not commit all of its input, so a run ends when it is idle")
         if self.baseline.starts_at_end:
             notes.append("the program starts at the end of its input (auto.offset.reset=latest)")
@@ -272,6 +308,8 @@ def _status_topics(run: Run) -> set[str]:
     history, early = run.kafka.history, Counter[str]()
     reads_ns = (entry.t_ns for entry in history.requests if any(one.next_offset for one in entry.fetched))
     first_read_ns = next(reads_ns, 0)
+    if run.kafka.offers.accepted and not run.kafka.input_topics:
+        first_read_ns = run.kafka.offers.accepted[0].offered_ns
     for batch in history.writes.batches:
         if batch.sent_ns[0] < first_read_ns:
             early[batch.partition[0]] += batch.records

@@ -6,12 +6,14 @@
 | the check proves that the input was processed  | the check, without the program                    |
 | the program is a service, so an exit is a bug  | a clean run that leaves it idle                   |
 | a difference in the output is due to the fault | further clean runs                                |
+| the setup gives each run its own state         | two clean runs at once, and the check beside them |
 | the program is broken                          | a clean run alone, or without $ZOOKEEPER_CONNECT  |
 """
 
 import os
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import count
 
 import trio
@@ -21,12 +23,15 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.confirmation import VOID_RUNS_MAX
 from brokerdemo.explore.evidence import is_void, may_depend_on_timing
+from brokerdemo.explore.execution import SetupError
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.runner_pool import Runner, RunnerPool, cpu_seconds
 from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLE
 
 EXTRA_CLEAN_RUNS_MAX = 2
 """With the first two, the clean runs have then split the input in each of the four ways of `instalments`."""
+ISOLATION_RUNNERS = 3
+"""The experiment on isolation has two clean runs, and a run without the program."""
 
 
 class Controls:
@@ -43,6 +48,7 @@ class Controls:
         self._sampling = trio.Lock()
         self._has_lingered = False
         self._run_seconds = 0.0
+        """The total duration of the clean runs so far."""
 
     async def establish_baseline(self) -> Run:
         """Make two clean runs and their controls, and return the first. Raises ClusterError if there is no verdict."""
@@ -164,6 +170,61 @@ class Controls:
             self._notes.append("two runs of the program disturb each other, so the runs take turns")
             return False
         return True
+
+    async def are_runs_isolated(self) -> bool:
+        """Return whether runs with a setup or a feed command can be active at once without sharing their state."""
+        pool, clean = self._pool, self._clean
+        async with trio.open_nursery() as nursery:
+            for _ in range(ISOLATION_RUNNERS - len(pool.runners)):
+                nursery.start_soon(pool.add_runner)
+        runs, control = [clean.new_run(None, 0) for _ in range(2)], clean.new_run(None, 0)
+        reason = "two runs at once did not finish"
+        try:
+            # A setup may wait for a lock of another run, and a program for input that another one has taken.
+            with trio.move_on_after(2 * self._run_seconds + clean.plan.within_ns / NS_PER_S):
+                await self._overlap(runs, control)
+                reason = self._sign_of_shared_state(runs, control)
+        except* SetupError:
+            reason = "the setup failed beside another run"
+        if reason:
+            self._notes.append(
+                f"the runs take turns, because {reason}; use $BROKERDEMO_RUN and $BROKERDEMO_PORT to keep them apart"
+            )
+        return not reason
+
+    async def _overlap(self, runs: Sequence[Run], control: Run) -> None:
+        """Overlap two clean runs in the order in which shared state is certain to show.
+
+        All setups come first, so that none hides the work of another run. The second program starts when the first has
+        finished, and finds a shared input consumed or a port in use. While both are still up, the check of `control`
+        sees any shared results, and one more setup destroys them. Only then are the two runs checked.
+        """
+        pool, references = self._pool, self._clean.references
+        async with (
+            pool.prepared(pool.runners[0], runs[0], references) as first,
+            pool.prepared(pool.runners[1], runs[1], references) as second,
+            pool.prepared(pool.runners[2], control, ()) as without_program,
+        ):
+
+            async def interfere() -> None:
+                if self._clean.plan.has_check:
+                    await without_program.check_without_program()
+                async with pool.prepared(pool.runners[2], self._clean.new_run(None, 0), ()):
+                    pass
+
+            await first.execute(before_end=partial(second.execute, before_end=interfere))
+
+    def _sign_of_shared_state(self, runs: Sequence[Run], control: Run) -> str:
+        """Return what the overlapping runs have shown against their isolation, or an empty string."""
+        if self._clean.plan.has_check and not control.check_failure:
+            return "the check of a run without the program passed beside two other runs"
+        if self._problem(runs):
+            return "a clean run failed beside another one"
+        for run in runs:
+            self._clean.compare(run)
+            if not run.kafka.has_outputs or any(one.twice for one in run.kafka.findings.differences):
+                return "a clean run wrote other records beside another one"
+        return ""
 
     async def is_batch_job(self, runner: Runner, run: Run) -> bool:
         """Return whether the program exits whenever it lacks input, so that its exit in `run` was no crash.

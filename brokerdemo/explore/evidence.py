@@ -85,8 +85,8 @@ def _must_not_repeat(run: Run) -> bool:
     action = run.point and run.point.action
     if action is Action.ABORTED_TRANSACTION:
         return True  # any additional output stems from the aborted record
-    if run.plan.inputs or run.zookeeper.point:
+    if run.plan.inputs or run.baseline.is_source or run.zookeeper.point:
         return run.plan.once
-    # A program without input starts from scratch after a restart.
+    # A finite program without input starts from scratch after a restart.
     was_killed = len(run.instances[FIRST].starts_ns) > 1 or action is Action.KILL_CLIENT
     return run.plan.once and not was_killed

@@ -6,33 +6,42 @@ action of ours is noted for the diagram.
 
 import signal
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from pathlib import Path
 
 import trio
 
+from brokerdemo.client.connection import Address
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.durations import NS_PER_S
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.explore.destination_proxy import DestinationProxy
 from brokerdemo.explore.evidence import has_wrong_records
+from brokerdemo.explore.feed_command import FeedCommand
 from brokerdemo.explore.kafka_driver import KafkaDriver
 from brokerdemo.explore.open_transactions import left_open
 from brokerdemo.explore.plan import FIRST, Plan
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import Step
+from brokerdemo.explore.run_variables import DESTINATION_VARIABLE, RunVariables
 from brokerdemo.explore.working_directory import FileWatcher, environment_for, files_open_outside, with_absolute_paths
-from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLE, Instances
+from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLE, INSTANCE_VARIABLE, Instances
 from brokerdemo.explore.zookeeper.server import Server
 from brokerdemo.harness.feed import Feed
 from brokerdemo.harness.program import CHECK_WITHIN_S, Program, run_check
 from brokerdemo.harness.program_output import PORT_IN_USE
 from brokerdemo.harness.request_log_reader import POLL_S
 from brokerdemo.judge.reference import Reference
+from coordination.connect_string import host_and_port
 
 STOP_WITHIN_S = 5.0
 """The time between SIGTERM and SIGKILL at the end of a run. A program that ignores SIGTERM costs it in every run."""
-ZOOKEEPER = "{zookeeper}"
+ZOOKEEPER, DESTINATION = "{zookeeper}", "{destination}"
+
+
+class SetupError(ClusterError):
+    """Raised if `--setup` fails, so that the run cannot begin."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,7 +52,11 @@ class Subject:
     plan: Plan
     topics: tuple[TopicSpec, ...] = ()
     feed: Feed = field(default_factory=Feed)
+    key_delimiter: str = ""
     check: str = ""
+    setup: str = ""
+    feed_command: str = ""
+    destination: Address | None = None
     origin: Path = field(default_factory=Path.cwd)
     """The directory against which relative paths in the commands are resolved."""
     gets_zookeeper_variable: bool = True
@@ -52,7 +65,22 @@ class Subject:
     @property
     def asks_for_zookeeper(self) -> bool:
         """True if the user has said that the program is to use our ZooKeeper server."""
-        return ZOOKEEPER in self.command or ZOOKEEPER in self.check or self.plan.instances > 1
+        commands = (self.command, self.check, self.setup, self.feed_command)
+        return any(ZOOKEEPER in command for command in commands) or self.plan.instances > 1
+
+    @property
+    def needs_isolation(self) -> bool:
+        """True if the runs use resources of the user's, so that they are parallel only after a control experiment."""
+        return bool(self.setup or self.feed_command)
+
+    def stdin_of(self, index: int) -> bytes:
+        """Return a record as the feed command gets it: as a line of `--feed-from`, or as the content of its file."""
+        key, value = self.feed.record(index)
+        if self.feed.is_binary:
+            return value
+        if key is None:
+            return value + b"\n"
+        return key + self.key_delimiter.encode() + value + b"\n"
 
 
 class Execution:
@@ -74,23 +102,39 @@ class Execution:
         self._kafka = kafka
         self._server = server
         self._cores = cores
-        self._instances = Instances(run, server, nursery, partial(self._command, subject.command), self._evict)
+        self._nursery = nursery
+        self._variables = RunVariables()
+        self._proxy = DestinationProxy(subject.destination, run.destination, nursery) if subject.destination else None
+        self._feed_command: FeedCommand | None = None
+        self._instances = Instances(run, server, nursery, self._instance, self._evict)
         self._first = self._instances.programs[FIRST]
         self._second: Program | None = None
         self._files = FileWatcher(run.directory / "work")
         self._has_core = False
         self._is_checked = False
 
-    async def execute(self) -> None:
+    async def set_up(self) -> None:
+        """Run the `--setup` command. Its Kafka requests are no part of the run. Raises SetupError if it fails."""
+        if failure := await self._run_to_end(self._subject.setup, "setup"):
+            why = f"{failure}\nsee {self._run.directory}"
+            do = "--setup runs before each run, in an empty directory; it must exit with 0, and leave nothing running"
+            raise SetupError(Code.SCENARIO_BROKEN, "the setup failed", why, do)
+        self._kafka.begin_history()
+
+    async def execute(self, before_end: Callable[[], Awaitable[None]] | None = None) -> None:
+        """Make the run. `before_end` is called when the program has finished, before it is stopped and checked."""
         run = self._run
         try:
-            if not run.baseline.starts_at_end:
-                await self._feed(run.next_instalment)
+            await self._feed_before_start(range(0) if run.baseline.starts_at_end else run.next_instalment)
             async with self._kafka.armed():
                 while (step := run.next_step(time.monotonic_ns())) is not Step.END:
                     await self._carry_out(step)
                     await self._observe()
             self._release_core()
+            if self._feed_command:
+                self._feed_command.stop()
+            if before_end:
+                await before_end()
             await self._end()
         finally:
             self._release_core()
@@ -102,17 +146,47 @@ class Execution:
 
     async def check_without_program(self) -> None:
         """Feed all input and run the check, without ever starting the program."""
-        await self._feed(range(len(self._run.plan.inputs)))
+        await self._feed_before_start(range(len(self._run.plan.inputs)))
+        if self._feed_command:
+            self._feed_command.stop()
         self._run.check_failure = await self._check()
 
-    def _command(self, command: str, output: str, zookeeper: str, variables: Mapping[str, str]) -> Program:
+    # --- the commands
+
+    def _instance(self, output: str, zookeeper: str, variables: Mapping[str, str]) -> Program:
+        """Return an instance of the program. It reaches the destination through our proxy."""
+        variables = {**variables, **self._variables.of_instance(variables[INSTANCE_VARIABLE])}
+        if self._proxy:
+            variables[DESTINATION_VARIABLE] = self._proxy.address
+        return self._command(self._subject.command, output, self._kafka.access(), zookeeper, variables)
+
+    def _helper(self, command: str, name: str, kafka: tuple[str, dict[str, str]]) -> Program:
+        """Return the setup, feed or check command. It has the variables of instance 1, and the real destination."""
+        zookeeper, variables = self._instances.access(name)
+        variables |= self._variables.of_instance(variables[INSTANCE_VARIABLE])
+        if self._subject.destination:
+            variables[DESTINATION_VARIABLE] = host_and_port(*self._subject.destination)
+        return self._command(command, f"{name}.txt", kafka, zookeeper, variables)
+
+    def _command(
+        self, command: str, output: str, kafka: tuple[str, dict[str, str]], zookeeper: str, variables: Mapping[str, str]
+    ) -> Program:
         origin, directory = self._subject.origin, self._run.directory
-        bootstrap, environment = self._kafka.access()
+        bootstrap, environment = kafka
         environment |= {**variables, **environment_for(command, origin)}
         if not self._subject.gets_zookeeper_variable:
             del environment[CONNECT_VARIABLE]
         line = with_absolute_paths(command, origin).replace(ZOOKEEPER, zookeeper)
+        if self._subject.destination:
+            line = line.replace(DESTINATION, variables[DESTINATION_VARIABLE])
         return Program(line, bootstrap, directory / output, directory=directory / "work", environment=environment)
+
+    async def _run_to_end(self, command: str, name: str) -> str:
+        """Run the setup or the check in the program's working directory. Return its output if it fails, else ""."""
+        within_s = max(CHECK_WITHIN_S, self._run.plan.within_ns / NS_PER_S)
+        failure = await run_check(self._helper(command, name, self._kafka.access()), within_s, f"the {name}")
+        await self._instances.close_sessions(name)
+        return failure
 
     def _note(self, text: str) -> None:
         self._run.note(text, time.monotonic_ns())
@@ -129,6 +203,7 @@ class Execution:
                 await self._feed(self._run.next_instalment)
             case Step.RELEASE:
                 self._kafka.release()
+                self._end_fault_of_destination()
             case Step.KILL:
                 await self._first.kill()
             case Step.TERMINATE:
@@ -139,8 +214,7 @@ class Execution:
             case Step.RESUME:
                 self._first.send_signal(signal.SIGCONT)
             case Step.START_SECOND:
-                access = self._instances.access("second", 2)
-                self._second = self._command(self._subject.command, "output-second-instance.txt", *access)
+                self._second = self._instance("output-second-instance.txt", *self._instances.access("second", 2))
                 await self._second.start()
             case Step.STOP_SECOND:
                 await self._stop_second()
@@ -184,6 +258,7 @@ class Execution:
             run.last_output = program.last_output()
         await program.kill()  # its children
         await self._instances.close_sessions(name)
+        self._end_fault_of_destination()  # it must not end the new process too
         if run.is_over or run.instances[name].has_finished:
             return
         await self._stop_second()
@@ -205,10 +280,27 @@ class Execution:
             self._cores.release()
             self._has_core = False
 
+    async def _feed_before_start(self, indexes: range) -> None:
+        subject = self._subject
+        if indexes:
+            await self._feed(indexes)
+        if subject.feed_command:
+            command = self._helper(subject.feed_command, "feed", self._kafka.access_without_faults(self._nursery))
+            self._feed_command = FeedCommand(self._run, command, subject.stdin_of, self._kafka.read_requests)
+            self._nursery.start_soon(self._feed_command.offer_records)
+            await self._feed_command.wait_while_accepted()
+
     async def _feed(self, indexes: range) -> None:
-        if self._run.plan.inputs:
+        """Write these records to the input topic, or leave them to the feed command, which runs in the background."""
+        if not self._run.plan.inputs:
+            return
+        if not self._subject.feed_command:
             await self._kafka.feed(indexes)
-            self._run.kafka.fed(indexes, time.monotonic_ns())
+        self._run.kafka.fed(indexes, time.monotonic_ns())
+
+    def _end_fault_of_destination(self) -> None:
+        if self._proxy:
+            self._proxy.end_fault()
 
     async def _evict(self) -> None:
         """Empty the groups after an instance has died or was paused. We cannot tell which members are its own."""
@@ -300,10 +392,4 @@ class Execution:
         self._run.compare(self._references, now_ns)
 
     async def _check(self) -> str:
-        """Run the `--check` command in the program's working directory. Return its output if it fails, else ""."""
-        if not self._subject.check:
-            return ""
-        check = self._command(self._subject.check, "check.txt", *self._instances.access("check"))
-        failure = await run_check(check, max(CHECK_WITHIN_S, self._run.plan.within_ns / NS_PER_S))
-        await self._instances.close_sessions("check")
-        return failure
+        return await self._run_to_end(self._subject.check, "check") if self._subject.check else ""

@@ -14,10 +14,11 @@ from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import cause
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.controls import Controls
+from brokerdemo.explore.description import Description, described
 from brokerdemo.explore.evidence import doubts, evidence_of, is_void, rests_on_timeout
 from brokerdemo.explore.execution import Subject
 from brokerdemo.explore.outcomes import Outcome, Results, Status
-from brokerdemo.explore.points import points_of
+from brokerdemo.explore.points import destination_points, points_of
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.runner_pool import Runner, RunnerPool, affordable_jobs
 from brokerdemo.explore.zookeeper.causes import classic_cause, may_be_harmless
@@ -32,11 +33,11 @@ SPARE_S = 20
 
 
 @dataclass(slots=True, kw_only=True)
-class Exploration(Results[Run]):
+class Exploration(Results[Description]):
     """The options of `brokerdemo explore`, its progress and its result.
 
     If `points` is empty, they are derived from a clean run. `directory` receives a folder for each clean run and each
-    failed run.
+    failed run. Points that already have an outcome are not tried again.
     """
 
     subject: Subject
@@ -44,9 +45,14 @@ class Exploration(Results[Run]):
     cluster: UpOptions
     directory: Path
     first: bool = False
+    only_lists: bool = False
+    """True if the points are only derived, and not tried."""
     odd_input: bool = False
     jobs: int = 1
-    """The most runs at once. Each has its own cluster, unless the program uses only ZooKeeper."""
+    """The most runs at once. Each has its own cluster, unless the program uses only ZooKeeper.
+
+    After the clean runs, it is the number that they have allowed.
+    """
     zookeeper_jobs: int = 1
     """`jobs` for a program that uses ZooKeeper, if its clean runs also pass in parallel."""
     are_jobs_chosen: bool = False
@@ -58,7 +64,7 @@ class Exploration(Results[Run]):
     seconds: float = 0
 
 
-Notify = Callable[[Outcome[Run] | None], None]
+Notify = Callable[[Outcome[Description] | None], None]
 """A progress callback. It gets the outcome of each point, and None whenever a method of comparison has been chosen."""
 
 
@@ -100,13 +106,15 @@ class _Explorer:
     async def _explore(self) -> None:
         exploration, pool = self._exploration, self.pool
         async with trio.open_nursery() as nursery:
-            for _ in range(min(2, exploration.jobs)):
+            for _ in range(1 if pool.subject.needs_isolation else min(2, exploration.jobs)):
                 nursery.start_soon(pool.add_runner)
         clean_run = await self._controls.establish_baseline()
         pool.uses_kafka, pool.uses_zookeeper = self._clean.uses_kafka, self._clean.zookeeper.tree is not None
-        jobs = await self._choose_jobs()
         exploration.points = exploration.points or self._points(clean_run)
-        self._remaining.extend(exploration.points)
+        if exploration.only_lists:
+            return
+        self._remaining.extend(exploration.remaining)
+        exploration.jobs = jobs = await self._choose_jobs()
         self._methods = self._clean.methods
         self._notify(None)
         async with trio.open_nursery() as nursery:
@@ -125,23 +133,28 @@ class _Explorer:
         exploration = self._exploration
         if not self._clean.runs_in_parallel:
             return 1
-        if exploration.are_jobs_chosen:
-            return exploration.jobs
         load_per_core = os.getloadavg()[0] / (os.cpu_count() or 1)
         affordable = affordable_jobs(self._controls.cores_per_run, exploration.cores, load_per_core)
+        jobs = exploration.jobs if exploration.are_jobs_chosen else min(affordable, exploration.jobs)
+        if exploration.subject.needs_isolation:
+            is_worthwhile = jobs > 1 and len(self._remaining) > 1
+            return jobs if is_worthwhile and await self._controls.are_runs_isolated() else 1
         isolated_jobs = min(affordable, exploration.zookeeper_jobs)
-        if isolated_jobs > exploration.jobs and len(exploration.points) != 1:
+        if isolated_jobs > exploration.jobs and len(self._remaining) > 1:
             if not self._clean.zookeeper.tree:
                 hint = f"if all state is in the working directory, --jobs {isolated_jobs} is faster"
                 exploration.notes.append(f"the runs take turns because of --check; {hint}")
             elif await self._controls.allows_parallel_runs():
                 return isolated_jobs
-        return min(affordable, exploration.jobs)
+        return jobs
 
     def _points(self, clean_run: Run) -> list[Point]:
         baseline, kafka = self._clean.baseline, clean_run.kafka
         self._clean.compare(clean_run)
-        points: list[Point] = [*zookeeper_points(self._clean.zookeeper.runs)]
+        points: list[Point] = []
+        if self._clean.plan.has_destination:
+            points += destination_points(self._clean.probe_requests, baseline.pause_ns)
+        points += zookeeper_points(self._clean.zookeeper.runs)
         points += points_of(
             kafka.history, until_ns=kafka.first_part_done_ns, comparisons=kafka.findings.comparisons,
             is_service=not baseline.is_finite, may_run_twice=not baseline.runs_alone, pause_ns=baseline.pause_ns,
@@ -156,7 +169,7 @@ class _Explorer:
             if self._confirming:
                 await trio.sleep(IDLE_CORE_S)
                 continue
-            outcome = await self._try_point(runner, self._remaining.popleft())
+            outcome = described(await self._try_point(runner, self._remaining.popleft()))
             exploration.outcomes.append(outcome)
             self._notify(outcome)
             if exploration.first and exploration.is_failure(outcome):

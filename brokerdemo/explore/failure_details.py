@@ -5,7 +5,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from brokerdemo.durations import NS_PER_S
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.explore.evidence import doubts, surplus, twice
 from brokerdemo.explore.outcomes import Outcome, Status
 from brokerdemo.explore.plan import FIRST
@@ -17,7 +17,7 @@ from brokerdemo.judge.content import mask
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.kafka.request_faults import INPUT, Action
 from brokerdemo.observe.events import some
-from brokerdemo.observe.request_diagram import PROGRAM, request_diagram
+from brokerdemo.observe.request_diagram import PROGRAM, ROWS_AFTER, request_diagram, request_messages
 from brokerdemo.observe.sequence_diagram import Kind, Message
 from brokerdemo.observe.visible_text import visible_line
 from brokerdemo.observe.waterfall import cut
@@ -28,6 +28,10 @@ VALUE_WIDTH = 60
 ZOOKEEPER_STEPS_SHOWN = 22
 TRANSACTIONS_V2 = {"Java": (4, 0), "franz-go": (1, 19)}
 """The libraries that use version 2 of the transaction protocol (KIP-890) on Kafka 4, and since which version."""
+
+DESTINATION_ROWS_BEFORE = 6
+"""How many messages before a fault of the destination are shown: enough for a fetch, a commit and a request."""
+_OWN_COMMANDS = ("setup", "feed", "check")
 
 Lines = Iterator[tuple[str, str]]
 """Lines of text, each after its label."""
@@ -57,7 +61,8 @@ def details(outcome: Outcome[Run]) -> list[str]:
     elif outcome.repeats:
         lines = [("cause", f"the same as at {outcome.repeats}")]
     else:
-        lines = [*_on_records(outcome), *_on_process(outcome), *_on_cause(outcome), *_on_reproduction(outcome)]
+        lines = [*_on_records(outcome), *_on_process(outcome), *_on_destination(run)]
+        lines += [*_on_cause(outcome), *_on_reproduction(outcome)]
     return [f"{label + ':':<11}{visible_line(text)}" for label, text in lines if text]
 
 
@@ -65,6 +70,8 @@ def _on_records(outcome: Outcome[Run]) -> Lines:
     run, failures, differences = outcome.run, outcome.evidence.failures, outcome.run.kafka.findings.differences
     for name, records in affected(outcome):
         yield name, _named(records)
+    if any(record.partition < 0 for record in run.kafka.findings.gone):
+        yield "advice", "the feed command had succeeded: accept a record only when it is stored or acknowledged"
     for difference in differences:
         if "lost" in failures and difference.is_counted and difference.missing:
             yield "note", f"{difference.topic} is only counted, so the lost records may be others than these"
@@ -87,6 +94,10 @@ def _on_process(outcome: Outcome[Run]) -> Lines:
         yield "crashed", _crash(run)
     if "stuck" in failures:
         yield "stuck", _hang(run)
+        if run.kafka.is_offering:
+            yield "feed", f"input {len(run.kafka.offers.accepted) + 1} was not accepted"
+            for line in run.kafka.offers.refusal.splitlines():
+                yield "feed", line
     if "stuck" in failures or ("check" in failures and run.state is not State.EXITED):
         for text in run.zookeeper.explain_ephemerals():
             yield "tree", text
@@ -96,6 +107,30 @@ def _on_process(outcome: Outcome[Run]) -> Lines:
     if "crashed" in failures or "stuck" in failures:
         for line in run.last_output.splitlines():
             yield "output", line
+
+
+def _on_destination(run: Run) -> Lines:
+    point = run.destination.point
+    if point and (records := committed_in_outage(run)):
+        verb = "committed" if run.kafka.input_topics else "accepted"
+        when = "connections were refused" if point.error else "their write was held"
+        yield "early", f"{verb} while {when}: {_named(records)}"
+        yield "advice", f"let an input be {verb} only after the destination has confirmed its write"
+
+
+def committed_in_outage(run: Run) -> list[TopicRecord]:
+    """Return the inputs that the program committed or accepted while their data could not reach the destination."""
+    destination, kafka = run.destination, run.kafka
+    if not destination.struck or not destination.point or destination.point.after:
+        return []
+    first = destination.struck.instalment
+    records = []
+    for index, record in enumerate(kafka.inputs[first:], first):
+        # The fault is within the write of the probe. Any other input may have been written before the fault.
+        since_ns = 0 if 0 < index == destination.probe else destination.replied_before_fault_ns
+        if since_ns < kafka.confirmed_ns(index) <= destination.ended_ns:
+            records.append(record)
+    return records
 
 
 def _crash(run: Run) -> str:
@@ -185,8 +220,34 @@ def diagram(outcome: Outcome[Run]) -> list[Message]:
     run = outcome.run
     if run.zookeeper.point:
         program, steps = FIRST, run.zookeeper.history.excerpt(ZOOKEEPER_STEPS_SHOWN, run.plan.names)
-        messages = [replace(step, text=shortened(step.text)) for step in steps if step.sender != "check"]
+        messages = [replace(step, text=shortened(step.text)) for step in steps if step.sender not in _OWN_COMMANDS]
+    elif run.destination.struck:
+        program, messages = PROGRAM, _diagram_of_destination(run)
     else:
         program, messages = PROGRAM, request_diagram(run.kafka.history.requests, run.notes, one_program=True)
     results = [f"{name}: {some(dict.fromkeys(records), RECORDS_NAMED)}" for name, records in affected(outcome)]
     return messages + [Message(program, "", text, Kind.NOTE, marked=True) for text in results or [symptoms(outcome)]]
+
+
+def _diagram_of_destination(run: Run) -> list[Message]:
+    """Return the requests to the destination that lead to its fault, and the Kafka requests until the fault ends."""
+    destination, point = run.destination, run.destination.point
+    assert point is not None
+    messages = [Message(PROGRAM, "", text, Kind.NOTE, t_ns / NS_PER_MS) for t_ns, text in run.notes]
+    messages += request_messages(one for one in run.kafka.history.requests if one.t_ns <= destination.ended_ns)
+    for request in destination.requests:
+        if request.number and request.sent_ns <= destination.struck_ns:
+            kind = Kind.LOST if request is destination.struck and not point.after else Kind.REQUEST
+            text = f"request {request.number}"
+            messages.append(Message(PROGRAM, "destination", text, kind, request.sent_ns / NS_PER_MS))
+            if request.replied_ns:
+                messages.append(Message("destination", PROGRAM, "reply", Kind.RESPONSE, request.replied_ns / NS_PER_MS))
+    fault_ms = destination.struck_ns / NS_PER_MS
+    messages.append(fault := Message("destination", "", f"FAULT: {point.effect}", Kind.NOTE, fault_ms, marked=True))
+    messages.sort(key=lambda message: message.ms or 0)
+    at_fault = messages.index(fault)
+    shown = messages[max(0, at_fault - DESTINATION_ROWS_BEFORE) : at_fault + ROWS_AFTER]
+    shown += [message for message in messages[at_fault + ROWS_AFTER :] if message.kind is Kind.NOTE]
+    while shown[0].kind is Kind.RESPONSE:
+        del shown[0]  # start with a request, so that the program's column comes first
+    return [replace(message, ms=(message.ms or 0) - fault_ms) for message in shown]

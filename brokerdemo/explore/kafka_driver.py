@@ -3,7 +3,7 @@
 import time
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 import trio
@@ -11,6 +11,7 @@ import trio
 from brokerdemo.broker.request_tally import Tally
 from brokerdemo.client.admin import AdminClient, connected
 from brokerdemo.cluster.up_options import TopicSpec
+from brokerdemo.explore.feed_proxy import start_feed_proxy
 from brokerdemo.explore.odd_input import write_odd_input
 from brokerdemo.explore.process_faults import is_held
 from brokerdemo.explore.run import Run
@@ -40,16 +41,20 @@ async def prepare_cluster(cluster: Cluster) -> None:
         await admin.create_internal_topics()
 
 
-async def reset_cluster(cluster: Cluster, previous: ProgramHistory, topics: Sequence[TopicSpec]) -> None:
+async def reset_cluster(cluster: Cluster, previous: Run | None, topics: Sequence[TopicSpec]) -> None:
     """Remove the topics, groups and open transactions of the previous run, and create fresh topics."""
     if (await cluster.refresh()).not_steady():
         await cluster.heal()
+    history = previous.kafka.history if previous else ProgramHistory(0)
     async with connected(parse_bootstrap(cluster.bootstrap)) as admin, trio.open_nursery() as nursery:
-        for transactional_id in {entry.transactional_id for entry in previous.requests} - {""}:
+        for transactional_id in {entry.transactional_id for entry in history.requests} - {""}:
             await admin.fence_producer(transactional_id)
         for topic in cluster.view.status["topics"]:
             nursery.start_soon(partial(cluster.delete_topic, topic["name"], within=CLUSTER_WITHIN))
-        for group in previous.group_ids:
+        groups = history.group_ids
+        if previous and (previous.plan.has_setup or previous.plan.has_feed_command):
+            groups |= {group.group_id for group in await admin.groups()}  # the history lacks those of the commands
+        for group in groups:
             await admin.remove_group(group)
     async with trio.open_nursery() as nursery:
         for spec in topics:
@@ -61,10 +66,8 @@ async def reset_cluster(cluster: Cluster, previous: ProgramHistory, topics: Sequ
 @asynccontextmanager
 async def kafka_driver(cluster: Cluster, run: Run, feed: Feed) -> AsyncIterator["KafkaDriver"]:
     """Connect to the cluster, and make its request logs from now on the Kafka history of `run`."""
-    logs = RequestLogs(cluster, start_ns=time.monotonic_ns(), copy=run.directory / "requests.ndjson")
-    run.kafka.history = logs.history
     async with connected(parse_bootstrap(cluster.bootstrap)) as admin:
-        yield KafkaDriver(run, feed, cluster, admin, logs)
+        yield KafkaDriver(run, feed, cluster, admin)
 
 
 @dataclass(slots=True)
@@ -73,12 +76,27 @@ class KafkaDriver:
     _feed: Feed
     _cluster: Cluster
     _admin: AdminClient
-    _logs: RequestLogs
+    _logs: RequestLogs = field(init=False)
     _tally: Tally | None = None
+
+    def __post_init__(self) -> None:
+        self.begin_history()
+
+    def begin_history(self) -> None:
+        """Let the Kafka history of the run begin now, without any earlier request."""
+        copy = self._run.directory / "requests.ndjson"
+        self._logs = RequestLogs(self._cluster, start_ns=time.monotonic_ns(), copy=copy)
+        self._run.kafka.history = self._logs.history
 
     def access(self) -> tuple[str, dict[str, str]]:
         """Return the bootstrap address and the environment variables of a program."""
         return client_access(self._cluster)
+
+    def access_without_faults(self, nursery: trio.Nursery) -> tuple[str, dict[str, str]]:
+        """Return the bootstrap address and the variables of the feed command, whose proxy has neither TLS nor SASL."""
+        bootstrap = start_feed_proxy(parse_bootstrap(self._cluster.bootstrap), nursery)
+        environment = {name: value for name, value in self.access()[1].items() if not name.startswith("KAFKA_")}
+        return bootstrap, environment | {"SPRING_KAFKA_BOOTSTRAP_SERVERS": bootstrap}
 
     def read_requests(self) -> None:
         self._logs.read()
@@ -101,7 +119,7 @@ class KafkaDriver:
     async def armed(self) -> AsyncIterator[None]:
         """Arm the fault of the run for the block, if it is at a Kafka request."""
         run, point = self._run, self._run.point
-        if point is None or point.request == INPUT or run.zookeeper.point:
+        if point is None or point.request == INPUT or run.zookeeper.point or run.destination.point:
             yield
             return
         if point.action is Action.KILL_CLIENT and run.plan.instances > 1:

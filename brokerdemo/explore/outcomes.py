@@ -18,6 +18,8 @@ from brokerdemo.plurals import plural
 
 R = TypeVar("R")
 """The record of one run."""
+A = TypeVar("A")
+"""The record of a run of a point that is still being tried, which may hold more than is kept of a finished one."""
 
 
 class Status(StrEnum):
@@ -74,7 +76,7 @@ class Results(Generic[R]):
     spare_s: float = 0
     """How much time a named point that survives may take for further runs."""
 
-    def outcome(self, point: Point, evidence: Evidence, run: R, known_bug: str) -> Outcome[R]:
+    def outcome(self, point: Point, evidence: Evidence, run: A, known_bug: str) -> Outcome[A]:
         """Classify a single run. `known_bug` is the client bug whose signature it shows, if any."""
         if evidence.verdict is Verdict.PASSED:
             status = Status.SURVIVED
@@ -88,7 +90,7 @@ class Results(Generic[R]):
             status = Status.KNOWN_BUG if known_bug else Status.FAILED
         return Outcome(point, point, status, evidence, run, known_bug if status is Status.KNOWN_BUG else "")
 
-    def next_point(self, outcomes: Sequence[Outcome[R]]) -> Point | None:
+    def next_point(self, outcomes: Sequence[Outcome[A]]) -> Point | None:
         """Return the point to run next, or None if the runs so far establish a result. See `confirmation.py`."""
         last = outcomes[-1]
         if last.is_void and sum(one.is_void for one in outcomes) < VOID_RUNS_MAX:
@@ -99,14 +101,14 @@ class Results(Generic[R]):
             return None
         return last.point if self.needs_another_run(last.point, last.evidence, len(outcomes), last.seconds) else None
 
-    def result(self, outcomes: Sequence[Outcome[R]]) -> Outcome[R]:
+    def result(self, outcomes: Sequence[Outcome[A]]) -> Outcome[A]:
         """Return the outcome of a point for which `next_point` asks for no more runs."""
         failure = _since_failure(outcomes)
         if not failure:
             return outcomes[-1]
         return failure[0] if self._counts_at_once(failure[0]) else self.confirmed(failure)
 
-    def _counts_at_once(self, failure: Outcome[R]) -> bool:
+    def _counts_at_once(self, failure: Outcome[A]) -> bool:
         """Return whether a failure needs no second run: the user expects it, and other runs cannot have caused it."""
         return self.are_chosen and (failure.was_alone or not failure.rests_on_timeout)
 
@@ -116,14 +118,14 @@ class Results(Generic[R]):
             return False
         return runs < runs_allowed(point, evidence, seconds, is_named=self.are_chosen, spare_s=self.spare_s)
 
-    def to_repeat(self, outcomes: Sequence[Outcome[R]]) -> Point | None:
+    def to_repeat(self, outcomes: Sequence[Outcome[A]]) -> Point | None:
         """Return the point to run next in order to reproduce the failure of the first of `outcomes`, or None."""
         first, *repeats = outcomes
         if self.confirmed(outcomes).status is not Status.NOT_REPEATED:
             return None
         return point_to_confirm(first.point, first.evidence, [one.point for one in repeats], is_named=self.are_chosen)
 
-    def confirmed(self, outcomes: Sequence[Outcome[R]]) -> Outcome[R]:
+    def confirmed(self, outcomes: Sequence[Outcome[A]]) -> Outcome[A]:
         """Return the outcome of the point of the first run.
 
         A failure counts if a second run shows it, or if its cause is that of a confirmed failure.
@@ -143,6 +145,12 @@ class Results(Generic[R]):
     @property
     def failures(self) -> list[Outcome[R]]:
         return [outcome for outcome in self.outcomes if self.is_failure(outcome)]
+
+    @property
+    def remaining(self) -> list[Point]:
+        """The points that have no outcome yet."""
+        finished = {outcome.point for outcome in self.outcomes}
+        return [point for point in self.points if point not in finished]
 
     def with_status(self, status: Status) -> list[Point]:
         return [outcome.point for outcome in self.outcomes if outcome.status is status]

@@ -30,6 +30,10 @@ class Plan:
     once: bool = False
     ordered: bool = False
     has_check: bool = False
+    has_setup: bool = False
+    has_feed_command: bool = False
+    """True if a command of the user delivers the input. `inputs` then name no topic, and `topics` are all topics."""
+    has_destination: bool = False
     strict: bool = False
     instances: int = 1
 
@@ -77,6 +81,12 @@ class Baseline:
     """True if the program skips existing input, so that it is fed only while it is fetching."""
     is_finite: bool = False
     """True if the program exits when it has done its work, so that it gets all input before it starts."""
+    is_source: bool = False
+    """True if the program is given no input, and falls idle when it has done its work."""
+    feed_needs_program: bool = False
+    """True if the feed command does not succeed before the program has started."""
+    input_topics: frozenset[str] = frozenset()
+    """The topics through which the program gets its input."""
     exiting: frozenset[str] = frozenset()
     """The instances that exit when they have done their work."""
     runs_alone: str = ""
@@ -92,16 +102,31 @@ class Baseline:
     """The time from the last commit to the last write."""
 
 
-def instalments(plan: Plan, baseline: Baseline, sample: int | None) -> list[int]:
+def probe_index(plan: Plan, baseline: Baseline) -> int:
+    """Return the index of the record that is fed alone to number the requests to a destination, or 0 if there is none.
+
+    At least one record comes before it, and one after it.
+    """
+    if not plan.has_destination or baseline.is_finite:
+        return 0
+    return max(0, min(plan.half, len(plan.inputs) - 2))
+
+
+def instalments(plan: Plan, baseline: Baseline, sample: int | None, probe: int = 0) -> list[int]:
     """Return the sizes of the input after each instalment, for the clean run number `sample` or a run with a fault.
 
     Each clean run splits the input differently, so that outputs which depend on batching do not agree by accident. A
-    run with a fault holds back the last record until the fault has been triggered.
+    run with a fault holds back the last record until the fault has been triggered. The record at the index `probe` is
+    an instalment of its own.
     """
     records = len(plan.inputs)
     splits = [plan.half, records - 1, records, 1]
     if baseline.is_finite:
         sizes = {records}
+    elif probe and sample is None:
+        sizes = {probe, probe + 1, records - 1, records}
+    elif probe:
+        sizes = {probe, probe + 1, records}
     elif sample is None:
         sizes = {plan.half, records - 1, records}
     else:

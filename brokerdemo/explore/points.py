@@ -7,6 +7,7 @@ from functools import cache
 from typing import Final
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.explore.destination import DESTINATION, REFUSED, DestinationPoint
 from brokerdemo.judge.expectations import Comparison
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.kafka.api.produce import ACKS_ALL
@@ -41,6 +42,30 @@ MID_BATCH_MS: Final = 50
 """How soon after a fetch to kill a program, so that it is still processing the records: one poll of ours."""
 KILL_CLIENT_AFTER_MS_MAX: Final = 10_000
 """The longest hold of a write. It covers two automatic commits, and stays below the request timeouts of clients."""
+DESTINATION_REQUESTS_MAX: Final = 12
+"""How many requests to a destination get points. A new connection with TLS, a login and a transaction take nine."""
+
+
+def destination_points(requests: Sequence[int], pause_ns: int) -> list[Point]:
+    """Return the points at a destination.
+
+    Args:
+        requests: The numbers of the requests with which a clean run wrote one record. Any of them may be the one that
+            makes the write take effect.
+        pause_ns: The longest time for which the program made no progress, such as its commit interval.
+    """
+    numbers, hold_ms = requests[:DESTINATION_REQUESTS_MAX] or [1], _ms_until_idle(pause_ns)
+    points: list[Point] = [DestinationPoint(DESTINATION, Action.KILL_CLIENT, nth=nth, ms=hold_ms) for nth in numbers]
+    points += [DestinationPoint(DESTINATION, Action.DROP, after=True, nth=nth) for nth in numbers]
+    points.append(DestinationPoint(DESTINATION, Action.ERROR, error=REFUSED, ms=OUTAGE_MS))
+    if hold_ms < LONG_HOLD_MS:
+        points.append(DestinationPoint(DESTINATION, Action.KILL_CLIENT, ms=LONG_HOLD_MS))
+    return points
+
+
+def _ms_until_idle(pause_ns: int) -> int:
+    """Return a time, in whole seconds, in which a program does all that it can with the input that it has."""
+    return 1000 * math.ceil(0.5 + 1.2 * pause_ns / NS_PER_S)
 
 
 def points_of(
@@ -152,8 +177,7 @@ class _Points:
         if self._time_to_commit_ms() < LONG_HOLD_MS:
             yield from self._at("Produce", Action.KILL_CLIENT, ms=LONG_HOLD_MS)
         # This crash comes between two instalments of the input, when all work on the first is done.
-        idle_s = math.ceil(0.5 + 1.2 * self._pause_ns / NS_PER_S)
-        yield from self._after_input(Action.KILL_CLIENT, 1000 * idle_s, all_of_it=True)
+        yield from self._after_input(Action.KILL_CLIENT, _ms_until_idle(self._pause_ns), all_of_it=True)
         for request in WRITES:
             yield from self._at(request, Action.DELAY, after=True, ms=DELAY_MS)
         for request in WRITES[:2]:

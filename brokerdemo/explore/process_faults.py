@@ -1,4 +1,4 @@
-"""The faults at a Kafka request that take several steps, such as a pause during which a second instance takes over.
+"""The faults at a request that take several steps, such as a pause during which a second instance takes over.
 
 Each is a generator that yields the next step whenever the run is polled. It is abandoned if the program exits.
 """
@@ -9,6 +9,7 @@ from math import ceil
 from typing import Final
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.explore.destination import DESTINATION
 from brokerdemo.explore.kafka_observations import STARTUP_NS, KafkaObservations
 from brokerdemo.explore.run_states import Step
 from brokerdemo.judge.reads import Member
@@ -39,7 +40,7 @@ def is_held(point: Point, *, ordered: bool) -> bool:
 
 @dataclass(slots=True, eq=False)
 class ProcessFault:
-    """The steps that follow the Kafka request at which a fault was triggered, and the second instance that they use."""
+    """The steps that follow the request at which a fault was triggered, and the second instance that they use."""
 
     _kafka: KafkaObservations
     skipped: str = ""
@@ -52,11 +53,11 @@ class ProcessFault:
     _steps: Steps | None = None
     _now_ns: int = 0
 
-    def next_step(self, now_ns: int) -> Step | None:
-        """Return the next step of the triggered fault, or None if it has no more."""
+    def next_step(self, now_ns: int, struck_ns: int) -> Step | None:
+        """Return the next step of the fault that was triggered at `struck_ns`, or None if it has no more."""
         self._now_ns = now_ns
         if self._steps is None:
-            self._steps = self._all_steps()
+            self._steps = self._all_steps(struck_ns)
         step = next(self._steps, None)
         if step is None and self.is_in_steps:
             self._kafka.disturbed(now_ns)  # until now the program has been waiting for us
@@ -96,14 +97,15 @@ class ProcessFault:
         assert self._kafka.point is not None
         return self._kafka.point
 
-    def _all_steps(self) -> Steps:
+    def _all_steps(self, struck_ns: int) -> Steps:
         kafka, point = self._kafka, self._point
         if point.action in _NEED_A_SECOND_INSTANCE:
             self.skipped = kafka.baseline.runs_alone
         is_rejected_for_good = point.request == "Produce" and point.is_lasting and not point.ms
-        if point.action is Action.KILL_CLIENT:
-            assert kafka.history.strike is not None
-            yield from self._wait(point.duration_ms * NS_PER_MS, since_ns=kafka.history.strike.t_ns)
+        if point.request == DESTINATION:
+            yield from self._outage_of_destination()
+        elif point.action is Action.KILL_CLIENT:
+            yield from self._wait(point.duration_ms * NS_PER_MS, since_ns=struck_ns)
             yield Step.KILL
         elif point.action is Action.STOP_CLIENT:
             yield from self._stop()
@@ -116,6 +118,15 @@ class ProcessFault:
             yield from self._pause()
         elif point.action is Action.SECOND_INSTANCE:
             yield from self._scale_out_and_in()
+
+    def _outage_of_destination(self) -> Steps:
+        """Give the program more input while it cannot write, to see whether it commits that input."""
+        point = self._point
+        if point.action is Action.DROP:
+            return
+        yield Step.FEED
+        yield from self._wait(point.duration_ms * NS_PER_MS)
+        yield Step.KILL if point.action is Action.KILL_CLIENT else Step.RELEASE
 
     def _stop(self) -> Steps:
         yield Step.TERMINATE

@@ -8,12 +8,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from brokerdemo.explore.description import Description
 from brokerdemo.explore.exploration import Exploration
-from brokerdemo.explore.failure_details import RECORDS_NAMED, advice, affected, details, diagram, symptoms
+from brokerdemo.explore.failure_details import RECORDS_NAMED
 from brokerdemo.explore.outcomes import WARNINGS, Outcome, Status
-from brokerdemo.explore.plan import FIRST
-from brokerdemo.explore.run import Run
-from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.verdict import Verdict
 from brokerdemo.kafka.request_faults import INPUT
 from brokerdemo.observe import sequence_diagram
@@ -24,8 +22,7 @@ from brokerdemo.observe.visible_text import visible_line, visible_lines
 from brokerdemo.plurals import plural
 
 SCHEMA = "brokerdemo.exploration/1"
-RECORDS_IN_JSON = 20
-VALUE_BYTES_IN_JSON = 1000
+POINTS_SCHEMA = "brokerdemo.exploration_points/1"
 OUTPUT_BYTES_IN_PAGE = 16_000
 """How much of the end of each output file the page shows: about 200 lines."""
 _ROLES = {"survived": "good", "passed": "good", "FAILED": "bad"}
@@ -68,10 +65,10 @@ def _counts(exploration: Exploration) -> str:
     return f"{inputs}, {clean.inputs_with_output} with an output"
 
 
-def row(exploration: Exploration, outcome: Outcome[Run], paint: Paint = _plain) -> str:
+def row(exploration: Exploration, outcome: Outcome[Description], paint: Paint = _plain) -> str:
     """Format a fault point and its outcome as one table row."""
     point, label = exploration.row(outcome)
-    return f"{point}  {paint(label, _ROLES.get(label, 'warn'))}   {symptoms(outcome)}".rstrip()
+    return f"{point}  {paint(label, _ROLES.get(label, 'warn'))}   {outcome.run.symptoms}".rstrip()
 
 
 def summary(exploration: Exploration) -> str:
@@ -117,8 +114,10 @@ def _not_tried(exploration: Exploration) -> list[str]:
     plan, clean = exploration.subject.plan, exploration.clean
     items = ["the points that --at does not name"] if exploration.are_chosen else []
     items += [f"{point} (not reached)" for point in exploration.with_status(Status.NOT_REACHED)]
-    items += [f"{topic} (no clean run wrote to it)" for topic in plan.topics if topic not in clean.methods]
+    items += [f"{topic} (no clean run wrote to it)" for topic in clean.unused_topics]
     items += _options_not_applied(exploration)
+    if clean.relies_on_check and not plan.has_destination:
+        items.append("a slow or failing destination (--destination)")
     if _tree_comparison(exploration):
         items.append("effects outside ZooKeeper and Kafka (--check)")
         if clean.zookeeper.baseline.has_ephemerals:
@@ -136,7 +135,7 @@ def _options_not_applied(exploration: Exploration) -> Iterator[str]:
             yield f"--once for {', '.join(uncounted)} (its duplicates cannot be recognised)"
         if not clean.outputs:
             yield "--once (there is no output topic)"
-        elif not plan.inputs:
+        elif not plan.inputs and not clean.baseline.is_source:
             yield "--once after a restart (a program without input starts from scratch)"
     elif clean.uses_kafka:
         yield "duplicates (--once)"
@@ -150,7 +149,7 @@ def _options_not_applied(exploration: Exploration) -> Iterator[str]:
     if not any(point.request == INPUT for point in exploration.points):
         if exploration.odd_input:
             yield "--odd-input (--at names none of its points)"
-        elif plan.inputs and not exploration.are_chosen:
+        elif plan.inputs and not plan.has_feed_command and not exploration.are_chosen:
             yield "odd input (--odd-input)"
 
 
@@ -168,41 +167,8 @@ def as_json(exploration: Exploration) -> dict[str, Any]:
         "compared": exploration.clean.methods,
         "inputs": len(exploration.clean.plan.inputs),
         "inputs_with_output": exploration.clean.inputs_with_output,
-        "points": [_point_json(outcome) for outcome in exploration.outcomes],
+        "points": [outcome.run.fields for outcome in exploration.outcomes],
     }
-
-
-def _point_json(outcome: Outcome[Run]) -> dict[str, Any]:
-    evidence, failures = outcome.evidence, outcome.evidence.failures
-    return {
-        "at": str(outcome.point),
-        "status": outcome.status.value,
-        "struck": evidence.is_triggered,
-        "lost": evidence.lost,
-        "twice": evidence.twice,
-        "unexpected": evidence.changed,
-        "reordered": evidence.reordered,
-        "stuck": "stuck" in failures,
-        "crashed": evidence.has_crashed,
-        "check_failed": evidence.check_failed,
-        "exit_codes": outcome.run.instances[FIRST].exit_codes,
-        "smallest": str(outcome.smallest) if failures else None,
-        "test": (outcome.smallest.as_python() or None) if failures else None,
-        "cause": outcome.cause or None,
-        "znodes": outcome.run.wrong_znodes[:RECORDS_IN_JSON],
-        "known_bug": outcome.known_bug or None,
-        "advice": [one._asdict() for one in advice(outcome)],
-        "records": {
-            name: [_record_json(one) for one in records[:RECORDS_IN_JSON]] for name, records in affected(outcome)
-        },
-        "directory": str(outcome.run.directory) if failures else None,
-    }
-
-
-def _record_json(record: TopicRecord) -> dict[str, Any]:
-    if record.value is None:
-        return record.as_json() | {"value": None}
-    return record.as_json() | {"value": record.value[:VALUE_BYTES_IN_JSON].decode(errors="backslashreplace")}
 
 
 def junit(exploration: Exploration, error: str = "") -> str:
@@ -212,10 +178,10 @@ def junit(exploration: Exploration, error: str = "") -> str:
     """
     cases = []
     for outcome in exploration.outcomes:
-        case = Case(str(outcome.point), seconds=outcome.run.seconds)
+        case = Case(str(outcome.point), seconds=outcome.seconds)
         if exploration.is_failure(outcome):
-            text = "\n".join([*details(outcome), "", *sequence_diagram.render(diagram(outcome))])
-            case = case._replace(result="failure", message=symptoms(outcome), text=text)
+            text = "\n".join([*outcome.run.details, "", *sequence_diagram.render(outcome.run.diagram)])
+            case = case._replace(result="failure", message=outcome.run.symptoms, text=text)
         elif outcome.status is not Status.SURVIVED:
             case = case._replace(result="skipped", message=outcome.known_bug or outcome.status.value)
         cases.append(case)
@@ -224,12 +190,12 @@ def junit(exploration: Exploration, error: str = "") -> str:
 
 def page(exploration: Exploration) -> str:
     """Return an HTML page with the diagram and the program's output of each failed run, and the table of all points."""
-    failed = [one for one in exploration.outcomes if one.evidence.failures and details(one) and not one.repeats]
+    failed = [one for one in exploration.outcomes if one.evidence.failures and one.run.details and not one.repeats]
     sections = []
     for outcome in sorted(failed, key=lambda one: not exploration.is_failure(one)):
-        heading = f"{outcome.smallest}: {symptoms(outcome)}"
-        sections.append(Section(heading, "\n".join(details(outcome)), diagram(outcome)))
-        sections += _output_sections(outcome.run.directory)
+        heading = f"{outcome.smallest}: {outcome.run.symptoms}"
+        sections.append(Section(heading, "\n".join(outcome.run.details), outcome.run.diagram))
+        sections += _output_sections(exploration.directory / outcome.run.folder)
     rows = [row(exploration, outcome) for outcome in exploration.outcomes]
     table = Section(summary(exploration), "\n".join([*conclusion(exploration), "", *rows]))
     title = f"brokerdemo explore {shlex.quote(exploration.subject.command)}"

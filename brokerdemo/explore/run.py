@@ -1,7 +1,7 @@
 """One run of a program as a state machine: when to feed or restart it, and when it has finished or is stuck.
 
-`run_states.py` has the states and their transitions. Kafka and ZooKeeper each contribute their observations, and this
-module turns those into events. `execution.py` polls `next_step`, and carries out the step that it returns.
+`run_states.py` has the states and their transitions. Kafka, ZooKeeper and the destination each contribute their
+observations, and this module turns those into events. `execution.py` polls `next_step`, and carries out its result.
 """
 
 import signal
@@ -11,11 +11,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from brokerdemo.durations import NS_PER_S
+from brokerdemo.explore.destination import DestinationObservations
 from brokerdemo.explore.kafka_observations import STARTUP_NS, KafkaObservations
 from brokerdemo.explore.plan import FIRST, Baseline, Plan
 from brokerdemo.explore.process_faults import ProcessFault
 from brokerdemo.explore.run_states import TRANSITIONS, Event, State, Step
 from brokerdemo.explore.zookeeper.observations import ZooKeeperObservations
+from brokerdemo.judge.records import RETRY_NS
 from brokerdemo.judge.reference import Reference
 from brokerdemo.kafka.request_faults import INPUT, SIGNALS_CLIENT, Point
 
@@ -71,6 +73,7 @@ class Run:
 
     kafka: KafkaObservations
     zookeeper: ZooKeeperObservations = field(default_factory=ZooKeeperObservations)
+    destination: DestinationObservations = field(default_factory=DestinationObservations)
     directory: Path = Path()
     state: State = State.BEFORE_FAULT
     fault: ProcessFault = field(init=False)
@@ -122,6 +125,8 @@ class Run:
             self._apply(decision, now_ns)
         if decision in (Step.KILL, Step.TERMINATE):
             self.is_signalled = True
+        if decision is Step.FEED:
+            self.destination.feeding(self.kafka.records_fed)
         if decision in _NOTES:
             self.note(_NOTES[decision], now_ns)
         return decision
@@ -163,7 +168,7 @@ class Run:
     def _inject(self, now_ns: int) -> Event | Step:
         if self.zookeeper.is_injecting:
             return self._feed_or_wait(now_ns)
-        if self.kafka.history.strike and (step := self.fault.next_step(now_ns)):
+        if self._fault_struck_ns and (step := self.fault.next_step(now_ns, self._fault_struck_ns)):
             self.zookeeper.disturbed(now_ns)
             return step
         return Event.FAULT_ENDED
@@ -192,6 +197,8 @@ class Run:
         is_kafka_done = kafka.has_finished(now_ns) or (zookeeper.is_used and not self.plan.inputs)
         if self.point and self.state is State.BEFORE_FAULT and self.baseline.is_finite and not zookeeper.is_used:
             is_kafka_done = False  # a batch job may still send the request before it exits
+        if is_kafka_done and self._may_still_write_to_destination(now_ns):
+            return Step.WAIT
         if not is_kafka_done:
             zookeeper.disturbed(now_ns)
             if kafka.is_blocked_by_transactions(now_ns):
@@ -206,6 +213,15 @@ class Run:
         if zookeeper.may_have_settled(now_ns) and now_ns >= self._inspected_ns + INSPECT_EVERY_NS:
             return Step.INSPECT
         return Step.WAIT
+
+    def _may_still_write_to_destination(self, now_ns: int) -> bool:
+        """Return whether a program that seems idle may be backing off after a fault of its destination."""
+        destination = self.destination
+        if not destination.struck or self.kafka.is_all_committed:
+            return False
+        if destination.recovered_ns:
+            return now_ns < destination.recovered_ns + RETRY_NS + self.kafka.settling_ns
+        return now_ns < destination.ended_ns + self.kafka.pause_ns_max
 
     def _feed_or_wait(self, now_ns: int) -> Step:
         return Step.FEED if self.kafka.wants_input(now_ns, is_triggered=self.is_triggered) else Step.WAIT
@@ -238,7 +254,7 @@ class Run:
         self.note("killed with SIGKILL" if code == -signal.SIGKILL else f"ends with exit code {code}", now_ns, name)
         if self.state is State.BEFORE_FAULT and self._has_struck:
             self._apply(Event.FAULT_TRIGGERED, now_ns)
-        if name == FIRST and self.kafka.history.strike:  # otherwise the fault may still come after the restart
+        if name == FIRST and self._fault_struck_ns:  # otherwise the fault may still come after the restart
             self.fault.abandon()
         if name == FIRST and self.is_signalled:
             self.is_signalled = False
@@ -313,7 +329,13 @@ class Run:
             return self.zookeeper.struck is not None
         if self.point and self.point.request == INPUT:
             return self.kafka.records_fed > 0
-        return self.kafka.history.strike is not None
+        return bool(self._fault_struck_ns)
+
+    @property
+    def _fault_struck_ns(self) -> int:
+        """When a request to Kafka or to the destination triggered the fault, or 0."""
+        strike = self.kafka.history.strike
+        return strike.t_ns if strike else self.destination.struck_ns
 
     @property
     def is_triggered(self) -> bool:
@@ -374,10 +396,14 @@ class Run:
     def learned(self, known: Baseline) -> Baseline:
         """Return the known baseline, updated with what this clean run has shown."""
         observed = self._observed
+        is_source = self.state is State.FINISHED and not self.plan.inputs and not self.zookeeper.is_used
         return replace(
             known,
             starts_at_end=known.starts_at_end or self.kafka.skips_input,
             is_finite=known.is_finite or self.state is State.EXITED,
+            is_source=known.is_source or is_source,
+            feed_needs_program=known.feed_needs_program or observed.feed_needs_program,
+            input_topics=known.input_topics | observed.input_topics,
             exiting=known.exiting | {name for name, instance in self.instances.items() if instance.has_finished},
             commits=observed.commits,
             commits_each_instalment=known.commits_each_instalment and observed.commits_each_instalment,

@@ -88,7 +88,7 @@ class Step(Enum):
     """Start the instances in `Run.to_start`."""
     FEED = auto()
     RELEASE = auto()
-    """Release the request that the fault holds."""
+    """Release the request that the fault holds, or end the outage of the destination."""
     KILL = auto()
     TERMINATE = auto()
     PAUSE = auto()

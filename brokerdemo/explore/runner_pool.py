@@ -8,7 +8,8 @@ import os
 from collections.abc import AsyncIterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
+from itertools import count
 from pathlib import Path
 
 import trio
@@ -22,7 +23,6 @@ from brokerdemo.explore.run import Run
 from brokerdemo.explore.zookeeper.server import Server
 from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.fresh_cluster import fresh_cluster
-from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.reference import Reference
 
 USUAL_LOAD_PER_CORE = 2
@@ -35,7 +35,7 @@ class Runner:
 
     cluster: Cluster
     server: Server
-    previous: ProgramHistory = field(default_factory=lambda: ProgramHistory(0))
+    previous: Run | None = None
 
 
 class Turns:
@@ -75,9 +75,12 @@ class RunnerPool:
         self.runs = 0
         self.uses_kafka = self.uses_zookeeper = True
         self._options = cluster
-        self._directory = directory
         self._clusters: list[ExitStack] = []
         self._servers: list[Server] = []
+        self._setting_up = trio.Lock()
+        """Setups take turns, because concurrent changes of a database's catalog can fail even in separate schemas."""
+        # A resumed exploration keeps the folders of its earlier runs.
+        self._directories = (path for number in count(1) if not (path := directory / f"run-{number}").exists())
 
     async def add_runner(self) -> Runner:
         self._servers.append(server := Server())
@@ -105,18 +108,18 @@ class RunnerPool:
             list(threads.map(ExitStack.close, self._clusters))
 
     async def execute(self, runner: Runner, run: Run, references: Sequence[Reference], *, alone: bool = False) -> None:
-        async with self.turns.take(run, alone=alone), self._execution(runner, run, references) as execution:
+        async with self.turns.take(run, alone=alone), self.prepared(runner, run, references) as execution:
             await execution.execute()
 
     async def check_without_program(self, runner: Runner, run: Run) -> None:
-        async with self._execution(runner, run, ()) as execution:
+        async with self.prepared(runner, run, ()) as execution:
             await execution.check_without_program()
 
     @asynccontextmanager
-    async def _execution(self, runner: Runner, run: Run, references: Sequence[Reference]) -> AsyncIterator[Execution]:
-        """Give a run a new directory, an empty tree and fresh topics."""
+    async def prepared(self, runner: Runner, run: Run, references: Sequence[Reference]) -> AsyncIterator[Execution]:
+        """Give a run a new directory, an empty tree and fresh topics, and run the user's setup."""
         self.runs += 1
-        run.directory = self._directory / f"run-{self.runs}"
+        run.directory = next(self._directories)
         (run.directory / "work").mkdir(parents=True)
         async with self.cores:
             began_s = trio.current_time()
@@ -124,8 +127,12 @@ class RunnerPool:
             if self.uses_kafka:
                 await reset_cluster(runner.cluster, runner.previous, self.subject.topics)
         async with kafka_driver(runner.cluster, run, self.subject.feed) as kafka, trio.open_nursery() as nursery:
-            runner.previous = run.kafka.history
-            yield Execution(run, references, self.subject, kafka, runner.server, self.cores, nursery)
+            runner.previous = run
+            execution = Execution(run, references, self.subject, kafka, runner.server, self.cores, nursery)
+            if self.subject.setup:
+                async with self._setting_up:
+                    await execution.set_up()
+            yield execution
             nursery.cancel_scope.cancel()
         run.seconds = trio.current_time() - began_s
 

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from subprocess import DEVNULL, STDOUT
+from subprocess import STDOUT
 
 import trio
 
@@ -81,14 +81,14 @@ class Program:
         """The exit code, None while the program is running, or the negated number of the signal that killed it."""
         return None if self._process is None or self.runs() else self._process.returncode
 
-    async def start(self) -> None:
+    async def start(self, stdin: Path = Path(os.devnull)) -> None:
         """Kill any processes left from the previous run, and start the program. Raises ClusterError on failure."""
         await self.kill()
-        with self._output.open("ab") as output:
+        with self._output.open("ab") as output, stdin.open("rb") as source:
             self._output_start = output.tell()
             try:
                 self._process = await self._guard.open_process(
-                    self._arguments, env=self._environment, cwd=self._directory, stdin=DEVNULL, stdout=output,
+                    self._arguments, env=self._environment, cwd=self._directory, stdin=source, stdout=output,
                     stderr=STDOUT, start_new_session=True,
                 )  # fmt: skip
             except OSError as error:
@@ -168,8 +168,8 @@ def uses_our_python(command: str) -> bool:
     return any(path and _is_of_uvx(os.path.dirname(path)) for path in found)
 
 
-async def run_check(check: Program, within_s: float = CHECK_WITHIN_S) -> str:
-    """Run the user's `--check` command. Return its last output if it fails, or else an empty string."""
+async def run_check(check: Program, within_s: float = CHECK_WITHIN_S, name: str = "the check") -> str:
+    """Run a command that must succeed, such as `--check`. Return its last output if it fails, or an empty string."""
     try:
         await check.start()
         with trio.move_on_after(within_s) as waiting:
@@ -177,7 +177,7 @@ async def run_check(check: Program, within_s: float = CHECK_WITHIN_S) -> str:
     finally:
         await check.kill()
     if waiting.cancelled_caught:
-        return f"{check.last_output()}\nthe check had not ended after {within_s:g} s".lstrip()
+        return f"{check.last_output()}\n{name} had not ended after {within_s:g} s".lstrip()
     return "" if check.exit_code == 0 else check.last_output() or f"exit code {check.exit_code}"
 
 

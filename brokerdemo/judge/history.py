@@ -111,6 +111,10 @@ class ProgramHistory:
         """For each JoinGroup request that awaits its response, when the session of any absent member has expired."""
         self.positions: dict[TopicPartition, int] = {}
         """The next fetch offset in each partition that the program has fetched from since it was last started."""
+        self.fed_ends: dict[TopicPartition, int] = {}
+        """The offset after the last record that our own clients have written to each partition."""
+        self._fed_records: dict[tuple[str, TopicPartition], int] = {}
+        """The size of the latest batch that each connection of our own clients has sent to a partition."""
         self.last_read: TopicPartition | None = None
         self.requests: deque[LogEntry] = deque(maxlen=100_000)
         self.strike: LogEntry | None = None
@@ -149,6 +153,7 @@ class ProgramHistory:
             if not response.error:
                 self.reads.written(response.key, response.offset, entry.t_ns)
         if is_internal_client(entry.client_id):
+            self._fed(entry)
             return
         connection = entry.broker, entry.client
         if entry.api == "ApiVersions":  # a new process may have been given the port of a dead one
@@ -171,6 +176,14 @@ class ProgramHistory:
             self._withheld.add(entry.request)
         elif entry.asked_ns:
             self._responded(entry)
+
+    def _fed(self, entry: LogEntry) -> None:
+        for batch in entry.batches:
+            self._fed_records[entry.client, batch[:2]] = batch.records
+        for response in entry.produced:
+            records = self._fed_records.pop((entry.client, response.key), 1)
+            if not response.error:
+                self.fed_ends[response.key] = max(self.fed_ends.get(response.key, 0), response.offset + records)
 
     def _took_effect(self, entry: LogEntry) -> None:
         """Record what a request changed on the brokers, whether or not its client learned of it."""

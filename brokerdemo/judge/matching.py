@@ -33,7 +33,10 @@ _NUMBER = re.compile(r"([\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}|\b(?=\d*[a-f])[
 
 
 class TopicRecord(NamedTuple):
-    """A record with its topic, partition and offset. `offset` is -1 for a record that was never stored."""
+    """A record with its topic, partition and offset. `offset` is -1 for a record that was never stored.
+
+    An input that was not delivered through Kafka has the partition -1, and its index as the offset.
+    """
 
     topic: str
     partition: int
@@ -54,6 +57,8 @@ class TopicRecord(NamedTuple):
     def __str__(self) -> str:
         offset = f" offset {self.offset}" if self.offset >= 0 else ""
         key = "" if self.key is None else f" key {_text(self.key)[:KEY_CHARACTERS_SHOWN]!r}"
+        if self.partition < 0:
+            return f"input {self.offset + 1}{key}"
         return f"{self.topic}/{self.partition}{offset}{key}"
 
 

@@ -68,14 +68,23 @@ _NO_METHOD = _Method("", lambda _: {})
 class Reference:
     """The expected records of one topic. `inputs` are the same in every run, and `samples` are the clean runs' records.
 
-    With `has_check`, outputs that cannot be tied to their inputs are left to the user's check. Raises
-    `UnknownFieldError` for a wrong `id_field`.
+    With `has_check`, outputs that cannot be tied to their inputs are left to the user's check. With `may_renumber`,
+    a running number in the outputs is ignored even if the clean runs agree on it. Raises `UnknownFieldError` for a
+    wrong `id_field`.
     """
 
     def __init__(
-        self, topic: str, inputs: Records, samples: Sequence[Records], id_field: str | None, *, has_check: bool
+        self,
+        topic: str,
+        inputs: Records,
+        samples: Sequence[Records],
+        id_field: str | None,
+        *,
+        has_check: bool,
+        may_renumber: bool = False,
     ) -> None:
         self.topic = topic
+        self._may_renumber = may_renumber
         self._inputs, self._samples, self._clean = inputs, samples, max(samples, key=len)
         self._is_reduced = len(self._clean) < len(inputs)
         """True for a filter or an aggregate."""
@@ -191,7 +200,8 @@ class Reference:
             if is_tied and self._clean_groups.get(group) and len(found) >= len(names):
                 difference.changed += self._wrong_contents(group, found)
                 wrong_constants += self._wrong_constants(group, found, needed=len(names))
-        if self._has_last_values and not difference.changed and not (self._id_field and method.is_by_input):
+        ignores_fields = method.is_by_input and (self._id_field or self._may_renumber)
+        if self._has_last_values and not difference.changed and not ignores_fields:
             self._compare_last_values(difference, records)
         difference.has_wrong_results = bool(difference.changed)
         difference.changed = difference.changed or wrong_constants
@@ -220,7 +230,7 @@ class Reference:
 
     def _wrong_contents(self, group: Hashable, found: Records) -> list[tuple[TopicRecord, TopicRecord]]:
         """Return the records of a group whose content is wrong, each with the record that the clean runs have."""
-        content = exact if self._is_exact else self._results
+        content = exact if self._is_exact and not self._may_renumber else self._results
         written, needed = set(map(content, found)), self._needed(group, content)
         # With an id field, only a copy of one output in place of another is certain to be wrong.
         if self._id_field and not written <= needed.keys():

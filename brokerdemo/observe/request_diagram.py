@@ -32,13 +32,8 @@ def request_diagram(
     from its first request on. `notes` are extra rows for the program, each with its time in ns. All of them are shown,
     also those that lie outside the requests around the fault.
     """
-    requests: defaultdict[tuple[int, str, int], list[LogEntry]] = defaultdict(list)
-    for entry in _around_last_fault(entries):
-        requests[entry.request].append(entry)
     note_messages = [Message(PROGRAM, "", text, Kind.NOTE, t_ns / NS_PER_MS) for t_ns, text in notes]
-    messages = note_messages.copy()
-    for request in requests.values():
-        messages += _messages(request, PROGRAM if one_program else request[0].client_id or "client")
+    messages = [*note_messages, *request_messages(_around_last_fault(entries), one_program=one_program)]
     messages.sort(key=lambda message: message.ms or 0)
     strikes = [index for index, message in enumerate(messages) if message.marked][: 1 if one_program else None]
     first = max(0, strikes[-1] - ROWS_BEFORE if strikes else len(messages) - ROWS_BEFORE - ROWS_AFTER)
@@ -49,6 +44,15 @@ def request_diagram(
     shown += [note for note in note_messages if note not in shown]
     shown.sort(key=lambda message: message.ms or 0)
     return [replace(message, ms=(message.ms or 0) - origin_ms) for message in shown]
+
+
+def request_messages(entries: Iterable[LogEntry], *, one_program: bool = True) -> Iterator[Message]:
+    """Yield the messages of all of these log entries, request by request, with their times on the monotonic clock."""
+    requests: defaultdict[tuple[int, str, int], list[LogEntry]] = defaultdict(list)
+    for entry in entries:
+        requests[entry.request].append(entry)
+    for request in requests.values():
+        yield from _messages(request, PROGRAM if one_program else request[0].client_id or "client")
 
 
 def _around_last_fault(entries: Iterable[LogEntry]) -> list[LogEntry]:

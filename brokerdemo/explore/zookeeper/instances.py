@@ -14,7 +14,7 @@ from brokerdemo.explore.zookeeper.interference import Interference
 from brokerdemo.explore.zookeeper.server import LazyProxy, Server
 from brokerdemo.harness.program import Program
 
-CONNECT_VARIABLE = "ZOOKEEPER_CONNECT"
+CONNECT_VARIABLE, INSTANCE_VARIABLE = "ZOOKEEPER_CONNECT", "BROKERDEMO_INSTANCE"
 ABANDONED_NS = 5 * NS_PER_S
 """A session expires after this long without a connection, so that what waits for it ends well within `--within`.
 
@@ -51,7 +51,7 @@ class Instances:
         """Return the connect string and the environment variables of an instance, or of another command of the run."""
         address = self._proxy.address_for(name)
         variable = os.environ.get(CONNECT_VARIABLE) or address
-        return address, {CONNECT_VARIABLE: variable, "BROKERDEMO_INSTANCE": str(number)}
+        return address, {CONNECT_VARIABLE: variable, INSTANCE_VARIABLE: str(number)}
 
     def _note_connections(self) -> None:
         zookeeper, sessions = self._run.zookeeper, self._history.sessions

@@ -1,0 +1,126 @@
+"""The TCP proxy between a program and its destination. It carries out the faults that `destination.py` decides on."""
+
+import socket
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+import trio
+
+from brokerdemo.client.connection import Address
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.explore.destination import DestinationObservations, Request
+from brokerdemo.explore.run_variables import LOOPBACK, free_port
+
+CONNECT_WITHIN_S = 10
+"""A reachable server accepts a connection within three retransmissions of its first packet, which take 7 s."""
+_CLOSED = (trio.BrokenResourceError, trio.ClosedResourceError)
+
+
+@dataclass(slots=True, eq=False)
+class _Connection:
+    client: trio.SocketStream
+    server: trio.SocketStream
+    scope: trio.CancelScope
+    request: Request | None = None
+    """The request that awaits its reply."""
+
+
+class DestinationProxy:
+    """Listens on the loopback interface until `nursery` is cancelled.
+
+    If the destination cannot be reached, `nursery` gets a ClusterError, because the run would prove nothing.
+    """
+
+    def __init__(
+        self,
+        destination: Address,
+        observations: DestinationObservations,
+        nursery: trio.Nursery,
+        clock: Callable[[], int] = time.monotonic_ns,
+    ) -> None:
+        self._destination = destination
+        self._observations = observations
+        self._nursery = nursery
+        self._clock = clock
+        self._port = free_port()
+        self.address = f"{LOOPBACK}:{self._port}"
+        self._connections: set[_Connection] = set()
+        self._held: set[_Connection] = set()
+        self._listener: trio.SocketListener | None = None
+        self._listen()
+
+    def end_fault(self) -> None:
+        """Close the connections whose data is held, without delivering it, and accept new connections again."""
+        self._observations.ended(self._clock())
+        for connection in self._held:
+            connection.scope.cancel()
+        if self._listener is None:
+            self._listen()
+
+    def _listen(self) -> None:
+        listening = socket.create_server((LOOPBACK, self._port), backlog=socket.SOMAXCONN)
+        self._listener = trio.SocketListener(trio.socket.from_stdlib_socket(listening))
+        self._nursery.start_soon(self._accept, self._listener)
+
+    async def _accept(self, listener: trio.SocketListener) -> None:
+        with listener.socket, suppress(trio.ClosedResourceError):
+            while True:
+                self._nursery.start_soon(self._serve, await listener.accept())
+
+    def _refuse(self) -> None:
+        if self._listener is not None:
+            self._listener.socket.close()
+            self._listener = None
+        for connection in self._connections:
+            connection.scope.cancel()
+
+    async def _serve(self, client: trio.SocketStream) -> None:
+        async with client, await self._connect() as server, trio.open_nursery() as nursery:
+            connection = _Connection(client, server, nursery.cancel_scope)
+            self._connections.add(connection)
+            try:
+                nursery.start_soon(self._forward_requests, connection)
+                await self._forward_replies(connection)
+            finally:
+                self._connections.remove(connection)
+                nursery.cancel_scope.cancel()
+
+    async def _connect(self) -> trio.SocketStream:
+        host, port = self._destination
+        why = f"it did not accept a connection in {CONNECT_WITHIN_S} s"
+        try:
+            with trio.move_on_after(CONNECT_WITHIN_S):
+                return await trio.open_tcp_stream(host, port)
+        except (OSError, UnicodeError) as error:
+            why = str(error)
+        do = "start the server, or correct --destination"
+        raise ClusterError(Code.ENVIRONMENT, f"the destination {host}:{port} cannot be reached", why, do)
+
+    async def _forward_requests(self, connection: _Connection) -> None:
+        try:
+            async for data in connection.client:
+                connection.request = connection.request or self._observations.requested(self._clock())
+                if self._observations.is_injecting:
+                    await self._withhold(connection)
+                await connection.server.send_all(data)
+            await connection.server.send_eof()
+        except _CLOSED:
+            connection.scope.cancel()
+
+    async def _withhold(self, connection: _Connection) -> None:
+        """Keep the data of a connection from the destination until the connection is closed."""
+        assert self._observations.point is not None
+        if self._observations.point.error:
+            self._refuse()
+        self._held.add(connection)
+        await trio.sleep_forever()
+
+    async def _forward_replies(self, connection: _Connection) -> None:
+        with suppress(*_CLOSED):
+            async for data in connection.server:
+                request, connection.request = connection.request, None
+                if request and not self._observations.replied(request, self._clock()):
+                    return
+                await connection.client.send_all(data)

@@ -1,0 +1,81 @@
+"""Runs `--feed-command` once for each record of the input, and again until the record is accepted."""
+
+import time
+from collections.abc import Callable
+
+import trio
+
+from brokerdemo.durations import NS_PER_S
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.explore.plan import FIRST
+from brokerdemo.explore.run import Run
+from brokerdemo.harness.program import Program
+from brokerdemo.harness.request_log_reader import POLL_S
+
+BACKOFF_S_MIN, BACKOFF_S_MAX = 0.1, 0.8
+"""The pause before a record is offered again. It grows, so that the offers leave CPU time to a starting program."""
+WITHOUT_PROGRAM_NS = 5 * NS_PER_S
+"""An offer that takes longer before the program's start is taken to wait for it. A JVM can finish in this time."""
+_NOT_EXECUTED = (126, 127)
+"""The exit codes with which a shell reports that a command is not executable, or does not exist."""
+
+
+class FeedCommand:
+    """Offers the records that `run` has been fed. `stdin_of` returns the standard input for the index of a record."""
+
+    def __init__(
+        self, run: Run, command: Program, stdin_of: Callable[[int], bytes], read_requests: Callable[[], None]
+    ) -> None:
+        self._run = run
+        self._command = command
+        self._stdin_of = stdin_of
+        self._read_requests = read_requests
+        self._scope = trio.CancelScope()
+
+    async def offer_records(self) -> None:
+        """Offer each record as soon as it is due, until `stop` is called. Raises ClusterError (usage)."""
+        kafka, backoff_s = self._run.kafka, BACKOFF_S_MIN
+        with self._scope:
+            while True:
+                is_down = kafka.baseline.feed_needs_program and not self._run.instances[FIRST].is_running
+                if is_down or not kafka.is_offering:
+                    await trio.sleep(POLL_S)
+                elif await self._offer(len(kafka.offers.accepted)):
+                    backoff_s = BACKOFF_S_MIN
+                else:
+                    await trio.sleep(backoff_s)
+                    backoff_s = min(2 * backoff_s, BACKOFF_S_MAX)
+
+    def stop(self) -> None:
+        self._scope.cancel()
+
+    async def wait_while_accepted(self) -> None:
+        """Wait until the records that are due are accepted, or until it shows that the command needs the program.
+
+        A command that writes to a topic or a table has then delivered them before the start, as our producer does.
+        """
+        kafka, began_ns = self._run.kafka, time.monotonic_ns()
+        while kafka.is_offering and not kafka.baseline.feed_needs_program and not kafka.offers.refusal:
+            if time.monotonic_ns() > max(began_ns, kafka.offers.offered_ns) + WITHOUT_PROGRAM_NS:
+                return
+            await trio.sleep(POLL_S)
+
+    async def _offer(self, index: int) -> bool:
+        kafka, command = self._run.kafka, self._command
+        record_file = self._run.directory / "record"
+        record_file.write_bytes(self._stdin_of(index))
+        kafka.offers.offered_ns = time.monotonic_ns()
+        try:
+            await command.start(stdin=record_file)
+            await command.wait()
+        finally:
+            await command.kill()
+        if command.exit_code in _NOT_EXECUTED:
+            do = "check that the command runs in a shell in this directory"
+            raise ClusterError(Code.USAGE, "the feed command cannot be started", command.last_output(), do)
+        if command.exit_code != 0:
+            kafka.offers.refuse(f"{command.last_output()}\nexit code {command.exit_code}".lstrip())
+            return False
+        self._read_requests()
+        kafka.accepted(time.monotonic_ns())
+        return True

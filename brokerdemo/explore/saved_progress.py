@@ -1,0 +1,83 @@
+"""Saves the options and the finished points of an exploration in its folder, and loads them for `--resume`."""
+
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any
+
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.explore.description import Description
+from brokerdemo.explore.destination import parse_point
+from brokerdemo.explore.outcomes import Outcome, Status
+from brokerdemo.judge.verdict import Evidence
+from brokerdemo.kafka.request_faults import Point
+from brokerdemo.observe.sequence_diagram import Kind, Message
+from coordination.durable_file import replace_file
+
+FILE_NAME = "progress.json"
+SCHEMA = "brokerdemo.exploration_progress/1"
+_HOW = "pass the folder that an interrupted `brokerdemo explore` has printed"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SavedProgress:
+    options: Mapping[str, Any]
+    origin: Path
+    """The directory in which the exploration was started."""
+    input_digest: str
+    points: list[Point]
+    outcomes: list[Outcome[Description]]
+
+    def save(self, directory: Path) -> None:
+        """Replace the saved progress atomically. Only its owner can read it, because commands may hold passwords."""
+        content = {
+            "schema": SCHEMA,
+            "options": self.options,
+            "origin": str(self.origin),
+            "input_digest": self.input_digest,
+            "points": [str(point) for point in self.points],
+            "outcomes": [_outcome_json(outcome) for outcome in self.outcomes],
+        }
+        directory.mkdir(parents=True, exist_ok=True)
+        replace_file(directory / FILE_NAME, json.dumps(content), sync=False, mode=0o600)
+
+
+def load(directory: Path) -> SavedProgress:
+    """Return the progress that is saved in the folder of an exploration. Raises ClusterError (usage)."""
+    path = directory / FILE_NAME
+    try:
+        content = json.loads(path.read_bytes())
+        if content["schema"] != SCHEMA:
+            raise ValueError(f"its schema is not {SCHEMA}")
+        return SavedProgress(
+            options=dict(content["options"]),
+            origin=Path(content["origin"]),
+            input_digest=content["input_digest"],
+            points=[parse_point(text) for text in content["points"]],
+            outcomes=[_outcome(fields) for fields in content["outcomes"]],
+        )
+    except OSError as error:
+        what = f"--resume: {directory} is not the folder of an exploration"
+        raise ClusterError(Code.USAGE, what, f"{path}: {error.strerror}", _HOW) from None
+    except (ValueError, LookupError, TypeError, AttributeError) as error:
+        what = f"--resume: {path} is damaged, or was written by another version"
+        raise ClusterError(Code.USAGE, what, f"{type(error).__name__}: {error}", "explore without --resume") from None
+
+
+def _outcome_json(outcome: Outcome[Description]) -> dict[str, Any]:
+    fields = asdict(outcome)
+    fields |= {"point": str(outcome.point), "smallest": str(outcome.smallest)}
+    fields["repeats"] = str(outcome.repeats) if outcome.repeats else None
+    for message in fields["run"]["diagram"]:
+        message["kind"] = message["kind"].name
+    return fields
+
+
+def _outcome(fields: dict[str, Any]) -> Outcome[Description]:
+    run = fields["run"]
+    run["diagram"] = [Message(**message | {"kind": Kind[message["kind"]]}) for message in run["diagram"]]
+    fields |= {"point": parse_point(fields["point"]), "smallest": parse_point(fields["smallest"])}
+    fields["repeats"] = parse_point(fields["repeats"]) if fields["repeats"] else None
+    fields |= {"status": Status(fields["status"]), "evidence": Evidence(**fields["evidence"])}
+    return Outcome(**fields | {"run": Description(**run)})
