@@ -71,7 +71,7 @@ def _on_records(outcome: Outcome[Run]) -> Lines:
     for name, records in affected(outcome):
         yield name, _named(records)
     if any(record.partition < 0 for record in run.kafka.findings.gone):
-        yield "advice", "the feed command had succeeded: accept a record only when it is stored or acknowledged"
+        yield "note", "these inputs had been accepted: the feed command exited with 0"
     for difference in differences:
         if "lost" in failures and difference.is_counted and difference.missing:
             yield "note", f"{difference.topic} is only counted, so the lost records may be others than these"
@@ -112,10 +112,10 @@ def _on_process(outcome: Outcome[Run]) -> Lines:
 def _on_destination(run: Run) -> Lines:
     point = run.destination.point
     if point and (records := committed_in_outage(run)):
-        verb = "committed" if run.kafka.input_topics else "accepted"
+        done, do = ("committed", "commit") if run.kafka.input_topics else ("accepted", "accept")
         when = "connections were refused" if point.error else "their write was held"
-        yield "early", f"{verb} while {when}: {_named(records)}"
-        yield "advice", f"let an input be {verb} only after the destination has confirmed its write"
+        yield "early", f"{done} while {when}: {_named(records)}"
+        yield "advice", f"{do} an input only after the destination has confirmed its write"
 
 
 def committed_in_outage(run: Run) -> list[TopicRecord]:

@@ -12,8 +12,9 @@ Pytest loads this module wherever brokerdemo is installed, so it imports the res
 
 import copy
 import shlex
+import sys
 from collections.abc import Generator, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
@@ -28,9 +29,10 @@ if TYPE_CHECKING:
     from brokerdemo.explore.outcomes import Outcome, Results
     from brokerdemo.judge.history import ProgramHistory
     from brokerdemo.kafka.request_faults import Point
+    from brokerdemo.pytest_plugin.explored_environment import ProxiedDestination
 
 _MARKER = (
-    "explore(client='', at=(), accept=(), first=False, strict=False): "
+    "explore(client='', at=(), accept=(), first=False, strict=False, setup='', destination=''): "
     "rerun the test once for each fault that can be injected into the Kafka requests it sends"
 )
 
@@ -49,13 +51,19 @@ class _Options:
     """Stop at the first failure."""
     strict: bool = False
     """Also fail on known client library bugs, and on failures that do not recur in a second run."""
+    setup: str = ""
+    """A command that runs before the fixtures of each run, with that run's `$BROKERDEMO_RUN`."""
+    destination: str = ""
+    """The `HOST:PORT` of a server that also gets faults. A service reaches it at `$BROKERDEMO_DESTINATION`."""
 
 
 @dataclass(slots=True)
 class _Run:
     point: "Point | None"
-    client: str
+    options: _Options
     history: "ProgramHistory"
+    destination: "ProxiedDestination | None" = None
+    environment: ExitStack = field(default_factory=ExitStack)
     reports: list[pytest.TestReport] = field(default_factory=list)
     has_service: bool = False
     failed_subtests: list[pytest.TestReport] = field(default_factory=list)
@@ -72,6 +80,13 @@ class _Run:
 
 
 _RUN = pytest.StashKey[_Run]()
+
+
+class _Interrupted(KeyboardInterrupt):
+    """Ctrl-C during the points of a test. `reports` have the outcomes of those that had finished."""
+
+    def __init__(self, reports: list[pytest.TestReport]) -> None:
+        self.reports = reports
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -107,13 +122,34 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
     item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
     if cancel_timer := getattr(item.ihook, "pytest_timeout_cancel_timer", None):
         cancel_timer(item=item)  # pytest-timeout applies to each run instead
-    *reports, teardown = _explore(item, marker)
+    try:
+        *reports, teardown = _explore(item, marker)
+    except _Interrupted as interrupted:
+        for report in interrupted.reports:
+            item.ihook.pytest_runtest_logreport(report=report)
+        raise KeyboardInterrupt from None
     # The runs kept module- and session-scoped fixtures alive. Tear down those that the next test does not need.
     end = pytest.CallInfo.from_call(lambda: runner.pytest_runtest_teardown(item=item, nextitem=nextitem), "teardown")
     for report in (*reports, pytest.TestReport.from_item_and_call(item, end) if end.excinfo else teardown):
         item.ihook.pytest_runtest_logreport(report=report)
     item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
     return True
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Give this run its variables, its setup and its destination, before any fixture of the test."""
+    if (run := item.stash.get(_RUN, None)) is not None:
+        from brokerdemo.pytest_plugin.explored_environment import explored_environment
+
+        environment = explored_environment(run.options.setup, run.options.destination, run.point)
+        run.destination = run.environment.enter_context(environment)
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_runtest_teardown(item: pytest.Item) -> None:
+    if (run := item.stash.get(_RUN, None)) is not None:
+        run.environment.close()
 
 
 @pytest.hookimpl(wrapper=True)
@@ -125,7 +161,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
 
     fixtures = getattr(item, "funcargs", {})
     brokers = fixtures.get("brokers") or fixtures["session_brokers"]
-    with explored_run(brokers, run.point, run.client, run.history):
+    with explored_run(brokers, run.point, run.options.client, run.history, run.destination):
         run.is_in_body = True
         try:
             return (yield)
@@ -148,21 +184,24 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestReport]:
     """Run the test once without faults and once per fault point. Return the first run's reports with all outcomes."""
     from brokerdemo.explore.outcomes import Results
-    from brokerdemo.kafka.request_faults import Point
     from brokerdemo.pytest_plugin.explored_run import default_points, why_impossible
 
-    mistake, options, points = "", _Options(), []
+    mistake, options = "", _Options()
+    points: list[Point] = []
     try:
-        options = _Options(*marker.args, **marker.kwargs) if marker else options
-        points = [Point.parse(text) for text in item.config.getoption("--brokers-explore-at") or _texts(options.at)]
+        options, points = _options(item, marker)
     except (TypeError, ValueError) as error:
         mistake = f"@pytest.mark.explore: {error}"
-    clean = _run(item, None, options.client)
+    clean = _run(item, None, options)
     if len(clean.reports) < 3 or clean.failure or not all(report.passed for report in clean.reports):
         return clean.reports
-    if reasons := [reason for point in points if (reason := why_impossible(point, has_service=clean.has_service))]:
-        mistake = f"@pytest.mark.explore: {reasons[0]}"
-    is_chosen, points = bool(points), points or default_points(clean.history, has_service=clean.has_service)
+    for point in reversed(points):
+        if reason := why_impossible(point, has_service=clean.has_service, has_destination=bool(options.destination)):
+            mistake = f"@pytest.mark.explore: {reason}"
+    if clean.destination and not clean.destination.observations.probe_requests:
+        mistake = "@pytest.mark.explore: nothing was sent to $BROKERDEMO_DESTINATION in the body of this test"
+    is_chosen = bool(points)
+    points = points or default_points(clean.history, clean.destination, has_service=clean.has_service)
     call = clean.reports[1]
     if mistake or (marker and not points):
         whose = f"no client with the id {options.client!r}" if options.client else "no client"
@@ -171,23 +210,61 @@ def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestR
         results = Results[_Run](
             points=points, are_chosen=is_chosen, accept=_texts(options.accept), strict=options.strict
         )
-        _try_points(item, results, options, call)
+        try:
+            _try_points(item, results, options, call)
+        except KeyboardInterrupt:
+            raise _Interrupted(clean.reports) from None
+        finally:
+            _add_outcomes(call, results, options)
     return clean.reports
 
 
+def _options(item: pytest.Item, marker: pytest.Mark | None) -> tuple[_Options, list["Point"]]:
+    """Return the arguments of the marker, and the points that are named. Raises TypeError or ValueError."""
+    from brokerdemo.explore.destination import DESTINATION, DestinationPoint, parse_destination
+    from brokerdemo.kafka.request_faults import Point
+
+    options = _Options(*marker.args, **marker.kwargs) if marker else _Options()
+    if options.destination:
+        parse_destination(options.destination)
+    texts = item.config.getoption("--brokers-explore-at") or _texts(options.at)
+    return options, [(DestinationPoint if text.startswith(DESTINATION) else Point).parse(text) for text in texts]
+
+
+def _say(item: pytest.Item, text: str) -> None:
+    """Print the progress of an exploration at once. The terminal reporter of an xdist worker prints nothing."""
+    reporter: Any = item.config.pluginmanager.get_plugin("terminalreporter")
+    if reporter is None or hasattr(item.config, "workerinput"):
+        print(f"exploring {item.nodeid}: {text}", file=sys.stderr, flush=True)
+    else:
+        reporter.write_line(f"exploring {item.nodeid}: {text}")
+        reporter.flush()
+
+
 def _try_points(item: pytest.Item, results: "Results[_Run]", options: _Options, call: pytest.TestReport) -> None:
-    """Run the test once per fault point, and add the outcomes to the report `call`."""
+    """Run the test once per fault point, and add the time that this takes to the report `call`."""
+    from brokerdemo.durations import NS_PER_S
+    from brokerdemo.explore.progress import Progress
+
+    progress = Progress(results, time.monotonic_ns() / NS_PER_S)
+    _say(item, progress.opening())
     for point in results.points:
         for tries in count(1):
-            runs = [_attempt(item, point, options.client, results)]
+            runs = [_attempt(item, point, options, results)]
             if not results.needs_another_run(point, runs[0].evidence, tries, runs[0].run.seconds):
                 break
         while not options.strict and (again := results.to_repeat(runs)) is not None:
-            runs.append(_attempt(item, again, options.client, results))
+            runs.append(_attempt(item, again, options, results))
         call.duration += sum(one.run.seconds for one in runs)
         results.outcomes.append(results.confirmed(runs))
         if results.failures and options.first:
             break
+        if line := progress.line_for_log(time.monotonic_ns() / NS_PER_S):
+            _say(item, line)
+
+
+def _add_outcomes(call: pytest.TestReport, results: "Results[_Run]", options: _Options) -> None:
+    """Add the outcomes to the report of the clean run, and let it fail unless the exploration has passed."""
     rows = ["  ".join(results.row(one)) + (one.known_bug and f": {one.known_bug}") for one in results.outcomes]
     call.sections.append(("explore", "\n".join(rows)))
     call.user_properties += [("explored", row) for row in rows]
@@ -197,37 +274,40 @@ def _try_points(item: pytest.Item, results: "Results[_Run]", options: _Options, 
         lines = [
             f"the test fails at {', '.join(str(one.point) for one in results.failures)}",
             f"    again:     pytest --brokers-explore-at {shlex.quote(str(point))}",
-            f"    in a test: {point.as_python(client=options.client)}",
         ]
+        if python := point.as_python(client=options.client):
+            lines.append(f"    in a test: {python}")
         call.outcome, call.longrepr = "failed", "\n".join([*lines, "", failure.longreprtext])
         call.sections = [section for section in failure.sections if section[0] == "brokers"] + call.sections
     elif results.doubt:
         call.outcome, call.longrepr = "failed", "\n".join([f"not judged: {results.doubt}", *rows])
 
 
-def _attempt(item: pytest.Item, point: "Point", client: str, results: "Results[_Run]") -> "Outcome[_Run]":
+def _attempt(item: pytest.Item, point: "Point", options: _Options, results: "Results[_Run]") -> "Outcome[_Run]":
     from brokerdemo.judge.known_bugs import known_bug
     from brokerdemo.judge.verdict import Evidence
 
-    run = _run(item, point, client)
+    run = _run(item, point, options)
+    is_triggered = run.history.strike is not None or bool(run.destination and run.destination.struck)
     evidence = Evidence(
-        is_triggered=run.history.strike is not None, is_finished=True, check_failed=run.failure is not None,
+        is_triggered=is_triggered, is_finished=True, check_failed=run.failure is not None,
         is_compared=not any(report.skipped for report in run.reports),
     )  # fmt: skip
     bug = known_bug(run.history, evidence.failures, run.failure.longreprtext) if run.failure else ""
     return results.outcome(point, evidence, run, bug)
 
 
-def _run(item: pytest.Item, point: "Point | None", client: str) -> _Run:
+def _run(item: pytest.Item, point: "Point | None", options: _Options) -> _Run:
     from brokerdemo.judge.history import ProgramHistory
 
-    run = item.stash[_RUN] = _Run(point, client, ProgramHistory(time.time_ns() - time.monotonic_ns()))
+    run = item.stash[_RUN] = _Run(point, options, ProgramHistory(time.time_ns() - time.monotonic_ns()))
     item.stash[VARIANT] = f"[{point}]" if point else ""
     try:
         # With its parent as the next item, only the fixtures of the test itself are torn down.
         item.ihook.pytest_runtest_protocol(item=item, nextitem=item.parent)
     finally:
         del item.stash[_RUN]
+        run.environment.close()  # after Ctrl-C, or an error in the teardown of a fixture
     return run
 
 

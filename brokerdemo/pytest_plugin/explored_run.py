@@ -9,40 +9,58 @@ from dataclasses import replace
 
 from brokerdemo.client import real_time as time
 from brokerdemo.cluster import state_dir
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.explore.destination import DESTINATION
 from brokerdemo.explore.open_transactions import has_had_its_chance, left_open
-from brokerdemo.explore.points import points_of
+from brokerdemo.explore.points import destination_points, points_of
 from brokerdemo.external.commands import parse_bootstrap
+from brokerdemo.harness.program import STOPPED
 from brokerdemo.harness.request_log_tail import RequestLogTail
 from brokerdemo.harness.selected_request import RequestFault
-from brokerdemo.harness.service import forget_dead_clients
+from brokerdemo.harness.service import Service, forget_dead_clients
 from brokerdemo.harness.synchronous_cluster import Brokers
 from brokerdemo.harness.waiting import run_in_real_time
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.records import RETRY_NS
 from brokerdemo.kafka.request_faults import HOLDS, INPUT, Action, Point, Rule
 from brokerdemo.kafka.request_log_entry import LogEntry
+from brokerdemo.pytest_plugin.explored_environment import ProxiedDestination
 
 POLL_S = 0.02
 _ENDS_SERVICE = (Action.KILL_CLIENT, Action.STOP_CLIENT)
 
 
-def default_points(history: ProgramHistory, *, has_service: bool) -> list[Point]:
-    """Return the points of a test, without the faults that a correct program may exit on."""
+def default_points(
+    history: ProgramHistory, destination: ProxiedDestination | None = None, *, has_service: bool
+) -> list[Point]:
+    """Return the points of a test, without the errors of Kafka that a correct program may exit on."""
     points = [one for one in points_of(history, by_topic=False) if one.action not in _ENDS_SERVICE]
     # The test's own clients write too, so end the service at each topic. A generated name differs between runs.
     ends = (one for one in points_of(history, is_service=True) if one.action in _ENDS_SERVICE and has_service)
     points[:0] = [replace(one, topic=re.sub(r"-[0-9a-f]{8}$", "-*", one.topic)) for one in ends]
-    return [point for point in dict.fromkeys(points) if not point.is_lasting]
+    points = [point for point in dict.fromkeys(points) if not point.is_lasting]
+    if destination and has_service:
+        until_commit_ns = max(0, history.reads.committed_ns - history.progress_ns)
+        points[:0] = destination_points(destination.observations.probe_requests, until_commit_ns)
+    return points
 
 
-def why_impossible(point: Point, *, has_service: bool) -> str:
+def why_impossible(point: Point, *, has_service: bool, has_destination: bool = False) -> str:
+    if point.request == DESTINATION and not has_destination:
+        return f"{point} needs the argument destination='HOST:PORT'"
     if point.action in _ENDS_SERVICE:
         return "" if has_service else f"{point.action} needs a process: start it with brokers.service(...)"
     return f"only `brokerdemo explore` can try {point}" if point.action in HOLDS or point.request == INPUT else ""
 
 
 @contextmanager
-def explored_run(brokers: Brokers, point: Point | None, client: str, history: ProgramHistory) -> Iterator[None]:
+def explored_run(
+    brokers: Brokers,
+    point: Point | None,
+    client: str,
+    history: ProgramHistory,
+    destination: ProxiedDestination | None = None,
+) -> Iterator[None]:
     """Arm a fault for the block, and add the requests of `client`, or of all clients, to `history`."""
     tail, has_ended = RequestLogTail(state_dir.layout(brokers.name)), threading.Event()
 
@@ -57,11 +75,20 @@ def explored_run(brokers: Brokers, point: Point | None, client: str, history: Pr
         selection.requests.extend(filter(is_selected, history.requests))
         run_in_real_time(forget_dead_clients, parse_bootstrap(brokers.aio.bootstrap), selection)
 
-    def restart_services(point: Point, fault: RequestFault) -> None:
-        while not fault.struck:
+    def wait_until(condition: Callable[[], object]) -> bool:
+        """Wait until the condition holds. Return False if the body of the test ends first."""
+        while not condition():
             if has_ended.wait(POLL_S):
-                return
-        services = [service for service in brokers.services if service.exit_code is None]
+                return False
+        return True
+
+    def running_services() -> list[Service]:
+        return [service for service in brokers.services if service.exit_code is None]
+
+    def end_services(point: Point, fault: RequestFault | ProxiedDestination) -> None:
+        if not wait_until(lambda: fault.struck):
+            return
+        services = running_services()
         if point.action is Action.KILL_CLIENT:
             has_ended.wait(point.duration_ms / 1000)
         release = threading.Timer(point.duration_ms / 1000, fault.release)
@@ -73,6 +100,23 @@ def explored_run(brokers: Brokers, point: Point | None, client: str, history: Pr
             else:
                 service.stop()
         release.cancel()
+        restart(services, fault)
+
+    def restart_services_that_exit(point: Point, fault: ProxiedDestination) -> None:
+        """End a fault of the destination when its time is up, and restart once the services that exit because of it."""
+        if not wait_until(lambda: fault.struck):
+            return
+
+        def exited() -> list[Service]:
+            return [service for service in brokers.services if service.exit_code not in (None, *STOPPED)]
+
+        end_ns = time.monotonic_ns() + point.ms * NS_PER_MS
+        wait_until(lambda: exited() or time.monotonic_ns() > end_ns)
+        fault.release()
+        if wait_until(exited):
+            restart(exited(), fault)
+
+    def restart(services: list[Service], fault: RequestFault | ProxiedDestination) -> None:
         record_requests()
         killed_ns = time.monotonic_ns()
         forget_dead_clients_of(lambda entry: not entry.transactional_id)
@@ -87,13 +131,18 @@ def explored_run(brokers: Brokers, point: Point | None, client: str, history: Pr
 
     with ExitStack() as stack:
         stack.callback(record_requests)
-        if point is not None:
+        if destination:
+            destination.arm()
+        if point is not None and destination and point.request == DESTINATION:
+            stack.callback(destination.release)
+            carry_out = end_services if point.action is Action.KILL_CLIENT else restart_services_that_exit
+            stack.callback(stack.enter_context(ThreadPoolExecutor(1)).submit(carry_out, point, destination).result)
+        elif point is not None:
             # The request may be the test's own, so hold it instead of discarding it. It is lost if its sender dies.
             armed = replace(point, action=Action.HOLD, ms=0) if point.action in _ENDS_SERVICE else point
             fault = RequestFault(Rule(armed, client=client), None, brokers.aio, brokers._run, must_strike=False)
             stack.enter_context(fault)
             if point.action in _ENDS_SERVICE:
-                restarts = stack.enter_context(ThreadPoolExecutor(1)).submit(restart_services, point, fault)
-                stack.callback(restarts.result)
-                stack.callback(has_ended.set)
+                stack.callback(stack.enter_context(ThreadPoolExecutor(1)).submit(end_services, point, fault).result)
+        stack.callback(has_ended.set)
         yield

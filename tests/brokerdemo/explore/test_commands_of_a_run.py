@@ -1,0 +1,148 @@
+"""The setup and the feed command with a scripted cluster, and the experiment that shows runs to be isolated."""
+
+import re
+from collections import defaultdict
+from contextlib import asynccontextmanager
+from itertools import count
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from brokerdemo.durations import NS_PER_S
+from brokerdemo.errors import Code, cause
+from brokerdemo.explore import execution
+from brokerdemo.explore.clean_runs import CleanRuns
+from brokerdemo.explore.controls import Controls
+from brokerdemo.explore.execution import Execution, SetupError, Subject
+from brokerdemo.explore.plan import Plan
+from brokerdemo.explore.zookeeper.server import Server
+from brokerdemo.harness.feed import Feed
+from tests.brokerdemo.explore.test_execution import ScriptedKafka
+from tests.brokerdemo.explore.test_run import Service, healthy
+from tests.brokerdemo.explore.test_shapes import OFFERED
+
+
+class KafkaForCommands(ScriptedKafka):
+    def begin_history(self):
+        pass
+
+    def access_without_faults(self, nursery):
+        return "127.0.0.1:2", {}
+
+
+@pytest.fixture
+def execute(tmp_path, monkeypatch):
+    """Run commands that leave their observations in the file `log`, and return its lines."""
+    numbers = count()
+    for name in ("BROKERDEMO_RUN", "BROKERDEMO_PORT", "BROKERDEMO_DESTINATION"):
+        monkeypatch.delenv(name, raising=False)
+
+    async def execute(command, inputs=(), **options):
+        plan = Plan(within_ns=NS_PER_S // 10, inputs=inputs, has_feed_command=bool(inputs))
+        subject, run = Subject(command=command, plan=plan, **options), CleanRuns(plan).new_run(None, 2)
+        run.directory = tmp_path / f"run-{next(numbers)}"
+        (run.directory / "work").mkdir(parents=True)
+        async with trio.open_nursery() as nursery:
+            execution = Execution(run, (), subject, KafkaForCommands(run), Server(), trio.CapacityLimiter(1), nursery)
+            if subject.setup:
+                await execution.set_up()
+            await execution.execute()
+            nursery.cancel_scope.cancel()
+        return (run.directory / "work/log").read_text().splitlines()
+
+    return execute
+
+
+SHOW = "echo $BROKERDEMO_RUN $BROKERDEMO_PORT $BROKERDEMO_DESTINATION {destination} >> log"
+
+
+async def test_all_commands_share_the_name_and_the_port_and_only_the_program_gets_the_proxy(execute):
+    options = {"setup": SHOW, "feed_command": SHOW, "check": SHOW, "destination": ("127.0.0.1", 1)}
+    setup, feed, program, check = (line.split() for line in await execute(SHOW, OFFERED[:1], **options))
+    assert setup == feed == check == [*program[:2], "127.0.0.1:1", "127.0.0.1:1"]
+    assert program[2] == program[3] != "127.0.0.1:1"
+    assert re.fullmatch("[a-z][a-z0-9_]{,20}", program[0])
+    assert {*(await execute(SHOW))[0].split()}.isdisjoint(program)
+
+
+async def test_variables_of_the_user_and_a_literal_placeholder_stay_as_they_are(execute, monkeypatch):
+    for name in ("RUN", "PORT", "DESTINATION"):
+        monkeypatch.setenv(f"BROKERDEMO_{name}", name.lower())
+    assert await execute(SHOW) == ["run port destination {destination}"]
+
+
+async def test_a_record_is_offered_until_it_is_accepted(execute):
+    feed = Feed(((b"anna", b"order {n}"),))
+    offer = "cat >> log; test -e up"
+    program = "touch up; until grep -q 100002 log; do sleep 0.02; done"
+    lines = await execute(program, OFFERED[:2], feed_command=offer, feed=feed, key_delimiter=":")
+    assert (set(lines[:-1]), len(lines) > 2, lines[-1]) == ({"anna:order 100001"}, True, "anna:order 100002")
+
+
+@pytest.mark.parametrize(
+    ("options", "code", "text"),
+    [
+        ({"setup": "echo no such table; exit 3"}, Code.SCENARIO_BROKEN, "the setup failed\n  no such table"),
+        ({"setup": "sleep 600"}, Code.SCENARIO_BROKEN, "the setup had not ended"),
+        ({"feed_command": "no-such-command $X", "inputs": OFFERED}, Code.USAGE, "no-such-command"),
+        ({"feed_command": "no-such-command", "inputs": OFFERED}, Code.USAGE, "no-such-command"),
+    ],
+)
+async def test_a_command_that_cannot_do_its_work_is_an_error(execute, monkeypatch, options, code, text):
+    if "sleep" in options.get("setup", ""):
+        monkeypatch.setattr(execution, "CHECK_WITHIN_S", 0)
+    else:
+        monkeypatch.setattr(execution, "CHECK_WITHIN_S", 600)
+    with pytest.raises(ExceptionGroup) as raised:
+        await execute("sleep 600", **options)
+    assert (cause(raised.value).code, text in str(cause(raised.value))) == (code, True)
+
+
+class PoolWithDatabase:
+    """Simulates runs whose program fills a table that the setup empties and the check reads."""
+
+    def __init__(self, clean, state):
+        self.runners, self._clean, self._state, self._tables = [None] * 3, clean, state, defaultdict(bool)
+
+    @asynccontextmanager
+    async def prepared(self, runner, run, references):
+        table = "orders" if self._state == "one table" else run
+        if self._state == "locked" and self._tables:
+            await trio.sleep_forever()
+        if self._state == "setup fails" and self._tables:
+            raise SetupError(Code.SCENARIO_BROKEN, "the setup failed")
+        if self._state == "setup drops all tables":
+            self._tables.clear()
+        self._tables[table] = False
+
+        async def check():
+            run.check_failure = "" if self._tables[table] else "no rows"
+
+        async def execute(before_end):
+            service = Service(self._clean, run=run)
+            service.join()
+            service.work(skip=[3] if self._state == "one input" and any(self._tables.values()) else [])
+            self._tables[table] = True
+            await before_end()
+            service.compare()
+            await check()
+
+        yield SimpleNamespace(execute=execute, check_without_program=check)
+
+
+@pytest.mark.parametrize(
+    ("state", "reason"),
+    [
+        ("isolated", ""),
+        ("one table", "the check of a run without the program passed"),
+        ("setup drops all tables", "a clean run failed"),
+        ("one input", "wrote other records"),
+        ("setup fails", "the setup failed"),
+        ("locked", "did not finish"),
+    ],
+)
+async def test_runs_with_a_setup_are_parallel_only_if_they_share_no_state(autojump_clock, state, reason):
+    clean, notes = healthy(has_check=True, has_setup=True), []
+    assert await Controls(PoolWithDatabase(clean, state), clean, notes).are_runs_isolated() == (not reason)
+    assert [reason in note for note in notes] == [True] * bool(reason)

@@ -1,0 +1,111 @@
+"""The proxies of the destination and of the feed command, between real sockets."""
+
+from functools import partial
+
+import pytest
+import trio
+
+from brokerdemo.errors import Code, cause
+from brokerdemo.explore.destination import DestinationObservations, parse_destination, parse_point
+from brokerdemo.explore.destination_proxy import DestinationProxy
+from brokerdemo.explore.feed_proxy import start_feed_proxy
+from brokerdemo.explore.run_variables import free_port
+from brokerdemo.kafka.frames import REQUEST_HEADER, SIZE
+
+
+async def serve(nursery, handler):
+    (listener,) = await nursery.start(partial(trio.serve_tcp, handler, 0, host="127.0.0.1"))
+    return listener.socket.getsockname()
+
+
+async def connect(address):
+    return await trio.open_tcp_stream(*parse_destination(address))
+
+
+async def ask(stream, data):
+    await stream.send_all(data)
+    return await stream.receive_some()
+
+
+@pytest.fixture
+def proxied(nursery):
+    async def proxied(point):
+        stored = []
+
+        async def store(stream):
+            async for data in stream:
+                stored.append(data)
+                await stream.send_all(b"ok")
+
+        observations = DestinationObservations(parse_point(point))
+        return DestinationProxy(await serve(nursery, store), observations, nursery), observations, stored
+
+    return proxied
+
+
+async def test_a_lost_reply_closes_the_connection_after_the_write(proxied):
+    proxy, _, stored = await proxied("Destination#2:after:drop")
+    async with await connect(proxy.address) as first, await connect(proxy.address) as other:
+        replies = [await ask(first, b"1"), await ask(first, b"2"), await ask(other, b"3")]
+    assert (replies, stored) == ([b"ok", b"", b"ok"], [b"1", b"2", b"3"])
+
+
+async def test_held_data_of_every_connection_never_arrives(proxied):
+    proxy, observations, stored = await proxied("Destination#2:before:kill_client")
+    async with await connect(proxy.address) as first, await connect(proxy.address) as other:
+        await ask(first, b"1")
+        await first.send_all(b"2")
+        await other.send_all(b"3")
+        while len(observations.requests) < 3:
+            await trio.lowlevel.checkpoint()
+        proxy.end_fault()
+        assert [await first.receive_some(), await other.receive_some()] == [b"", b""]
+    async with await connect(proxy.address) as restarted:
+        assert (await ask(restarted, b"4"), stored) == (b"ok", [b"1", b"4"])
+
+
+async def test_connections_are_closed_and_refused_until_the_fault_ends(proxied):
+    proxy, observations, stored = await proxied("Destination#2:before:CONNECTION_REFUSED=4s")
+    async with await connect(proxy.address) as idle, await connect(proxy.address) as active:
+        await ask(idle, b"1")
+        assert [await ask(active, b"2"), await idle.receive_some()] == [b"", b""]
+    with pytest.raises(OSError, match="failed"):
+        await connect(proxy.address)
+    proxy.end_fault()
+    async with await connect(proxy.address) as again:
+        assert (await ask(again, b"3"), stored, bool(observations.recovered_ns)) == (b"ok", [b"1", b"3"], True)
+
+
+async def test_a_destination_that_cannot_be_reached_ends_the_exploration():
+    async def use_proxy():
+        async with trio.open_nursery() as nursery:
+            proxy = DestinationProxy(("127.0.0.1", free_port()), DestinationObservations(), nursery)
+            async with await connect(proxy.address):
+                await trio.sleep_forever()
+
+    with pytest.raises(ExceptionGroup) as raised:
+        await use_proxy()
+    assert (cause(raised.value).code, "cannot be reached" in cause(raised.value).what) == (Code.ENVIRONMENT, True)
+
+
+def framed(data):
+    return SIZE.pack(len(data)) + data
+
+
+@pytest.mark.parametrize(("length", "client_id"), [(7, b"rdkafka"), (-1, b"")])
+async def test_the_feed_command_gets_our_client_id_and_only_our_addresses(nursery, length, client_id):
+    requests = []
+
+    def endpoints(port):
+        return b"".join(prefix + b"127.0.0.1" + SIZE.pack(port) for prefix in (b"\0\x09", b"\x0a"))
+
+    async def broker(stream):
+        requests.append(await stream.receive_some())
+        await stream.send_all(framed(endpoints(address[1])))
+
+    address = await serve(nursery, broker)
+    bootstrap = start_feed_proxy([address], nursery)
+    async with await connect(bootstrap) as client:
+        response = await ask(client, framed(REQUEST_HEADER.pack(3, 9, 1, length) + client_id + b"body"))
+    assert requests == [framed(REQUEST_HEADER.pack(3, 9, 1, 6) + b"proberbody")]
+    assert response == framed(endpoints(parse_destination(bootstrap)[1]))

@@ -1,0 +1,281 @@
+"""The decisions of a run for sources, for input from a feed command, and for faults of a destination."""
+
+import pytest
+
+from brokerdemo.durations import NS_PER_S
+from brokerdemo.explore import failure_details
+from brokerdemo.explore.clean_runs import CleanRuns
+from brokerdemo.explore.destination import parse_point
+from brokerdemo.explore.evidence import evidence_of
+from brokerdemo.explore.offers import offered_records
+from brokerdemo.explore.outcomes import Results
+from brokerdemo.explore.plan import Plan
+from brokerdemo.explore.points import destination_points
+from brokerdemo.explore.run_states import State, Step
+from tests.brokerdemo.explore.test_run import DROPPED, KILLED, ORDERS, Service, clean_runs
+
+NUMBERS = range(100_001, 100_013)
+OFFERED = offered_records((None, b"%d" % number) for number in NUMBERS)
+
+
+def learned(program, work, **plan):
+    """Return the clean runs of a program, and the simulation of each."""
+    clean = CleanRuns(Plan(within_ns=15 * NS_PER_S, **plan))
+    services = []
+    for sample in range(2):
+        services.append(service := program(clean, sample=sample))
+        work(service)
+        service.compare()
+        assert clean.learn(service.run)
+    clean.add(*(service.run for service in services))
+    return clean, services
+
+
+def crash(service):
+    service.strike(KILLED)
+    assert service.wait() is Step.KILL
+    assert service.exit(-9) is Step.START
+    service.start()
+
+
+# --- sources
+
+
+def ship(service, numbers=NUMBERS):
+    service.write("lines", *numbers)
+    assert service.wait() is Step.END
+
+
+@pytest.mark.parametrize(("has_setup", "first_wait_s"), [(False, 60), (True, 15)])
+def test_a_source_has_finished_when_it_is_idle_and_only_its_first_run_waits_long(has_setup, first_wait_s):
+    clean, services = learned(Service, ship, has_setup=has_setup)
+    assert [clean.problem(service.run) for service in services] == [None, None]
+    assert ([service.waited_s for service in services], clean.baseline.is_source) == ([first_wait_s, 2], True)
+
+
+def test_a_program_that_pauses_and_then_exits_is_no_source():
+    def work(service):
+        service.write("lines", *NUMBERS[:6])
+        service.now_ms += 50_000
+        assert service.run.next_step(service.now_ns) is Step.WAIT
+        service.write("lines", *NUMBERS[6:])
+        service.exit(0)
+
+    baseline = learned(Service, work)[0].baseline
+    assert (baseline.is_source, baseline.is_finite) == (False, True)
+
+
+def test_a_consumer_that_was_given_no_input_is_no_source_although_it_has_written():
+    service = Service(CleanRuns(Plan(within_ns=15 * NS_PER_S)), sample=0)
+    service.read(0, 0)
+    ship(service, ["started"])
+    assert "did not end" in service.clean.problem(service.run).what
+
+
+@pytest.mark.parametrize(
+    ("after_restart", "once", "result"),
+    [(NUMBERS[6:], True, "passed"), (NUMBERS[8:], False, ["lost"]), (NUMBERS[4:], True, ["twice"])],
+)
+def test_a_restarted_source_is_compared_with_its_clean_runs(after_restart, once, result):
+    service = Service(learned(Service, ship, once=once)[0], KILLED)
+    service.write("lines", *NUMBERS[:6])
+    crash(service)
+    ship(service, after_restart)
+    assert service.failures() == result
+
+
+# --- a feed command
+
+
+class Api(Service):
+    """A service that gets its input from the feed command, and numbers the records that it writes."""
+
+    sequence = 0
+
+    def feed_next(self):
+        if indexes := self.run.next_instalment:
+            self.run.kafka.fed(indexes, self.now_ns)
+
+    def store(self, index):
+        self.sequence += 1
+        self.write("events", f'{{"id": {NUMBERS[index]}, "sequence": {self.sequence}}}')
+
+    def accept(self, *, skip=()):
+        kafka = self.run.kafka
+        while kafka.is_offering:
+            if len(kafka.offers.accepted) not in skip:
+                self.store(len(kafka.offers.accepted))
+            kafka.accepted(self.now_ns)
+
+    def work(self, **how):
+        self.accept(**how)
+        while self.wait() is not Step.END:
+            self.feed_next()
+            self.accept(**how)
+
+
+def api(point, program=Api, **plan):
+    return program(learned(program, program.work, inputs=OFFERED, has_feed_command=True, **plan)[0], point)
+
+
+def test_an_accepted_record_must_not_be_lost():
+    service = api(KILLED)
+    service.accept(skip=[5])
+    crash(service)
+    service.work()
+    assert (service.failures(), list(map(str, service.run.kafka.findings.gone))) == (["lost"], ["input 6"])
+
+
+@pytest.mark.parametrize(("is_refused", "result"), [(True, "passed"), (False, ["twice"])])
+def test_only_a_record_that_was_offered_again_may_appear_twice(is_refused, result):
+    service = api(DROPPED, once=True)
+    service.strike(DROPPED)
+    service.store(0)
+    if is_refused:
+        service.run.kafka.offers.refuse("503")
+    service.work()
+    assert service.failures() == result
+
+
+def test_a_running_number_may_skip_one_for_an_offer_that_failed():
+    service = api(DROPPED)
+    service.strike(DROPPED)
+    service.sequence += 1
+    service.work()
+    assert service.failures() == "passed"
+
+
+def test_a_service_that_accepts_nothing_more_is_stuck_and_has_lost_nothing():
+    service = api(DROPPED)
+    service.strike(DROPPED)
+    service.run.kafka.offers.refuse("503")
+    assert (service.wait(), service.run.state, service.failures()) == (Step.END, State.STUCK, ["stuck"])
+
+
+def test_a_feed_command_that_never_succeeds_is_reported_with_its_output():
+    service = Api(CleanRuns(Plan(within_ns=NS_PER_S, inputs=OFFERED, has_feed_command=True)), sample=0)
+    service.run.kafka.offers.refuse("connection refused")
+    service.wait()
+    problem = service.clean.problem(service.run)
+    assert (problem.what.startswith("input 1 was not accepted"), "connection refused" in problem.why) == (True, True)
+
+
+class FedThroughKafka(Api):
+    """The billing service, whose feed command writes to the topic that it reads."""
+
+    def accept(self, *, skip=()):
+        kafka, begin = self.run.kafka, self.fed
+        while kafka.is_offering:
+            self.feed(NUMBERS[self.fed])
+            self.fed += 1
+            kafka.accepted(self.now_ns)
+        self.join(offset=begin)
+        self.bill(begin, skip=skip)
+
+
+def test_a_topic_is_the_input_if_the_feed_command_writes_it_and_the_program_reads_it():
+    service = api(DROPPED, FedThroughKafka, topics=["invoices", "orders"])
+    service.strike(DROPPED)
+    service.work(skip=[7])
+    service.compare()
+    service.clean.compare(service.run)
+    assert (service.clean.baseline.input_topics, service.clean.doubt) == ({"orders"}, "")
+    assert list(map(str, service.run.kafka.findings.gone)) == ["orders/0 offset 7"]
+
+
+# --- a destination
+
+
+class Sink(Service):
+    """Writes each batch of orders with BEGIN, one INSERT for each order, and COMMIT."""
+
+    done = 0
+
+    def __init__(self, clean, point=None, sample=None):
+        super().__init__(clean, run=clean.new_run(point and parse_point(point), sample))
+        self.join()
+        self.request()  # its login
+
+    def request(self):
+        destination = self.run.destination
+        self.now_ms += 1
+        request = destination.requested(self.now_ns)
+        return not destination.is_injecting and destination.replied(request, self.now_ns)
+
+    def batch(self, *, commits_first=False, commits=True):
+        self.read(self.done, self.fed, connection=f"process {len(self.starts_ns)}")
+        if commits_first:
+            self.commit(self.fed)
+        if all(self.request() for _ in range(self.fed - self.done + 2)):
+            if commits:
+                self.commit(self.fed)
+            self.done = self.fed
+
+    def work(self, until=Step.END, **how):
+        while True:
+            self.batch(**how)
+            if (step := self.wait()) is until:
+                return
+            assert step is Step.FEED
+            self.feed_next()
+
+
+def sink_runs(**how):
+    plan = {"inputs": ORDERS, "partitions": 1, "has_check": True, "has_destination": True}
+    return learned(Sink, lambda sink: sink.work(**how), **plan)[0]
+
+
+def test_each_request_of_the_write_of_one_record_gets_points():
+    points = destination_points(sink_runs().probe_requests, pause_ns=5 * NS_PER_S)
+    assert [str(point).removeprefix("Destination") for point in points] == [
+        "#1:before:kill_client=7s", "#2:before:kill_client=7s", "#3:before:kill_client=7s",
+        "#1:after:drop", "#2:after:drop", "#3:after:drop", "#1:before:CONNECTION_REFUSED=4s",
+    ]  # fmt: skip
+    assert [parse_point(str(point)) for point in points] == points
+
+
+def failed_at_held_write(*, commits_first=True):
+    sink = Sink(sink_runs(), "Destination#3:before:kill_client=1s")
+    sink.work(until=Step.KILL, commits_first=commits_first)
+    sink.run.destination.ended(sink.now_ns)
+    sink.run.check_failure = "rows are missing"
+    return Results().outcome(sink.run.point, evidence_of(sink.run, is_compared=True), sink.run, "")
+
+
+@pytest.mark.parametrize(("commits_first", "offsets"), [(True, [6, 7, 8, 9]), (False, [])])
+def test_a_failure_names_the_inputs_that_were_committed_while_their_write_was_held(commits_first, offsets):
+    outcome = failed_at_held_write(commits_first=commits_first)
+    assert [record.offset for record in failure_details.committed_in_outage(outcome.run)] == offsets
+    assert any("while their write was held" in line for line in failure_details.details(outcome)) is commits_first
+    assert [one.sender for one in failure_details.diagram(outcome) if "FAULT" in one.text] == ["destination"]
+
+
+def test_a_program_may_exit_once_at_a_fault_of_its_destination():
+    sink = Sink(sink_runs(), "Destination#1:after:drop")
+    sink.batch()
+    assert sink.wait() is Step.FEED
+    sink.feed_next()
+    sink.batch()
+    assert sink.exit(1) is Step.START
+    sink.start()
+    sink.join(offset=sink.done)
+    sink.work()
+    assert sink.failures() == "passed"
+
+
+def test_a_sink_that_never_commits_gets_time_to_reconnect():
+    sink = Sink(sink_runs(commits=False), "Destination#1:after:drop")
+    while not sink.run.destination.struck:
+        sink.batch(commits=False)
+        assert sink.wait() is Step.FEED
+        sink.feed_next()
+    sink.read(sink.done, 12)
+    assert (sink.wait(), sink.waited_s >= 14) == (Step.END, True)
+
+
+def test_a_program_that_bypasses_the_proxy_is_not_judged():
+    clean = clean_runs(has_destination=True)
+    service = Service(clean, sample=0)
+    service.join()
+    service.work()
+    assert "sent nothing to the proxy" in clean.problem(service.run).what
