@@ -50,6 +50,15 @@ def _commit_follows_rejection(point: Point, strike: LogEntry, history: ProgramHi
     return strike.client_id if is_rejected and ends and ends[0].commits else None
 
 
+def _sequence_stays_out_of_order(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+    if point.request != "Produce" or not point.error or strike.transactional_id:
+        return None
+    answered = [batch for batch in history.writes.batches if batch.answered_ns > strike.t_ns + HANG_NS]
+    if answered and answered[-1].error == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER:
+        return answered[-1].client_id
+    return None
+
+
 def _broker_dies_in_transaction(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
     return strike.client_id if point.kills_broker and strike.transactional_id else None
 
@@ -122,6 +131,12 @@ KNOWN_BUGS: Final = (
         "aiokafka commits a transaction although one of its records was rejected; awaiting the result of each send() "
         "inside the transaction avoids it",
         _commit_follows_rejection, is_proved_by_requests=True,
+    ),
+    KnownBug(
+        "aiokafka", ((0, 14), (0, 15)), "stuck",
+        "an idempotent producer of aiokafka skips the sequence numbers of a rejected batch, so every later write to "
+        "that partition fails with OutOfOrderSequenceNumber; create a new producer after a failed send",
+        _sequence_stays_out_of_order, is_proved_by_requests=True,
     ),
     KnownBug(
         "aiokafka", ((0, 14), (0, 14)), "crashed",

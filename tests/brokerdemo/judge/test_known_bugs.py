@@ -66,6 +66,18 @@ def test_aiokafka_is_recognised_by_its_requests(clients, is_aiokafka, commits):
     assert bool(known_bug(clients.history, ["lost"], "")) is (is_aiokafka and commits)
 
 
+@pytest.mark.parametrize(("later_ms", "error", "is_known"), [(5000, 45, True), (100, 45, False), (5000, 0, False)])
+def test_aiokafka_is_blamed_only_while_the_program_keeps_meeting_a_gap_in_the_sequence(
+    clients, later_ms, error, is_known
+):
+    as_aiokafka(clients)
+    clients.strike("Produce:before:MESSAGE_TOO_LARGE")
+    clients.write("invoices", "a", error=MESSAGE_TOO_LARGE)
+    clients.now_ms += later_ms
+    clients.write("invoices", "a", error=error)
+    assert ("OutOfOrderSequenceNumber" in known_bug(clients.history, ["stuck"], "")) is is_known
+
+
 @pytest.mark.parametrize(
     ("software", "setting", "spelling"),
     [
