@@ -6,6 +6,9 @@
 A program with a bug is explored until its first failure. The reported fault point is then rerun `--repeat` times, and
 must fail each time. A healthy program is explored completely.
 
+The row `examples/postgres` explores the PostgreSQL example, and then `billing.py` without its bug. It is right if both
+pass, and the first takes at most 1.5 times as long as the second. It is skipped if PostgreSQL is not installed.
+
 With `--against`, a few of the programs are explored by that commit and by this checkout in turn.
 """
 
@@ -17,10 +20,12 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from statistics import median
 from typing import Any, NamedTuple
+
+from bench import postgres
 
 ROOT = Path(__file__).resolve().parent.parent
 ORDERS = ("--topic", "orders:2", "--topic", "invoices:2", "--feed", "12")
@@ -84,6 +89,9 @@ TIMED: tuple[tuple[Program, *tuple[str, ...]], ...] = (
     (Program("programs.ledger", "healthy"), "--jobs", "8"),
 )
 """The explorations that `--against` compares, with their options. The ledger has a `--check`."""
+POSTGRES = "examples/postgres"
+POSTGRES_RATIO_MAX = 1.5
+"""A setup, a check and a destination may make an exploration this much slower than one from topic to topic."""
 
 
 def explore(program: Program, *more: str, checkout: Path = ROOT) -> dict[str, Any]:
@@ -96,10 +104,15 @@ def explore(program: Program, *more: str, checkout: Path = ROOT) -> dict[str, An
             *OPTIONS.get(program.module, (*ORDERS, "--feed-from", str(feed), "-K", ":")),
             *["--once"] * program.once,
         ]
+        return explore_command(command, [*options, *more], checkout)
+
+
+def explore_command(command: str, options: Sequence[str], checkout: Path = ROOT, **variables: str) -> dict[str, Any]:
+    with tempfile.TemporaryDirectory() as home:
         start_s = time.monotonic()
         done = subprocess.run(
-            [sys.executable, "-m", "brokerdemo", "explore", command, *options, *more, "--json"],
-            cwd=checkout, env={**os.environ, "BROKERDEMO_HOME": directory}, capture_output=True, text=True, check=False,
+            [sys.executable, "-m", "brokerdemo", "explore", command, *options, "--json"], cwd=checkout,
+            env={**os.environ, **variables, "BROKERDEMO_HOME": home}, capture_output=True, text=True, check=False,
         )  # fmt: skip
     seconds = round(time.monotonic() - start_s, 1)
     return {
@@ -125,6 +138,44 @@ def measure(program: Program, repeat: int) -> dict[str, Any]:
         "seconds": result["seconds"],
         "text": result["text"],
     }
+
+
+def measure_postgres(binaries: Path) -> dict[str, Any]:
+    """Explore the PostgreSQL example and the corrected `billing.py` completely, and compare their durations."""
+    python = shlex.quote(sys.executable)
+    with postgres.server(binaries) as (address, variables):
+        command = f"{python} examples/explore/postgres/archive.py {{bootstrap}} {{destination}} $BROKERDEMO_RUN"
+        sink = explore_command(command, postgres.example_options(address), ROOT, **variables)
+    with tempfile.TemporaryDirectory() as directory:
+        source = (ROOT / "examples/explore/billing.py").read_text()
+        fixed = Path(directory, "billing.py")
+        fixed.write_text(source.replace("commit()\n        producer.flush()", "producer.flush()\n        commit()"))
+        billing = explore_command(f"{python} {shlex.quote(str(fixed))} {{bootstrap}}", ORDERS)
+    ratio = round(sink["seconds"] / billing["seconds"], 2)
+    return {
+        "program": POSTGRES,
+        "has_bug": False,
+        "is_right": sink["exit_code"] == billing["exit_code"] == 0 and ratio <= POSTGRES_RATIO_MAX,
+        "found_at": None,
+        "failed_again": [],
+        "points": len(sink["points"]),
+        "seconds": sink["seconds"],
+        "billing_seconds": billing["seconds"],
+        "ratio": ratio,
+        "text": sink["text"] + billing["text"],
+    }
+
+
+def measure_all(words: Sequence[str], repeat: int) -> Iterator[dict[str, Any]]:
+    """Yield the row of each program that has one of these words in its name."""
+    for program in CORPUS:
+        if any(word in str(program) for word in words):
+            yield measure(program, repeat)
+    if any(word in POSTGRES for word in words):
+        if binaries := postgres.programs():
+            yield measure_postgres(binaries)
+        else:
+            print(f"{POSTGRES} is skipped: {postgres.MISSING}", file=sys.stderr)
 
 
 def compare_with(commit: str) -> None:
@@ -154,6 +205,10 @@ def summary(rows: Sequence[dict[str, Any]]) -> str:
         passed, points = (sum(row[field] for row in healthy) for field in ("is_right", "points"))
         seconds = median(row["seconds"] for row in healthy)
         lines.append(f"healthy programs passed: {passed} of {len(healthy)}, {points} points, median {seconds:.0f} s")
+    for row in rows:
+        if row["program"] == POSTGRES:
+            times = f"{row['seconds']:.0f} s, billing.py without its bug {row['billing_seconds']:.0f} s"
+            lines.append(f"PostgreSQL example: {times}, ratio {row['ratio']:.2f} (at most {POSTGRES_RATIO_MAX})")
     return "\n".join(lines)
 
 
@@ -168,13 +223,12 @@ def main(argv: list[str] | None = None) -> int:
         compare_with(options.against)
         return 0
     rows = []
-    for program in CORPUS:
-        if any(word in str(program) for word in options.only or [""]):
-            rows.append(row := measure(program, options.repeat))
-            outcome = row["found_at"] or f"{row['points']} points"
-            print(f"{program!s:<48}{row['seconds']:>6.1f} s  {outcome}", file=sys.stderr)
-            if not row["is_right"]:
-                print(f"WRONG (failed again: {row['failed_again']})\n{row['text']}", file=sys.stderr)
+    for row in measure_all(options.only or [""], options.repeat):
+        rows.append(row)
+        outcome = row["found_at"] or f"{row['points']} points"
+        print(f"{row['program']:<48}{row['seconds']:>6.1f} s  {outcome}", file=sys.stderr)
+        if not row["is_right"]:
+            print(f"WRONG (failed again: {row['failed_again']})\n{row['text']}", file=sys.stderr)
     print(json.dumps({"schema": "brokerdemo.bench.explore/1", "programs": rows}) if options.json else summary(rows))
     return 0 if all(row["is_right"] for row in rows) else 1
 

@@ -7,21 +7,28 @@ These modules do no I/O:
     run_states.py          the states of a run, and the table of its transitions
     run.py                 the state machine of one run
     kafka_observations.py  what the Kafka requests show about a run; `zookeeper/` has the same for ZooKeeper
+    destination.py         the points at a destination, and what the requests to it show about a run
+    offers.py              which records the feed command has delivered
     process_faults.py      the faults that take several steps, such as a second instance
     open_transactions.py   when to abort the transactions of a killed program
     evidence.py            what a finished run has shown, for the judge
     clean_runs.py          what the clean runs have shown: the baseline, and the expected records
     confirmation.py        when a point is run again
     outcomes.py            the status of each point, and the verdict on all points
+    description.py         what is kept of a finished point, with `failure_details.py`
+    progress.py            the estimate of the time that is left
 
 These modules run the program:
 
     exploration.py         tries the points in parallel
     controls.py            makes the clean runs, and the control experiments that test them
     runner_pool.py         starts clusters, and decides how many runs are active at once
-    execution.py           carries out the steps of one run, with `working_directory.py`
+    execution.py           carries out the steps of one run, with `working_directory.py` and `run_variables.py`
     kafka_driver.py        carries out the steps that concern the cluster, with `odd_input.py`
-    report.py              formats the result as text, JSON, JUnit XML and HTML, with `failure_details.py`
+    feed_command.py        delivers the input through the user's command, with `feed_proxy.py`
+    destination_proxy.py   carries out the faults of a destination
+    saved_progress.py      saves the finished points for `--resume`
+    report.py              formats the result as text, JSON, JUnit XML and HTML
 """
 
 from coordination.moved_modules import keep_importable
