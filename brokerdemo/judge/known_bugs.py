@@ -32,8 +32,30 @@ class KnownBug(NamedTuple):
 
 def _offsets_are_never_fetched_again(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
     has_moved = point.request == "OffsetFetch" and point.error in ("NOT_COORDINATOR", "COORDINATOR_NOT_AVAILABLE")
-    is_silent = not history.sent("OffsetFetch", strike.t_ns) and not history.sent("Fetch", strike.t_ns)
-    return strike.client_id if has_moved and is_silent else None
+    if not has_moved:
+        return None
+    others = _topics_of_other_consumers(strike, history)
+    for entry in [*history.sent("OffsetFetch", strike.t_ns), *history.sent("Fetch", strike.t_ns)]:
+        topics = {result.topic for result in (*entry.positions, *entry.fetched)}
+        if not topics or not topics <= others:
+            return None
+    return strike.client_id
+
+
+def _topics_of_other_consumers(strike: LogEntry, history: ProgramHistory) -> set[str]:
+    """Return the topics that a program, such as a join, reads with other consumers than the one that met the fault."""
+    earlier = [entry for entry in history.requests if entry.t_ns < strike.t_ns]
+    own_groups = {entry.group for entry in earlier if entry.request[:2] == strike.request[:2]} - {""}
+    if not own_groups:
+        return set()
+    topics = {result.topic for entry in earlier for result in entry.fetched}
+    own_topics = set()
+    for group in history.reads.groups.values():
+        read = {topic for topic, _ in group.cursors}
+        topics |= read
+        if group.name in own_groups:
+            own_topics |= read
+    return topics - own_topics
 
 
 def _sequence_is_reused_after_abort(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:

@@ -50,6 +50,17 @@ def test_a_known_bug_needs_its_symptom_and_its_requests(clients, api):
     assert not known_bug(clients.history, ["stuck"], "")
 
 
+@pytest.mark.parametrize(("topic", "is_known"), [("customers", True), ("orders", False)])
+def test_the_fetches_of_another_consumer_do_not_hide_a_known_bug(clients, topic, is_known):
+    clients.software = "librdkafka 2.16.0"
+    clients.ask("Fetch", connection="table", fetched=[{"topic": "customers", "partition": 0, "offset": 0}])
+    clients.step("join")
+    clients.strike("OffsetFetch:before:NOT_COORDINATOR")
+    clients.now_ms += 1
+    clients.ask("Fetch", connection="table", fetched=[{"topic": topic, "partition": 0, "offset": 0}])
+    assert bool(known_bug(clients.history, ["stuck"], "")) is is_known
+
+
 def test_a_hang_of_confluent_kafka_python_is_no_bug_of_kafka_python(clients):
     clients.software = "confluent-kafka-python 3.0.0-rdkafka-3.0.0"
     clients.strike("EndTxn:after:kill_broker", transactional_id="billing")
