@@ -13,7 +13,7 @@ def evidence_of(run: Run, *, is_compared: bool) -> Evidence:
     """Return what a run with a fault has shown. `is_compared` is false if an output topic is not judged."""
     findings, has_failed = run.kafka.findings, run.is_stuck or run.gave_up
     is_incomplete = not findings.is_complete and any(one.missing for one in findings.differences)
-    is_finished = not has_failed and not is_incomplete
+    is_finished = not has_failed and not is_incomplete and not run.needed_restart
     changed = sum(len(one.changed) for one in findings.differences) + len(surplus(run)) + len(run.wrong_znodes)
     return Evidence(
         is_triggered=run.is_triggered and not run.fault.skipped,

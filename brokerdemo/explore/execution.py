@@ -20,6 +20,7 @@ from brokerdemo.explore.destination_proxy import DestinationProxy
 from brokerdemo.explore.evidence import has_wrong_records
 from brokerdemo.explore.feed_command import FeedCommand
 from brokerdemo.explore.kafka_driver import KafkaDriver
+from brokerdemo.explore.kafka_observations import QUIET_NS
 from brokerdemo.explore.open_transactions import left_open
 from brokerdemo.explore.plan import FIRST, Plan
 from brokerdemo.explore.run import Run
@@ -375,7 +376,22 @@ class Execution:
             self._kafka.read_requests()
             if not is_right:
                 await self._compare()
+        if run.may_have_stalled:
+            await self._restart_for_missing_records()
         await self._abort(kafka.open_transactions)  # they would block a check that reads committed records
+
+    async def _restart_for_missing_records(self) -> None:
+        run = self._run
+        await self._evict()
+        self._note("started again, to see whether the missing records are lost")
+        await self._first.start()
+        deadline_ns = time.monotonic_ns() + run.kafka.pause_ns_max
+        while run.may_have_stalled and self._first.runs() and time.monotonic_ns() < deadline_ns:
+            await trio.sleep(QUIET_NS / NS_PER_S)
+            await self._compare()
+        await self._instances.stop(STOP_WITHIN_S)
+        await self._compare()
+        run.needed_restart = not run.may_have_stalled
 
     async def _stop(self, *, is_graceful: bool) -> None:
         run = self._run

@@ -153,6 +153,8 @@ def _crash(run: Run) -> str:
 def _hang(run: Run) -> str:
     if run.timeout:
         return f"{run.timeout.what} after {run.timeout.waited_ns / NS_PER_S:.0f} s; --within allows more time"
+    if run.needed_restart:
+        return "it fell idle, and wrote the missing records only after another start"
     if run.state is State.EXITED:
         return "it ended with work left"
     return "it fell idle with work left; --within allows more time"

@@ -172,6 +172,11 @@ class KafkaObservations:
         return self.baseline.input_topics | ({topic for topic, _ in self.history.fed_ends} & self._fetched_topics)
 
     @property
+    def ends_when_idle(self) -> bool:
+        """True if no commit shows that the program has done its work, because it has no input topic."""
+        return self.baseline.is_source or (self.plan.has_feed_command and not self.input_topics)
+
+    @property
     def inputs(self) -> Sequence[TopicRecord]:
         """The input records, with the partitions and offsets that they have in this run."""
         if self.plan.has_feed_command and self.input_topics:
@@ -469,8 +474,7 @@ class KafkaObservations:
         self.compared_ns = now_ns
         self.findings = Judge(self.history, references=references).findings(self.logs, now_ns)
         # A program that never commits has no other way to claim that it is done than to exit or fall idle.
-        ends_when_idle = self.baseline.is_source or (self.plan.has_feed_command and not self.input_topics)
-        must_commit = self.baseline.commits and not ends_when_idle
+        must_commit = self.baseline.commits and not self.ends_when_idle
         self.findings.is_complete = self.is_all_committed or not (has_failed or must_commit)
         differences = self.findings.differences
         if self.point and self.point.request == INPUT:

@@ -83,6 +83,8 @@ class Run:
     timeout: Timeout | None = None
     is_signalled: bool = False
     """True from our SIGKILL or SIGTERM at a Kafka request until the exit of instance 1."""
+    needed_restart: bool = False
+    """True if records were missing when the program had fallen idle, and it wrote them after one more start."""
     check_failure: str = ""
     last_output: str = ""
     """The lines of the program's output that best explain its last crash, or else its state at the end of the run."""
@@ -382,6 +384,17 @@ class Run:
     def is_complete(self) -> bool:
         """True if the fault, if any, was triggered, and the latest comparisons found everything of the clean runs."""
         return (self.point is None or self.is_triggered) and self.kafka.has_outputs and not self.wrong_znodes
+
+    @property
+    def may_have_stalled(self) -> bool:
+        """True if only a restart can show whether missing records are lost, or wait in a file or a table.
+
+        A program without an input topic commits nothing that we can see, so a stalled one looks as if it had finished.
+        """
+        if self.point is None or self.state is not State.FINISHED or not self.kafka.ends_when_idle:
+            return False
+        is_missing = any(difference.missing for difference in self.kafka.findings.differences)
+        return is_missing and len(self.instances[FIRST].starts_ns) == 1
 
     @property
     def wrong_znodes(self) -> list[str]:

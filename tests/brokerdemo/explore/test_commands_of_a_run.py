@@ -3,6 +3,7 @@
 import re
 from collections import defaultdict
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from itertools import count
 from types import SimpleNamespace
 
@@ -14,13 +15,15 @@ from brokerdemo.errors import Code, cause
 from brokerdemo.explore import execution
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.controls import Controls
+from brokerdemo.explore.destination import parse_point
+from brokerdemo.explore.evidence import evidence_of
 from brokerdemo.explore.execution import Execution, SetupError, Subject
 from brokerdemo.explore.plan import Plan
 from brokerdemo.explore.zookeeper.server import Server
 from brokerdemo.harness.feed import Feed
 from tests.brokerdemo.explore.test_execution import ScriptedKafka
-from tests.brokerdemo.explore.test_run import Service, healthy
-from tests.brokerdemo.explore.test_shapes import OFFERED
+from tests.brokerdemo.explore.test_run import REJECTED, Service, healthy
+from tests.brokerdemo.explore.test_shapes import NUMBERS, OFFERED, learned, ship
 
 
 class KafkaForCommands(ScriptedKafka):
@@ -97,6 +100,30 @@ async def test_a_command_that_cannot_do_its_work_is_an_error(execute, monkeypatc
     with pytest.raises(ExceptionGroup) as raised:
         await execute("sleep 600", **options)
     assert (cause(raised.value).code, text in str(cause(raised.value))) == (code, True)
+
+
+@pytest.mark.parametrize(("has_kept_them", "failures"), [(True, ["stuck"]), (False, ["lost"])])
+async def test_a_restart_shows_whether_an_idle_source_has_lost_its_missing_records(tmp_path, has_kept_them, failures):
+    clean, _ = learned(Service, ship, has_setup=True)
+    clean.plan = replace(clean.plan, within_ns=NS_PER_S // 2)
+    run = clean.new_run(parse_point(REJECTED))
+    run.directory = tmp_path
+    (tmp_path / "work").mkdir()
+
+    class Kafka(ScriptedKafka):
+        async def read_records(self):
+            if has_kept_them and "started again" in run.notes[-1][1] and len(self.segments["lines"]) == 1:
+                self.write("lines", *NUMBERS[6:])
+            await super().read_records()
+
+    kafka, subject = Kafka(run), Subject(command="sleep 600", plan=clean.plan)
+    run.note("begins", 0)
+    kafka.write("lines", *NUMBERS[:6])
+    kafka.strike(REJECTED)
+    async with trio.open_nursery() as nursery:
+        await Execution(run, clean.references, subject, kafka, Server(), trio.CapacityLimiter(1), nursery).execute()
+        nursery.cancel_scope.cancel()
+    assert evidence_of(run, is_compared=True).failures == failures
 
 
 class PoolWithDatabase:
