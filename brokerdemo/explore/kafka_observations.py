@@ -127,9 +127,11 @@ class KafkaObservations:
             is_periodic = last_ns > now_ns - self.linger_ns
             if self._seemed_finished_ns and not is_periodic:
                 self.output_delay_ns = max(self.output_delay_ns, last_ns - self._seemed_finished_ns)
+        read_back = frozenset(self._fetched_topics & {topic for topic, _ in self.history.writes.partitions})
         return replace(
             self.observed, commits=bool(self.history.reads.committed_topics),
             commits_everything=self.is_all_committed, late_write_ns=self._late_write_ns, input_topics=self.input_topics,
+            followed_topics=read_back - self._unread_topics,
         )  # fmt: skip
 
     # --- progress
@@ -413,22 +415,24 @@ class KafkaObservations:
         return has_settled and max(history.reads.committed_ns, history.struck_ns) > self._feeds_ns[-1]
 
     def _has_finished_without_input_topic(self, now_ns: int) -> bool:
+        if self.baseline.followed_topics & self._unread_topics:
+            return False
         idle_ns, quiet_ns = self.idle_ns(now_ns), RETRY_NS + self.settling_ns
         if self.history.progress_ns < self._started_ns:
             quiet_ns += with_margin(self.baseline.startup_ns)  # after a restart, it may have nothing left to write
-        if self.has_outputs and self._has_read_own_records and idle_ns > quiet_ns:
+        if self.has_outputs and idle_ns > quiet_ns:
             return True
         return idle_ns > self.pause_ns_max - QUIET_NS
 
     @property
-    def _has_read_own_records(self) -> bool:
-        """True if the program has fetched all that it has written to the topics that it consumes."""
-        topics, positions = self._fetched_topics, self.history.positions
+    def _unread_topics(self) -> set[str]:
+        """The topics to which the program has written a record that it has not fetched."""
+        topics = set()
         for batch in self.history.writes.batches:
-            is_due = batch.is_delivered and batch.partition[0] in topics
-            if is_due and positions.get(batch.partition, 0) < batch.offset + batch.records:
-                return False
-        return True
+            position = self.history.positions.get(batch.partition, 0)
+            if batch.is_delivered and position < batch.offset + batch.records:
+                topics.add(batch.partition[0])
+        return topics
 
     def _has_finished_after_commit(self, now_ns: int) -> bool:
         if self._is_long_after_commit(now_ns):

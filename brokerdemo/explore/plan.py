@@ -87,6 +87,8 @@ class Baseline:
     """True if the feed command does not succeed before the program has started."""
     input_topics: frozenset[str] = frozenset()
     """The topics through which the program gets its input."""
+    followed_topics: frozenset[str] = frozenset()
+    """The topics that the program writes, and reads to their end, as a queue for its own workers."""
     exiting: frozenset[str] = frozenset()
     """The instances that exit when they have done their work."""
     runs_alone: str = ""

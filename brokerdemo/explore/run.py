@@ -417,6 +417,7 @@ class Run:
             is_source=known.is_source or is_source,
             feed_needs_program=known.feed_needs_program or observed.feed_needs_program,
             input_topics=known.input_topics | observed.input_topics,
+            followed_topics=known.followed_topics | observed.followed_topics,
             exiting=known.exiting | {name for name, instance in self.instances.items() if instance.has_finished},
             commits=observed.commits,
             commits_each_instalment=known.commits_each_instalment and observed.commits_each_instalment,

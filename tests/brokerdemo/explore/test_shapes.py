@@ -160,6 +160,26 @@ def test_a_feed_command_that_never_succeeds_is_reported_with_its_output():
     assert (problem.what.startswith("input 1 was not accepted"), "connection refused" in problem.why) == (True, True)
 
 
+class ApiWithWorker(Api):
+    """A service that queues each input in a topic for its own consumer."""
+
+    is_consuming = True
+
+    def store(self, index):
+        self.write("orders", NUMBERS[index])
+        if self.is_consuming:
+            self.read(index, index + 1)
+
+
+@pytest.mark.parametrize(("is_consuming", "result"), [(True, "passed"), (False, ["stuck"])])
+def test_a_service_has_not_finished_before_it_has_read_its_own_queue(is_consuming, result):
+    service = api(DROPPED, ApiWithWorker, has_check=True)
+    service.strike(DROPPED)
+    service.is_consuming = is_consuming
+    service.work()
+    assert service.failures() == result
+
+
 class FedThroughKafka(Api):
     """The billing service, whose feed command writes to the topic that it reads."""
 
