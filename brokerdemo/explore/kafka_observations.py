@@ -302,10 +302,11 @@ class KafkaObservations:
     def _has_fallen_idle(self, now_ns: int, quiet_ns: int) -> bool:
         """Return whether a program without an input topic has worked on the latest input, and then been quiet.
 
-        If it shows no reaction, as a filter may, it gets as much time as a stuck program.
+        It gets as much time as a stuck program if it shows no reaction, as a filter may, or if it may yet begin to read
+        a topic that the feed command has written.
         """
         history, idle_ns = self.history, self.idle_ns(now_ns)
-        may_read_topic = bool(history.fed_ends) and self.point is None
+        may_read_topic = self.plan.has_feed_command and bool(history.fed_ends) and self.point is None
         if history.progress_ns > max(self._feeds_ns, default=0) and not may_read_topic:
             return idle_ns > quiet_ns
         has_started = bool(history.requests or self.observed.startup_ns)

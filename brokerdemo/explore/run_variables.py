@@ -1,7 +1,6 @@
 """The name and the ports that let a run keep its state apart from that of other runs, such as in one database."""
 
 import os
-import random
 import secrets
 from itertools import count
 
@@ -15,7 +14,7 @@ PORTS = range(20_000, 32_768)
 NAME_BYTES = 6
 """Twelve hexadecimal digits, which the judge recognises as a random id if they appear in a record."""
 
-_positions = count(random.randrange(len(PORTS)))
+_positions = count(secrets.randbelow(len(PORTS)))
 
 
 def free_port() -> int:
