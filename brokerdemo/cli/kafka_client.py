@@ -1,5 +1,6 @@
 """Shared code for commands that act as Kafka clients: connecting to brokers, error conversion and Ctrl-C handling."""
 
+import os
 import re
 import shlex
 import signal
@@ -18,6 +19,7 @@ from brokerdemo.client.security_settings import Login
 from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError, Code, cause
 from brokerdemo.external.commands import parse_bootstrap
+from brokerdemo.kafka.client_ids import FEED_BOOTSTRAP_VARIABLE
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.znodes import check_topic_name
 from coordination.connect_string import host_and_port
@@ -86,6 +88,8 @@ def find(bootstrap: str, config_path: str = "") -> Access:
             return Access(_parse(",".join(one if ":" in one else f"{one}:{KAFKA_PORT}" for one in servers)), login)
         except ClusterError as error:
             raise config.error(error.what.replace("--bootstrap", key, 1), key) from None
+    if feed_proxy := os.environ.get(FEED_BOOTSTRAP_VARIABLE):
+        return Access(_parse(feed_proxy), login)
     status: Status = opt.client().call("status")
     access = Access(_local_addresses(status, secure=login.tls is not None or bool(login.mechanism)), login)
     if config_path:

@@ -23,6 +23,7 @@ from brokerdemo.harness.request_log_reader import RequestLogs
 from brokerdemo.harness.selected_request import RequestFault
 from brokerdemo.harness.waiting import NotRecovered
 from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.kafka.client_ids import FEED_BOOTSTRAP_VARIABLE
 from brokerdemo.kafka.request_faults import INPUT, Action, Rule
 
 CLUSTER_WITHIN = "60s"
@@ -96,7 +97,10 @@ class KafkaDriver:
         """Return the bootstrap address and the variables of the feed command, whose proxy has neither TLS nor SASL."""
         bootstrap = start_feed_proxy(parse_bootstrap(self._cluster.bootstrap), nursery)
         environment = {name: value for name, value in self.access()[1].items() if not name.startswith("KAFKA_")}
-        return bootstrap, environment | {"SPRING_KAFKA_BOOTSTRAP_SERVERS": bootstrap}
+        return bootstrap, environment | {
+            "SPRING_KAFKA_BOOTSTRAP_SERVERS": bootstrap,
+            FEED_BOOTSTRAP_VARIABLE: bootstrap,
+        }
 
     def read_requests(self) -> None:
         self._logs.read()

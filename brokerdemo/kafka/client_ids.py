@@ -4,6 +4,8 @@ import re
 from typing import Final
 
 ADMIN_CLIENT_ID: Final = "brokerdemo-admin"
+FEED_BOOTSTRAP_VARIABLE: Final = "BROKERDEMO_FEED_BOOTSTRAP"
+"""Set by `explore` for its feed command, so that `brokerdemo produce` uses the proxy that makes it an own client."""
 _INTERNAL = re.compile(rf"prober|{ADMIN_CLIENT_ID}|broker-\d+(-fetcher)?")
 
 

@@ -139,7 +139,8 @@ producer.flush()
 """
 
 
-def test_faults_miss_the_requests_of_the_setup_and_of_the_feed_command():
+@pytest.mark.parametrize("produce", ["produce.py", "-m brokerdemo produce"])
+def test_faults_miss_the_requests_of_the_setup_and_of_the_feed_command(produce):
     Path("produce.py").write_text(PRODUCE)
     options = [
         "--topic",
@@ -151,7 +152,7 @@ def test_faults_miss_the_requests_of_the_setup_and_of_the_feed_command():
         "--setup",
         f"{PYTHON} produce.py prices",
     ]
-    options += ["--feed-command", f"{PYTHON} produce.py orders", "--jobs", "1"]
+    options += ["--feed-command", f"{PYTHON} {produce} orders", "--jobs", "1"]
     options += ["--at", "Produce:before:kill_client=2s", "--at", "Produce#1:after:drop@orders"]
     code, result, text = explore(BILLING, "{bootstrap}", *options)
     crash, at_feed = result["points"]
