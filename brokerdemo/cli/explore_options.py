@@ -32,6 +32,7 @@ JOBS_PER_CORE, JOBS_MAX = 4, 12
 """The most runs at once. Each has a cluster, whose CPU time and memory the clean runs do not measure."""
 RECORDS_DEFAULT, RECORDS_MAX = 12, 10_000
 INSTANCES_MAX = 16
+NOT_SAVED = "(not saved)"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,12 +89,17 @@ def new_exploration(options: Options, origin: Path | None = None) -> Exploration
 def resumed_exploration(given: Options, folder: str) -> tuple[Exploration, Options]:
     """Return the exploration that is saved in a folder, and its options. Raises ClusterError (usage).
 
-    `given` has either no command and no options, or the same ones as before. Only `--jobs` may change.
+    `given` has either no command and no options, or the same ones as before. Only `--jobs` may change, and the
+    credentials of `--sasl`, which are not saved, must be given again.
     """
     directory = Path(folder).absolute()
     saved = saved_progress.load(directory)
     defaults, do = asdict(Options()), f"brokerdemo explore --resume {shlex.quote(folder)}"
     options = Options(**{name: saved.options.get(name, default) for name, default in defaults.items()})
+    if options.sasl:
+        if not given.sasl:
+            raise ClusterError(Code.USAGE, "--resume: --sasl is missing", "passwords are not saved", f"{do} --sasl ...")
+        options = replace(options, sasl=given.sasl)
     for name, value in asdict(given).items():
         is_given = given.command or value != defaults[name]
         if is_given and name != "jobs" and value != getattr(options, name):
@@ -110,6 +116,8 @@ def resumed_exploration(given: Options, folder: str) -> tuple[Exploration, Optio
 
 
 def save_progress(exploration: Exploration, options: Options) -> None:
+    if options.sasl:
+        options = replace(options, sasl=NOT_SAVED)
     SavedProgress(
         options=asdict(options), origin=exploration.subject.origin, input_digest=_input_digest(exploration),
         points=exploration.points, outcomes=exploration.outcomes,

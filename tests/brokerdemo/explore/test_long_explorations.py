@@ -95,6 +95,15 @@ def test_an_exploration_is_not_resumed_if_something_has_changed(interrupted, giv
         resumed_exploration(given, str(interrupted.directory))
 
 
+def test_the_password_of_sasl_is_not_saved(interrupted):
+    save_progress(interrupted, replace(OPTIONS, sasl="ada:sesame"))
+    assert "sesame" not in (interrupted.directory / "progress.json").read_text()
+    with pytest.raises(ClusterError, match="--sasl is missing"):
+        resumed_exploration(Options(), str(interrupted.directory))
+    resumed, _ = resumed_exploration(Options(sasl="ada:sesame"), str(interrupted.directory))
+    assert resumed.cluster.sasl == "ada:sesame"
+
+
 @pytest.mark.parametrize("folder", [".", "missing", "orders.txt"])
 def test_only_the_folder_of_an_exploration_can_be_resumed(folder):
     with pytest.raises(ClusterError, match="is not the folder of an exploration"):

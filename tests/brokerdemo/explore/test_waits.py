@@ -175,7 +175,7 @@ def test_a_clean_run_shows_the_baseline_of_the_program(events, baseline):
     learned = service.run.learned(Baseline())
     for name in Baseline.__slots__:
         found = getattr(learned, name)
-        expected = baseline.get(name, getattr(Baseline(), name))
+        expected = baseline.get(name, getattr(Baseline(input_topics=frozenset({"orders"})), name))
         assert found / NS_PER_MS == pytest.approx(expected, abs=20) if name.endswith("_ns") else found == expected
 
 
@@ -192,7 +192,7 @@ def test_what_one_clean_run_has_shown_is_not_forgotten():
     known = Baseline(runs_alone="a port", commits_each_instalment=False, commits_everything=False)
     service = after("feed write commit")
     service.wait()
-    assert replace(service.run.learned(known), startup_ns=0) == known
+    assert replace(service.run.learned(known), startup_ns=0, input_topics=frozenset()) == known
 
 
 @pytest.mark.parametrize(
