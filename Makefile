@@ -56,9 +56,19 @@ examples: $(PRODUCT)  ## run the tests of docs/other-languages.md (needs Maven w
 	cd examples/go && go mod tidy && $(RUN_EXAMPLE) go test -count=1 -p 1 ./...
 	cd examples/node && npm install --no-package-lock --no-audit --no-fund && $(RUN_EXAMPLE) node --test --test-concurrency=1
 
-bench: $(STAMP)  ## measure the README's figures, and compare with Apache's servers if Java and Maven are installed
+bench: $(STAMP)  ## measure docs/performance.md, and compare with Apache's servers if Java and Maven are installed
 	@$(COMPILE)
 	$(BIN)/python -m bench
+	$(BIN)/python -m bench.rebalance --runs 2
+	$(BIN)/python -m bench.commands_in_tests
+	$(BIN)/python -m bench.idle
+	$(BIN)/python -m bench.flush
+	$(BIN)/python -m bench.cluster_scale --svg docs/cluster-scale.svg
+	$(BIN)/python -m bench.many_partitions --runs 2
+	$(BIN)/python -m bench.ensemble --quick
+	$(BIN)/python -m bench.ensemble_members
+	$(BIN)/python -m bench.scale --svg docs/scale.svg
+	$(BIN)/python -m bench.storage
 
 reference: $(STAMP)  ## regenerate docs/reference.md and the generated tables of other pages
 	$(BIN)/python -m docs.reference
