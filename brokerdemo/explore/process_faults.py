@@ -107,6 +107,9 @@ class ProcessFault:
         elif point.action is Action.KILL_CLIENT:
             yield from self._wait(point.duration_ms * NS_PER_MS, since_ns=struck_ns)
             yield Step.KILL
+            if kafka.plan.instances > 1:  # no exit has followed, because the request was another instance's
+                self.skipped = "instance 1 had finished before the request"
+                yield Step.RELEASE
         elif point.action is Action.STOP_CLIENT:
             yield from self._stop()
         elif is_rejected_for_good and kafka.baseline.pause_ns > RARE_COMMIT_NS:

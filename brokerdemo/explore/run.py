@@ -19,7 +19,7 @@ from brokerdemo.explore.run_states import TRANSITIONS, Event, State, Step
 from brokerdemo.explore.zookeeper.observations import ZooKeeperObservations
 from brokerdemo.judge.records import RETRY_NS
 from brokerdemo.judge.reference import Reference
-from brokerdemo.kafka.request_faults import INPUT, SIGNALS_CLIENT, Point
+from brokerdemo.kafka.request_faults import INPUT, SIGNALS_CLIENT, Action, Point
 
 PAUSES_MAX = 8
 """A run that is still active after this many of the longest allowed pauses is endless, and counts as stuck.
@@ -258,7 +258,7 @@ class Run:
             self._apply(Event.FAULT_TRIGGERED, now_ns)
         if name == FIRST and self._fault_struck_ns:  # otherwise the fault may still come after the restart
             self.fault.abandon()
-        if name == FIRST and self.is_signalled:
+        if name == FIRST and (self.is_signalled or (code == 0 and self._is_about_to_kill_one_of_several)):
             self.is_signalled = False
             self._restart(name, now_ns)
         elif code != 0 or not self._may_finish(name):
@@ -270,6 +270,15 @@ class Run:
         self.zookeeper.ended(name, now_ns, has_finished=instance.has_finished)
         if all(one.has_finished for one in self.instances.values()):
             self._apply(Event.ALL_EXITED, now_ns)
+
+    @property
+    def _is_about_to_kill_one_of_several(self) -> bool:
+        """True while the request that leads to a kill is held. It may be another instance's, so instance 1 may finish.
+
+        Its exit then counts as the kill, which could have come an instant earlier with the same effect.
+        """
+        is_kill = self.point is not None and self.point.action is Action.KILL_CLIENT
+        return is_kill and self.plan.instances > 1 and self.state is State.IN_FAULT and not self.zookeeper.point
 
     def _may_finish(self, name: str) -> bool:
         if self.point is None or self.baseline.is_finite or name in self.baseline.exiting:

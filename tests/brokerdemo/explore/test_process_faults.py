@@ -5,9 +5,10 @@ from dataclasses import replace
 import pytest
 
 from brokerdemo.durations import NS_PER_S
+from brokerdemo.explore.plan import Baseline
 from brokerdemo.explore.run_states import Step
 from brokerdemo.judge.matching import TopicRecord
-from tests.brokerdemo.explore.test_run import clean_runs, faulty, restart, with_baseline
+from tests.brokerdemo.explore.test_run import KILLED, Service, clean_runs, faulty, healthy, restart, with_baseline
 
 STOPPED, PAUSED, JOINED = (
     "Produce:before:stop_client",
@@ -226,3 +227,24 @@ def test_a_held_request_waits_until_the_program_has_been_handed_the_new_input():
 def test_a_rejected_write_stops_a_program_that_commits_less_often_than_every_ten_seconds(pause_ms, step):
     service = with_baseline("Produce:before:MESSAGE_TOO_LARGE", pause_ns=pause_ms * NS_PER_S // 1000)
     assert service.wait() is step
+
+
+def with_two_instances(point):
+    service = Service(
+        replace(healthy(), plan=replace(healthy().plan, instances=2), baseline=Baseline(is_finite=True)), point
+    )
+    service.join()
+    return service
+
+
+def test_an_instance_that_finishes_before_it_is_killed_is_restarted():
+    service = with_two_instances(KILLED)
+    service.strike(KILLED)
+    assert service.exit(0) is Step.START
+
+
+def test_the_request_of_another_instance_is_released_if_there_is_nothing_left_to_kill():
+    service = with_two_instances(KILLED)
+    service.exit(0)
+    service.strike(KILLED)
+    assert (steps(service, 2), bool(service.run.fault.skipped)) == ("KILL 0.3, RELEASE", True)
