@@ -85,7 +85,6 @@ async def exactly_once(
     """Apply `operations` atomically and exactly once, retrying after lost connections.
 
     The call waits for the connection without limit; use a cancel scope as the deadline. If the caller is cancelled,
-    then
     either nothing was applied, or the call still returns the result, or `undo` is called with the result later.
 
     Args:
@@ -125,16 +124,18 @@ async def exactly_once(
 
 async def _take_counter(zk: Client) -> _Counter:
     unused = _unused.setdefault(zk, [])
+
+    async def create() -> _Counter:
+        return await _create(zk, _Counter(zk.session_id))
+
+    async def keep(counter: _Counter) -> None:
+        unused.append(counter)
+
     while True:
-        while unused:
-            counter = unused.pop()
-            if counter.session_id == zk.session_id:
-                return counter
-
-        async def add() -> None:
-            unused.append(await _create(zk, _Counter(zk.session_id)))
-
-        await uninterrupted(zk, add)
+        # A task uses the counter that it has created. One that is never written would look like a leaked znode.
+        counter = unused.pop() if unused else await uninterrupted(zk, create, keep)
+        if counter.session_id == zk.session_id:
+            return counter
 
 
 async def _create(zk: Client, counter: _Counter) -> _Counter:

@@ -13,6 +13,7 @@ import math
 import random
 import traceback
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any
 from unittest import mock
 
@@ -102,7 +103,8 @@ class TrioProcess(Process):
     def call_soon(self, function: Callable[[], object]) -> None:
         """Call `function` in this process's run loop. Other processes use this as they would a signal."""
         if self.is_alive:
-            self._runner.entry_queue.run_sync_soon(function)
+            with suppress(trio.RunFinishedError):  # it is in its last steps
+                self._runner.entry_queue.run_sync_soon(function)
 
     # --- trio.abc.Clock
 
