@@ -112,6 +112,7 @@ def _in_order(events: Iterable[Event], faults: Sequence[FaultTimeline]) -> Itera
         if event["event"] in ("leader_started", "follower_started"):
             key = (event["topic"], event["partition"], event["leader_epoch"])
             acted[key] = min(event["t_ns"], acted.get(key, event["t_ns"]))
+    followed_ns = _first_followed_ns(known)
 
     def happened_ns(event: Event) -> int:
         t_ns = event["t_ns"]
@@ -124,13 +125,31 @@ def _in_order(events: Iterable[Event], faults: Sequence[FaultTimeline]) -> Itera
                 return max(t_ns, delay_ns)
             case "assignment_written":
                 written = ((topic, number, epoch) for topic, number, _, epoch in event.get("changes", ()))
-                return min([t_ns, *(acted[key] for key in written if key in acted)])
+                return min([followed_ns[t_ns], *(acted[key] for key in written if key in acted)])
         return t_ns
 
     # At equal times, a write comes before its effects.
     rank = {"fault_injected": -2, "assignment_written": -1, "first_ack": 1, "replica_moves_scheduled": 2}
     order = sorted(known, key=lambda event: (happened_ns(event), rank.get(event["event"], 0)))
     return ((happened_ns(event), event) for event in order)
+
+
+def _first_followed_ns(events: Iterable[Event]) -> dict[int, int]:
+    """Map the time of each controller's write to when a broker first followed a partition that it has assigned.
+
+    A new replica needs no new leader epoch, so it belongs to the write if it starts between the plan and the write.
+    """
+    first_ns: dict[int, int] = {}
+    since_plan: dict[tuple[str, int], int] = {}
+    for event in sorted(events, key=lambda event: event["t_ns"]):
+        if event["event"] == "assignment_planned":
+            since_plan = {}
+        elif event["event"] == "follower_started":
+            since_plan.setdefault((event["topic"], event["partition"]), event["t_ns"])
+        elif event["event"] == "assignment_written":
+            assigned = [(topic, number) for topic, number, _ in event.get("replicas", ())]
+            first_ns[event["t_ns"]] = min([event["t_ns"], *(since_plan[key] for key in assigned if key in since_plan)])
+    return first_ns
 
 
 class _Captions:

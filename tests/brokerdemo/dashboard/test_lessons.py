@@ -63,6 +63,14 @@ def test_the_replay_continues_with_the_reassignment(start):
     assert recording.values["fault f1"]["acts"] == len(replay["acts_at_s"]) == 2
     assert replay["acts_at_s"][1] > 0
 
+    # The new replica may start before the controller hears that its write has succeeded.
+    with cluster.client.request("events", since=0) as lines:
+        events = [line["event"] for line in lines]
+    planned = next(e for e in events if e["event"] == "assignment_planned" and e["moves"])
+    started = next(e for e in events if e["event"] == "follower_started" and e["broker"] == new)
+    started["t_ns"] = planned["t_ns"] + 1
+    assert titles_of(Recording(events).replay("f1")) == titles_of(replay)
+
 
 def test_a_leader_without_a_fence_is_drawn_beside_its_successor(start):
     cluster = start(topics=(TopicSpec(name="t", partitions=1, rf=3),), unsafe="no-fence")
