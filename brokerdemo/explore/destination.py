@@ -114,7 +114,7 @@ class DestinationObservations:
         return request
 
     def replied(self, request: Request, now_ns: int) -> bool:
-        """Record the first bytes of a reply, and return whether they are forwarded."""
+        """Record that the destination has begun to reply. Return False if the fault drops this reply."""
         if self.point and self.point.after and request.number == self.point.nth:
             self.struck, self.struck_ns, self.ended_ns = request, now_ns, now_ns
             return False

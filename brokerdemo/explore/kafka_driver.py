@@ -84,7 +84,7 @@ class KafkaDriver:
         self.begin_history()
 
     def begin_history(self) -> None:
-        """Let the Kafka history of the run begin now, without any earlier request."""
+        """Start recording the Kafka requests of the run, and discard earlier ones, such as those of the setup."""
         copy = self._run.directory / "requests.ndjson"
         self._logs = RequestLogs(self._cluster, start_ns=time.monotonic_ns(), copy=copy)
         self._run.kafka.history = self._logs.history

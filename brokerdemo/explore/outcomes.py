@@ -19,7 +19,7 @@ from brokerdemo.plurals import plural
 R = TypeVar("R")
 """The record of one run."""
 A = TypeVar("A")
-"""The record of a run of a point that is still being tried, which may hold more than is kept of a finished one."""
+"""The full record of a run, as it is kept while its point is being tried. It is then reduced to an `R`."""
 
 
 class Status(StrEnum):

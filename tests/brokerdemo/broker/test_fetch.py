@@ -49,7 +49,7 @@ class Follower:
         fetch(self._apis, Request(FETCH, 16, 1, "follower", request), cast("PendingResponse", reply))
         return reply
 
-    def asks(self, offsets: dict[int, int], max_wait_ms: int = 0, leader_epoch: int = 3) -> Any:
+    def asks(self, offsets: dict[int, int], max_wait_ms: int = 0, leader_epoch: int = 3, **fields: int) -> Any:
         """Send an incremental fetch that lists these partitions and offsets."""
         request = self._request(max_wait_ms=max_wait_ms)
         named = {
@@ -59,6 +59,7 @@ class Follower:
                 fetch_offset=offset,
                 log_start_offset=0,
                 partition_max_bytes=9999,
+                **fields,
             )
             for number, offset in offsets.items()
         }
@@ -167,6 +168,20 @@ async def test_partitions_are_not_repeated_while_an_earlier_isr_write_is_in_flig
 
     manager.isr_written(manager.replicas["t", 0], changes[0])
     assert [change.state.isr for change in changes] == [(1, 3), (1, 2, 3)]
+
+
+async def test_a_follower_joins_the_isr_once_its_fetch_names_the_current_topic_version(apis: Any) -> None:
+    manager, changes = apis.replica_manager, []
+    manager.isr_writer.write = lambda _, change: changes.append(change.state.isr)
+    apis.metadata.epochs[2] = FOLLOWER_EPOCH
+    apis.metadata.put_topic("t", TOPIC_ID, {0: ReplicaAssignment((1, 2))}, version=5)
+    manager.topic_changed("t")
+    manager.become_leader_or_follower("t", TOPIC_ID, 0, ReplicaAssignment((1, 2)), state(isr=(1,)), 1)
+    follower = Follower(apis)
+    follower.asks({0: 0}, topic_version=4)
+    assert changes == []
+    follower.asks({0: 0}, topic_version=5)
+    assert changes == [(1, 2)]
 
 
 async def test_a_reassigned_follower_counts_without_listing_the_partition_again(apis: Any) -> None:

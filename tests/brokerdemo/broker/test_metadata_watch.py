@@ -64,6 +64,18 @@ async def test_a_topic_that_was_recreated_between_two_sessions_loses_all_its_rep
     assert replicas.replicas == {}
 
 
+async def test_a_replica_learns_a_topic_version_that_leaves_its_assignment_unchanged(cluster, replicas, nursery):
+    cache, assignment, path = replicas.metadata, ReplicaAssignment((1,)), znodes.topic_path("t")
+    state, value = znodes.PartitionState(1, 0, (1,), 1), Topic("id", {0: assignment}).encode()
+    await cluster.zk.create(path, value)
+    nursery.start_soon(watch_of(cluster, replicas).run)
+    assert await cache.until(lambda: "t" in cache.topics, 20)
+    replicas.become_leader_or_follower("t", topic_id_bytes("id"), 0, assignment, state, 0)
+    await cluster.zk.set(path, value)
+    assert await cache.until(lambda: cache.topics["t"].version == 1, 20)
+    assert replicas.replicas["t", 0].partition.topic_version == 1
+
+
 async def test_settings_that_were_deleted_between_two_sessions_are_withdrawn(cluster, replicas, nursery) -> None:
     live, deleted, kept = LiveSettings({}, 1), znodes.topic_config_path("deleted"), znodes.topic_config_path("kept")
     live.put(deleted, {"retention.ms": 1})
