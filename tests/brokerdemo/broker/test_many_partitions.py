@@ -41,10 +41,19 @@ async def test_the_controller_leads_its_new_partitions_before_it_writes_more(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(controller_loop, "APPLY_WITHIN_S", 60)
+    sent_at, multi = list[int](), coordination.Client.multi
+
+    async def recorded(zk: coordination.Client, operations: Sequence[Any]) -> Any:
+        if operations[0].path == znodes.MASTER_EPOCH:
+            sent_at.append(len(cluster.events.heard))
+        return await multi(zk, operations)
+
+    monkeypatch.setattr(coordination.Client, "multi", recorded)
     since = await without_broker_2(cluster)
-    names = [one["event"] for one in cluster.events.heard[since:]]
-    multi = ["assignment_written", *["leader_started"] * (PARTITIONS // 2)]
-    assert [name for name in names if name in multi] == 2 * multi
+    # The order of the events proves nothing: the broker's watch may deliver new states before the multi's reply.
+    names = [one["event"] for one in cluster.events.heard]
+    started = [names[since:index].count("leader_started") for index in sent_at if index > since]
+    assert started[:2] == [0, PARTITIONS // 2]
 
 
 @pytest.mark.parametrize("has_conflict", [False, True])
