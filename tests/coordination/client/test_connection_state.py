@@ -119,6 +119,9 @@ async def test_a_suspended_session_is_assumed_lost_after_its_timeout(own: Any) -
             assert scope.cancelled_caught
             assert zk.state is SUSPENDED
             assert time.monotonic() - zk.last_heard() >= 0.6
+            # A busy machine delays the cancellation, but not the deadline.
+            clock_offset_s = time.monotonic() - trio.current_time()
+            assert scope.deadline + clock_offset_s - zk.last_heard() < 0.9
 
 
 async def test_concurrent_ensure_session_calls_share_one_new_session(zk: coordination.Client) -> None:

@@ -1,10 +1,12 @@
 """Tests for the ping rate, `last_heard`, and servers that violate the protocol."""
 
+import select
 import socket
 import struct
+import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, closing
 from itertools import pairwise
 from types import SimpleNamespace
 
@@ -252,3 +254,49 @@ def test_watch_events_do_not_count_as_replies(xid: int, counts: bool, monkeypatc
     connection._kazoo_handler = SimpleNamespace(note_answer=lambda: heard.append(None))  # type: ignore[assignment]
     connection._read_header(1.0)
     assert heard == [None] * counts
+
+
+def test_a_silent_server_is_dropped_within_one_tick_of_the_read_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = [1000.0]
+
+    def poll(wait_ms: float) -> list[tuple[int, int]]:
+        clock[0] += wait_ms / 1000
+        return []
+
+    monkeypatch.setattr(time, "monotonic", lambda: clock[0])
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        under_test = kazoo_handler.KazooHandler(6000)
+        requests, _ = under_test.create_socket_pair()
+        with under_test.create_connection(listener.getsockname(), timeout=1.0) as connection, closing(requests):
+            monkeypatch.setattr(select, "poll", lambda: SimpleNamespace(register=lambda *_: None, poll=poll))
+            with pytest.raises(kazoo_handler.ServerSilentError):  # noqa: PT012
+                while clock[0] < 1010:
+                    under_test.select([connection, requests], [], [], 60.0)
+    assert 4 <= clock[0] - 1000 <= 5
+
+
+async def test_reconnect_attempts_stay_frequent_however_long_the_outage(monkeypatch: pytest.MonkeyPatch) -> None:
+    pauses_s: list[float] = []  # after each attempt
+    has_retried_enough = threading.Event()
+
+    def refuse(*_arguments: object, **_options: object) -> None:
+        pauses_s.append(0.0)
+        if len(pauses_s) == 30:
+            has_retried_enough.set()
+        raise ConnectionRefusedError
+
+    def skip_pause(_handler: object, seconds: float) -> None:
+        pauses_s[-1] += seconds
+
+    async def connect() -> None:
+        async with coordination.connect("127.0.0.1:2181", connect_timeout_ms=60_000):
+            pass
+
+    monkeypatch.setattr(kazoo_handler.KazooHandler, "create_connection", refuse)
+    monkeypatch.setattr(kazoo_handler.KazooHandler, "sleep_func", skip_pause)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(connect)
+        assert await trio.to_thread.run_sync(has_retried_enough.wait, 30)
+        nursery.cancel_scope.cancel()
+    assert pauses_s[0] < 0.02
+    assert 0.15 < max(pauses_s) < 0.25  # 200 ms, with 20% jitter
