@@ -10,6 +10,7 @@ _PANEL_WIDTH, _HEIGHT, _LEFT, _TOP, _BOTTOM, _RIGHT = 420, 300, 56, 40, 44, 64
 _GRID_LINES = 7
 _STYLE = """
   text { font: 12px sans-serif; fill: #1f2328; } .title { font-size: 14px; }
+  .size { font-size: 10px; text-anchor: middle; }
   .paper { fill: #ffffff; } .grid { stroke: #d1d9e0; } polyline { fill: none; stroke-width: 2; }
   .c0 { color: #0b57d0; } .c1 { color: #b3261e; } .c2 { color: #116329; }
   polyline { stroke: currentColor; } circle, .name { fill: currentColor; }
@@ -48,7 +49,7 @@ def _panel(size_of: str, curves: Curves, most: float, step: int) -> Iterator[str
 
     for size in sizes:
         yield f'<line class="grid" x1="{x(size):.0f}" x2="{x(size):.0f}" y1="{_TOP}" y2="{floor}"/>'
-        yield f'<text x="{x(size):.0f}" y="{floor + 16}" text-anchor="middle">{_short(size)}</text>'
+        yield f'<text class="size" x="{x(size):.0f}" y="{floor + 16}">{_short(size)}</text>'
     yield f'<text x="{(_LEFT + right) / 2:.0f}" y="{floor + 36}" text-anchor="middle">{size_of}</text>'
     for value in range(0, int(most) + 1, step):
         yield f'<line class="grid" x1="{_LEFT}" x2="{right}" y1="{y(value):.0f}" y2="{y(value):.0f}"/>'
