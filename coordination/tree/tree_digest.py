@@ -272,7 +272,9 @@ class TreeDigest:
                 for path in paths or ():
                     self._delete(header.zxid, path)
                 for path in self._tree.ephemerals.get(header.client_id, ()):  # as DataTree does
-                    if self._find(path).stat is not None:
+                    # Txns in flight may have deleted the znode, and created it again for another session.
+                    stat = self._find(path).stat
+                    if stat is not None and stat[-1] == header.client_id:
                         self._delete(header.zxid, path)
             case MultiTxn(parts):
                 if not any(type(part) is ErrorTxn for _, part in parts):

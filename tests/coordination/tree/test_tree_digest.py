@@ -199,3 +199,21 @@ def test_a_digest_of_another_version_is_not_compared() -> None:
 def test_the_signed_digest_is_javas() -> None:
     assert ZxidDigest(1, (1 << 64) - 5).signed == -5
     assert ZxidDigest(1, 5).signed == 5
+
+
+def test_closing_a_session_spares_its_znode_that_txns_in_flight_gave_to_another() -> None:
+    tree = grown(3)
+    digest = TreeDigest(tree)
+    digest.finish_recovery()
+    in_flight = [
+        (TxnHeader(SESSION, 1, 4, 1004, opcodes.DELETE), DeleteTxn("/a/e")),
+        (TxnHeader(SESSION + 1, 1, 5, 1005, opcodes.CREATE), CreateTxn("/a/e", b"", OPEN_ACL, True, 3)),
+        (TxnHeader(SESSION, 1, 6, 1006, opcodes.CLOSE_SESSION), CloseSessionTxn([])),
+    ]
+    for header, body in in_flight:
+        digest.precalculate(header, body)
+    for header, body in in_flight:
+        tree.apply(header, body, [])
+    digest.applied(6)
+    assert "/a/e" in tree.nodes
+    assert digest.latest().digest == digest_of(tree.nodes.items())
