@@ -123,27 +123,18 @@ def _znodes(connect: str) -> Iterator[tuple[str, Any]]:
 
 
 def _records(bootstrap: str) -> dict[str, Any]:
-    from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, TopicPartition
+    from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, TopicPartition
 
     result: dict[str, Any] = {}
     for isolation in ("read_uncommitted", "read_committed"):
         about = {"enable.partition.eof": True, "enable.auto.commit": False, "isolation.level": isolation}
-        consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "shop", **about})
+        consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "shop", "fetch.wait.max.ms": 10, **about})
         topics = consumer.list_topics(timeout=30).topics
-        wanted = [
-            TopicPartition(name, number, OFFSET_BEGINNING) for name in topics for number in topics[name].partitions
-        ]
-        wanted = [each for each in wanted if not each.topic.startswith("__")]
-        consumer.assign(wanted)
-        read: dict[str, list[Any]] = {f"{each.topic}/{each.partition}": [] for each in wanted}
-        ended: set[tuple[str, int]] = set()
-        while len(ended) < len(wanted):
-            for message in consumer.consume(100, 0.05):
-                if message.error() is None:
-                    value = [message.offset(), message.key(), message.value(), message.timestamp(), message.headers()]
-                    read[f"{message.topic()}/{message.partition()}"].append(str(value))
-                elif message.error().code() == KafkaError._PARTITION_EOF:
-                    ended.add((message.topic(), message.partition()))
+        wanted = [(name, number) for name in topics if not name.startswith("__") for number in topics[name].partitions]
+        # A new leader reports the end of a partition too early until its follower has fetched. Seeking to the end waits
+        # for that, because the leader rejects ListOffsets meanwhile.
+        _read_to_end(consumer, wanted, OFFSET_END)
+        read = _read_to_end(consumer, wanted, OFFSET_BEGINNING)
         if "latest/0" in read:  # compaction may run at any time
             read["latest/0"] = read["latest/0"][-3:]
         result[isolation] = read
@@ -151,6 +142,22 @@ def _records(bootstrap: str) -> dict[str, Any]:
         result["committed offsets"] = [each.offset for each in committed]
         consumer.close()
     return result
+
+
+def _read_to_end(consumer: Any, partitions: list[tuple[str, int]], offset: int) -> dict[str, list[str]]:
+    from confluent_kafka import KafkaError, TopicPartition
+
+    consumer.assign([TopicPartition(name, number, offset) for name, number in partitions])
+    read: dict[str, list[str]] = {f"{name}/{number}": [] for name, number in partitions}
+    ended: set[tuple[str, int]] = set()
+    while len(ended) < len(partitions):
+        for message in consumer.consume(100, 0.05):
+            if message.error() is None:
+                value = [message.offset(), message.key(), message.value(), message.timestamp(), message.headers()]
+                read[f"{message.topic()}/{message.partition()}"].append(str(value))
+            elif message.error().code() == KafkaError._PARTITION_EOF:
+                ended.add((message.topic(), message.partition()))
+    return read
 
 
 # --- the released versions
