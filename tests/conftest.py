@@ -34,6 +34,7 @@ def pytest_collection(session: pytest.Session) -> Generator[None, object, object
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(20_000)
         gc.enable()
 
 
@@ -47,6 +48,16 @@ def _import_share(config: pytest.Config, worker: int, workers: int) -> None:
     for file in files[worker::workers]:
         with suppress(Exception, pytest.skip.Exception):  # reported when the file is collected
             importlib.import_module(".".join(file.relative_to(config.rootpath).with_suffix("").parts))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _freeze_survivors() -> None:
+    """Exempt the objects that outlive earlier modules from garbage collection.
+
+    The `brokers` fixture collects garbage after each test, which would otherwise take a third of a second.
+    """
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(scope="module", autouse=True)
