@@ -16,19 +16,24 @@ COMPILE := $(BIN)/python -m compileall -q brokerdemo coordination
 # Let pytest cache the bytecode of the tests. Otherwise every worker would compile every file.
 PYTEST := env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest
 
+# `make test` runs one scenario for each kind of fault, and `make test-long` runs all.
+SCENARIOS := config_change full_disk isolate_leader_from_coordination kill_coordination_leader kill_leader_under_load \
+  kill_master lost_disk pause_leader_under_load power_cut reassign_while_killing slow_follower
+
 .PHONY: up test test-long simulate unit check format examples bench reference pictures peers dist clean
 
 up: $(PRODUCT)  ## run five brokers in the foreground; Ctrl-C stops them
 	@$(COMPILE)
 	@trap : INT; $(BIN)/brokerdemo up -n $(N) || [ $$? -eq 130 ]  # Ctrl-C is not an error
 
-test: $(STAMP)  ## run the whole suite: unit tests, real processes, and then the scenarios, which assert times
+test: $(STAMP)  ## run the suite: unit tests, real processes, and then the scenarios, which assert times
 	@$(COMPILE)
 	$(PYTEST) -n $(WORKERS) --dist worksteal
-	$(PYTEST) scenarios/ -n 2
+	$(PYTEST) -n 2 $(SCENARIOS:%=scenarios/%.py)
 
 test-long: $(STAMP)  ## run the checks that are too slow for every commit
 	@$(COMPILE)
+	$(PYTEST) -n 2 scenarios/
 	$(PYTEST) -m long -o faulthandler_timeout=0 tests/
 
 simulate: $(STAMP)  ## run the real brokers in a deterministic simulation, once for each of the SEEDS

@@ -64,6 +64,7 @@ def test_clients_of_the_secure_port_survive_a_failover(brokers: Brokers) -> None
     assert asyncio.run(consume()) == [b"x" * 300_000, b"kafka-python", b"librdkafka"]
 
 
+@pytest.mark.long
 def test_commands_for_administrators_log_in(brokers: Brokers, tmp_path: Path, run_command: Any) -> None:
     file = tmp_path / "client.properties"
     file.write_text("".join(f"{key}={value}\n" for key, value in brokers.secure_settings.items()))

@@ -61,6 +61,7 @@ def commit(group: Consumer, topic: str, offset: int) -> None:
     accepted(lambda: group.commit(offsets=[TopicPartition(topic, 0, offset)], asynchronous=False))
 
 
+@pytest.mark.long
 def test_a_commit_applies_to_the_recreated_topic(brokers: Brokers) -> None:
     """The group coordinator is cut off, so it is the last to learn that the topic was recreated."""
     topic = brokers.topic("orders", partitions=1)

@@ -102,7 +102,12 @@ def read_to_the_end(found: list[int], deadline: float) -> bool:
     return found.count(END) == PARTITIONS or time.monotonic() > deadline
 
 
-def test_every_record_is_copied_once_through_kills(brokers: Brokers) -> None:
+@pytest.mark.parametrize(
+    "killed",
+    [[TRANSACTIONS_TOPIC], pytest.param([TRANSACTIONS_TOPIC, OFFSETS_TOPIC, "{output}"], marks=pytest.mark.long)],
+    ids=["the transaction coordinator", "both coordinators and a leader"],
+)
+def test_every_record_is_copied_once_through_kills(brokers: Brokers, killed: list[str]) -> None:
     topic = brokers.topic("orders", partitions=PARTITIONS)
     source = Source(brokers.bootstrap, topic)
     running = [Transformer(client, brokers, topic) for client in CLIENTS]
@@ -114,7 +119,8 @@ def test_every_record_is_copied_once_through_kills(brokers: Brokers) -> None:
 
     try:
         all_go_on("at first")
-        for target in (f"{TRANSACTIONS_TOPIC}/0", f"{OFFSETS_TOPIC}/0", f"{running[0].target}/0"):
+        for name in killed:
+            target = f"{name.format(output=running[0].target)}/0"
             brokers.recovered(brokers.kill(f"leader:{target}"))
             all_go_on(f"after the kill of the leader of {target}")
             brokers.heal()

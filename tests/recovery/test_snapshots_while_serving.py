@@ -97,6 +97,7 @@ SETTINGS = {
 }
 
 
+@pytest.mark.long
 def test_file_settings_take_effect_and_digests_match(tmp_path: Path) -> None:
     """Covers the settings for log size, snapshot compression and digests."""
     data, config = tmp_path / "data", tmp_path / "zoo.cfg"

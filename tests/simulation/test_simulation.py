@@ -17,16 +17,17 @@ def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
 
 
-@pytest.mark.parametrize("seeds", ["1,2", "3,4"])
-def test_some_seeds_pass(seeds: str) -> None:
-    run = simulate(seeds, "--jobs", "1")
+def test_some_seeds_pass() -> None:
+    run = simulate("3,4", "--jobs", "1")
     assert run.returncode == 0, run.stdout + run.stderr
     assert run.stdout.count(" ok trace=") == 2
 
 
 def test_a_seed_replays_exactly_whatever_ran_before_it() -> None:
-    other, second = simulate("10,11").stdout.splitlines()
-    assert simulate("11").stdout.splitlines() == [second]
+    run = simulate("1,2", "--jobs", "1")
+    assert run.returncode == 0, run.stdout + run.stderr
+    other, second = run.stdout.splitlines()
+    assert simulate("2").stdout.splitlines() == [second]
     assert other.split()[3] != second.split()[3], "the checksums of different histories are equal"
 
 

@@ -17,7 +17,7 @@ from tests.brokerdemo.scenario.pytest_in_project import PLAIN
 from .stored_data import STORED, check_out
 
 PROGRAMS = Path(__file__).with_name("programs")
-LATEST_RELEASES = ("3aa574fe", "c7aea2b5")
+LATEST_RELEASE = "c7aea2b5"
 RUNNERS = {
     "commands.sh": ["sh", "-eux"],
     "client.py": [sys.executable],
@@ -33,7 +33,7 @@ def test_every_release_has_programs() -> None:
 @pytest.mark.parametrize(
     "program",
     [
-        pytest.param(path, marks=() if path.parent.name in LATEST_RELEASES else pytest.mark.long)
+        pytest.param(path, marks=() if path.parent.name == LATEST_RELEASE else pytest.mark.long)
         for path in sorted(path for name in RUNNERS for path in PROGRAMS.glob(f"*/{name}"))
     ],
     ids=lambda path: "/".join(path.parts[-2:]),

@@ -11,6 +11,8 @@ import pytest
 from .stored_data import STORED, Run, addresses_of, found
 
 ARCHIVES = sorted(path.name.partition(".")[0] for path in STORED.glob("*.tar.xz"))
+# `make test` opens the oldest znodes, the last broker directory that needs a migration, and the newest data.
+QUICK = ("41f4bd1-kill", "d5367be-kill", "c7aea2b5-kill")
 
 
 @pytest.fixture
@@ -28,7 +30,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, run_command: Any) -> It
 
 
 @pytest.mark.parametrize(
-    "stored", [pytest.param(name, marks=() if name.endswith("-kill") else pytest.mark.long) for name in ARCHIVES]
+    "stored", [pytest.param(name, marks=() if name in QUICK else pytest.mark.long) for name in ARCHIVES]
 )
 def test_all_stored_data_is_readable(stored: str, run: Run, tmp_path: Path) -> None:
     with tarfile.open(STORED / f"{stored}.tar.xz") as archive:

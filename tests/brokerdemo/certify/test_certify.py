@@ -113,6 +113,7 @@ def test_the_page_describes_every_fault() -> None:
     assert [name for name, title in TITLES.items() if f"| `{name}` | {title} |" not in PAGE.read_text()] == []
 
 
+@pytest.mark.long
 def test_a_program_that_does_nothing_is_told_so(careful: Path) -> None:
     careful.write_text("print('no broker for me')\n")
     code, found = certify(careful, "--within", "10m")  # which it does not wait for

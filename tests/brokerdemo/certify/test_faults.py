@@ -6,6 +6,7 @@ from brokerdemo.certify.faults import Used, separate_output_leader
 from brokerdemo.judge.records import SentBatch
 
 
+@pytest.mark.long
 @pytest.mark.brokers(n=3, topics={})
 async def test_the_output_leader_is_moved_off_the_input_leader_and_the_coordinator(brokers):
     cluster, output = brokers.aio, ("invoices", 0)

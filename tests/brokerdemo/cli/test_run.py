@@ -148,6 +148,7 @@ def test_mistakes_are_reported_before_a_cluster_starts(cli: Cli) -> None:
     assert (ran.code, kept.exists()) == (4, True), ran.err
 
 
+@pytest.mark.long
 def test_reset_spares_a_cluster_that_the_tests_do_not_use(cli: Cli, home: Path, other_address: str) -> None:
     def records() -> str:
         return cli("consume demo --exit").out

@@ -57,6 +57,7 @@ def status_once(cluster: Cluster, event: str, since: int, **fields: object) -> A
     return cluster.call("status")
 
 
+@pytest.mark.long
 def test_a_waiting_drain_is_shown_and_does_not_block_the_restart_that_ends_it(up: Up) -> None:
     cluster = up(topics=(TopicSpec(name="single", partitions=3, rf=1),))
     cluster.call("kill", targets=1, wait=False)
@@ -95,6 +96,7 @@ def test_a_restart_that_waits_for_another_broker_does_not_block_restart_all(up: 
         assert waiting.result(20)["restarted"][0]["in_sync_ms"]
 
 
+@pytest.mark.long
 def test_status_shows_a_topic_without_partitions(up: Up) -> None:
     cluster = up(brokers=1)
     client = KazooClient(cluster.result["connect"])
@@ -134,6 +136,7 @@ def test_the_topic_of_the_prober_does_not_prevent_a_drain(up: Up) -> None:
         cluster.call("remove", targets=2, drain=True)
 
 
+@pytest.mark.long
 def test_a_dead_replica_of_the_prober_does_not_prevent_a_drain(up: Up) -> None:
     cluster = up(brokers=4, topics=(), session_timeout_ms=20_000)
     cluster.call("load", rate_per_s=50)

@@ -63,6 +63,7 @@ def test_resume_of_a_paused_broker_with_a_pending_sigterm(cluster: Cluster) -> N
     assert states(cluster)[2] == "dead"
 
 
+@pytest.mark.long
 def test_an_ensemble_survives_the_loss_of_a_member(up: Up) -> None:
     cluster = up(brokers=1, coordination=3, topics=(), session_timeout_ms=500)
     # A member with a full disk stays down until the fault is healed.

@@ -74,6 +74,7 @@ def test_a_busy_port_names_its_owner(up: Up) -> None:
     assert not state_dir.is_running(state_dir.layout())
 
 
+@pytest.mark.long
 def test_the_ports_of_an_ensemble_lie_before_those_of_the_brokers(up: Up) -> None:
     base = next(port for port in range(14_100, 18_000, 50) if are_free(range(port - 3, port + 2)))
     cluster = up(brokers=2, coordination=3, base_port=base, topics=())

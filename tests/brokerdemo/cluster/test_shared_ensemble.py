@@ -83,6 +83,7 @@ def durable(tmp_path: Path) -> Iterator[Server]:
         yield server
 
 
+@pytest.mark.long
 def test_a_death_certificate_is_retried_after_an_outage_of_the_service(up: Up, durable: Server) -> None:
     cluster = up(brokers=2, controller=1, connect=durable.connect, session_timeout_ms=LONG_TIMEOUT_MS)
     durable.kill()
@@ -105,6 +106,7 @@ def sessions(port: int) -> int:
     return int(re.search(r"zk_global_sessions\s+(\d+)", answer)[1])  # type: ignore[index]
 
 
+@pytest.mark.long
 def test_the_supervisor_reports_the_granted_timeout_and_survives_the_expiry_of_its_session(up: Up) -> None:
     """The supervisor is paused until its session has expired, as would happen in a network partition."""
     with serve(options=["--4lw", "mntr", "--min-session-timeout", "1s", "--max-session-timeout", "1s"]) as server:

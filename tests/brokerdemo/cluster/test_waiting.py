@@ -103,6 +103,7 @@ def run_every_waiting_command(cluster):
     assert cluster.call("topics_list") == {"topics": []}
 
 
+@pytest.mark.long
 def test_commands_end_with_a_broker_that_has_joined_the_embedded_service(up):
     options = {"topics": (), "session_timeout_ms": LONG_TIMEOUT_MS}
     here = up(brokers=2, controller=1, **options)
@@ -130,6 +131,7 @@ def test_commands_end_with_a_slow_coordination_server(up):
     run_every_waiting_command(cluster)
 
 
+@pytest.mark.long
 def test_restart_notices_an_isr_change_on_another_host(up):
     """The leader is paused until the restarted broker has registered, so no local event follows the ISR change."""
     options = {"topics": (), "session_timeout_ms": LONG_TIMEOUT_MS}

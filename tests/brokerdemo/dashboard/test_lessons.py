@@ -72,6 +72,7 @@ def test_the_replay_continues_with_the_reassignment(start):
     assert titles_of(Recording(events).replay("f1")) == titles_of(replay)
 
 
+@pytest.mark.long
 def test_a_leader_without_a_fence_is_drawn_beside_its_successor(start):
     cluster = start(topics=(TopicSpec(name="t", partitions=1, rf=3),), unsafe="no-fence")
     (fault,) = cluster.call("cut", targets="leader:t/0", peers="coordination")["faults"]
@@ -83,6 +84,7 @@ def test_a_leader_without_a_fence_is_drawn_beside_its_successor(start):
     assert recording.values["fault f1"]["harm"] == "4 of 9 acknowledged records of the client with acks=1 lost"
 
 
+@pytest.mark.long
 def test_a_power_cut_of_all_brokers_is_one_fault_that_is_not_called_proven(start):
     cluster = start(brokers=2, topics=(TopicSpec(name="t", partitions=2, rf=2),), session_timeout_ms=LONG_TIMEOUT_MS)
     cluster.call("load", rate_per_s=50)
@@ -105,6 +107,7 @@ def test_a_power_cut_of_all_brokers_is_one_fault_that_is_not_called_proven(start
     assert "Broker 2: its death is reported at once." in titles
 
 
+@pytest.mark.long
 def test_the_headline_says_why_clients_cannot_write(start):
     cluster = start(brokers=2, topics=(TopicSpec(name="t", partitions=1, rf=2),))
     cluster.call("load", rate_per_s=50)

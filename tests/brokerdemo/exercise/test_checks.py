@@ -47,6 +47,7 @@ def test_a_student_predicts_fails_and_passes(run: Run, tmp_path: Path) -> None:
     assert "Somebody has to" in reported
 
 
+@pytest.mark.long
 def test_a_failed_check_draws_what_happened(run: Run, tmp_path: Path) -> None:
     shutil.copyfile(LOCK.start, tmp_path / "lock.py")
     failed = run("check", "7", "--seed", "4")

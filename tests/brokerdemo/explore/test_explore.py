@@ -65,6 +65,7 @@ def test_the_fix_of_the_manual_survives_and_ctrl_c_saves_the_result_and_leaves_n
             os.kill(int(pid), 0)
 
 
+@pytest.mark.long
 def test_a_clean_run_that_fails_is_an_error_in_the_junit_file():
     Path("billing.py").write_text("raise SystemExit('no \\x1b settings')")
     assert subprocess.run(COMMAND, capture_output=True, check=False).returncode == 11
@@ -129,12 +130,13 @@ def test_billed(brokers):
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("is_fixed", "points", "text"),
     [
         (True, "at='Produce:before:kill_client@invoices'", "1 of 1 points survived"),
-        pytest.param(True, f"at={PROCESS_POINTS}", "4 of 4 points survived", marks=pytest.mark.long),
-        pytest.param(False, "first=True", "billing.py '{bootstrap}' was running", marks=pytest.mark.long),
+        (True, f"at={PROCESS_POINTS}", "4 of 4 points survived"),
+        (False, "first=True", "billing.py '{bootstrap}' was running"),
     ],
 )
 def test_the_marker_kills_a_service_and_starts_it_again(tmp_path, is_fixed, points, text):

@@ -30,8 +30,7 @@ class Judge:
     """Writes to every partition of a topic inside a `with` block, and waits for all acknowledgements on exit.
 
     It uses a stock Kafka client, and a stock ZooKeeper client that watches the broker registrations. They share only
-    the
-    clock with the prober.
+    the clock with the prober.
     """
 
     def __init__(self, bootstrap: str, zookeeper: str, topic: str, partitions: int) -> None:
@@ -86,9 +85,7 @@ class Judge:
         return max((acked - max(due, since_ns)) / 1e6 for due, acked in self._waits)
 
     def gone_ms(self, broker: int, since_ns: int) -> float | None:
-        """Return the milliseconds from `since_ns` until the broker's registration disappeared, or None if it
-        did not.
-        """
+        """Return the milliseconds from `since_ns` until the broker's registration disappeared, if it did."""
         gone = (t_ns for t_ns, ids in self.seen if t_ns > since_ns and str(broker) not in ids)
         return next(((t_ns - since_ns) / 1e6 for t_ns in gone), None)
 
@@ -144,7 +141,7 @@ def kill_while_another_hangs(brokers: "Brokers", leader: int, others: Sequence[i
 
 
 CAUSES = (
-    cut_from_clients,
+    pytest.param(cut_from_clients, marks=pytest.mark.long),
     pytest.param(cut_one_way, marks=pytest.mark.long),
     pytest.param(slow_disk, marks=pytest.mark.long),
     pytest.param(full_disk, marks=pytest.mark.long),

@@ -67,6 +67,7 @@ def test_no_method_of_a_service_is_left_out():
     assert methods_of(Service) == {"start", "stop", "kill"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_crashed", [pytest.param(False, marks=pytest.mark.long), True])
 def test_every_method_of_the_brokers_works_beside_a_service(brokers, tmp_path, has_crashed):
     spy, within = Mock(wraps=brokers), "60s"

@@ -183,6 +183,7 @@ def kafka_python_classes() -> dict[str, Any]:
     return found
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("api", "kind"), MESSAGES)
 def test_encoding_matches_kafka_python(api: Api[Any, Any], kind: str) -> None:
     from kafka.protocol.api_message import ApiMessage  # its plain methods: some messages override them for its client

@@ -3,6 +3,8 @@
 import re
 from pathlib import Path
 
+import pytest
+
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
@@ -123,6 +125,7 @@ def test_without_a_supervisor(brokers):
 """
 
 
+@pytest.mark.long
 def test_the_report_shows_a_crashed_service_whatever_else_has_failed(project: Path) -> None:
     (project / "pyproject.toml").write_text("")
     (project / "test_shop.py").write_text(CRASHES)

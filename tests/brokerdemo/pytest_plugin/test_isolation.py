@@ -260,6 +260,7 @@ def test_hangs(brokers):
 """
 
 
+@pytest.mark.long
 def test_no_cluster_outlives_its_pytest(project: Path) -> None:
     """SIGKILL stands for every exit without cleanup, such as SIGTERM or pytest-timeout's `os._exit`."""
     (project / "pyproject.toml").write_text("")

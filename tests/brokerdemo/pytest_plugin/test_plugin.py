@@ -6,6 +6,8 @@ They also run the example test in the README and the example scenario in the tut
 import re
 from pathlib import Path
 
+import pytest
+
 from brokerdemo.cluster import state_dir
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 
@@ -113,6 +115,7 @@ def test_no_brokers(brokers):
 """
 
 
+@pytest.mark.long
 def test_usage_mistakes_are_reported_concisely(project: Path) -> None:
     (project / "pyproject.toml").write_text("")
     (project / "test_mistakes.py").write_text(MISTAKES)
@@ -131,6 +134,7 @@ def test_usage_mistakes_are_reported_concisely(project: Path) -> None:
     assert len(out.splitlines()) < 70
 
 
+@pytest.mark.long
 def test_scenarios_are_collected_and_judged(project: Path) -> None:
     tutorial = example("docs/tutorial.md", '"""A leader dies').replace("@scenario(", "@scenario(brokers=3, ")
     (project / "scenarios").mkdir()

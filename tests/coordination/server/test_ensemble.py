@@ -164,6 +164,7 @@ def members_at(home: Path, hosts: list[str], ids: list[int], settings: dict[str,
     return members
 
 
+@pytest.mark.long
 def test_a_member_with_an_emptied_disk_does_not_vote(tmp_path: Path) -> None:
     """Members 1 and 2 store a large value, then 2 loses its disk. It must not elect 3, which lacks the value."""
     host = "[::1]" if socket.has_dualstack_ipv6() and can_listen("::1") else "127.0.0.1"
