@@ -104,12 +104,14 @@ $(PRODUCT) $(STAMP): pyproject.toml constraints.txt
 	@echo "installing into $(VENV), which takes up to a minute:"
 	@# Recreate an environment that lacks pip, as left behind by an attempt without Debian's package python3-venv.
 	@$(BIN)/python -m pip --version > /dev/null 2>&1 || $(PYTHON) -m venv --clear $(VENV)
-	@{ $(BIN)/python -m pip install --disable-pip-version-check -c constraints.txt -e '.$(EXTRAS)'; echo "exit $$?"; } | \
+	@{ $(BIN)/python -m pip install --disable-pip-version-check --no-compile -c constraints.txt -e '.$(EXTRAS)'; echo "exit $$?"; } | \
 	while read -r line; do case $$line in \
 	  Collecting*|*": started") line=$${line%% (*}; echo "  $${line%: started}";; \
 	  "Installing collected"*) echo "  Unpacking all";; \
 	  exit*) exit $${line#exit };; \
 	esac; done
+	@# Unlike pip, compile on all cores. A dependency's file that does not compile is no error.
+	@$(BIN)/python -m compileall -qq -j 0 $(VENV)/lib || true
 	@$(COMPILE)
 	@touch $(PRODUCT) $@
 
