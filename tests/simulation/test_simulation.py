@@ -31,6 +31,7 @@ def test_a_seed_replays_exactly_whatever_ran_before_it() -> None:
     assert other.split()[3] != second.split()[3], "the checksums of different histories are equal"
 
 
+@pytest.mark.long
 def test_a_failure_shows_its_last_events_and_a_command_that_replays_it() -> None:
     run = simulate("1-200", "--first", "--jobs", "1", "--breakage", "commits-without-followers")
     assert run.returncode == 1

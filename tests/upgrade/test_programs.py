@@ -17,7 +17,6 @@ from tests.brokerdemo.scenario.pytest_in_project import PLAIN
 from .stored_data import STORED, check_out
 
 PROGRAMS = Path(__file__).with_name("programs")
-LATEST_RELEASE = "c7aea2b5"
 RUNNERS = {
     "commands.sh": ["sh", "-eux"],
     "client.py": [sys.executable],
@@ -30,12 +29,10 @@ def test_every_release_has_programs() -> None:
     assert {path.name for path in PROGRAMS.iterdir()} == releases
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "program",
-    [
-        pytest.param(path, marks=() if path.parent.name == LATEST_RELEASE else pytest.mark.long)
-        for path in sorted(path for name in RUNNERS for path in PROGRAMS.glob(f"*/{name}"))
-    ],
+    sorted(path for name in RUNNERS for path in PROGRAMS.glob(f"*/{name}")),
     ids=lambda path: "/".join(path.parts[-2:]),
 )
 def test_program_works(program: Path, tmp_path: Path) -> None:

@@ -71,7 +71,8 @@ def test_an_unsupported_request_names_the_clusters_older_version(fake: Fake, cli
         ("--cluster ../x status", 2, "cannot be the name of a cluster"),
     ],
 )
-def test_errors_say_what_why_and_what_to_do(line: str, code: int, says: str, cli: Cli) -> None:
+def test_errors_say_what_why_and_what_to_do(line: str, code: int, says: str, cli: Cli, monkeypatch) -> None:
+    monkeypatch.setattr(launcher, "spawn_early", lambda: None)  # it would import everything for nothing
     ran = cli(line)
     assert (ran.code, says in ran.err) == (code, True), ran.err
     assert "Traceback" not in ran.err

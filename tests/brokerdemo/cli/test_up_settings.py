@@ -79,6 +79,7 @@ def test_errors_name_the_file(text: str, says: str, read: Read) -> None:
 def test_a_number_beyond_its_limit_is_refused_before_anything_starts(
     line: str, says: str, cli: Cli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(launcher, "spawn_early", lambda: None)
     monkeypatch.setattr(launcher, "start", lambda options: pytest.fail("a cluster was started"))
     ran = cli(line)
     assert (ran.code, says in ran.err) == (2, True), ran.err
