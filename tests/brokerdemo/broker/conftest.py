@@ -111,6 +111,10 @@ class Child:
         self.channel = trio.socket.from_stdlib_socket(ours)
 
     async def listen(self) -> None:
+        with self.channel:
+            await self._hear_lines()
+
+    async def _hear_lines(self) -> None:
         buffer = b""
         while data := await self.channel.recv(65536):
             buffer += data
@@ -230,7 +234,6 @@ def _ended(cluster: Cluster) -> Iterator[None]:
         for child in cluster.children:
             child.process.kill()
             child.process.wait()
-            child.channel.close()
 
 
 async def _cluster(connect: str) -> AsyncIterator[Cluster]:

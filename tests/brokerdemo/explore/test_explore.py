@@ -31,7 +31,8 @@ def _project(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def test_the_bug_of_the_manual_is_found_and_drawn():
+def test_the_bug_of_the_manual_is_found_and_drawn(monkeypatch):
+    monkeypatch.setenv("COLUMNS", "100")  # at 80, the fault's line wraps if the diagram has all three brokers
     Path("billing.py").write_text(f"print('billing ' + 'has started', flush=True)\n{BILLING}")
     options = ["--at", POINT, "--json"]
     done = subprocess.run([*COMMAND, *options], capture_output=True, text=True, check=False)
