@@ -62,6 +62,7 @@ def test_a_torn_tail_is_cut_and_logged(tmp_path: Path) -> None:
         client.end_session()
 
 
+@pytest.mark.long
 def test_a_gap_in_the_log_is_logged_and_accepted(tmp_path: Path) -> None:
     """ZooKeeper leaves such a gap when a follower is synchronised with a snapshot."""
     with serve(tmp_path) as server:

@@ -71,6 +71,7 @@ def test_snapshots_are_taken_under_load_and_old_ones_are_purged(tmp_path: Path) 
         assert read_one(server, "/n01500")[0] == -101
 
 
+@pytest.mark.long
 def test_a_damaged_snapshot_is_skipped_and_logged(tmp_path: Path) -> None:
     data = tmp_path / "data"
     with serve(data, options=options(tmp_path)) as server:

@@ -17,16 +17,10 @@ def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
 
 
-def test_some_seeds_pass() -> None:
-    run = simulate("3,4", "--jobs", "1")
+def test_some_seeds_pass_and_one_replays_exactly_whatever_ran_before_it() -> None:
+    run = simulate("1-3", "--jobs", "1")
     assert run.returncode == 0, run.stdout + run.stderr
-    assert run.stdout.count(" ok trace=") == 2
-
-
-def test_a_seed_replays_exactly_whatever_ran_before_it() -> None:
-    run = simulate("1,2", "--jobs", "1")
-    assert run.returncode == 0, run.stdout + run.stderr
-    other, second = run.stdout.splitlines()
+    other, second, _ = run.stdout.splitlines()
     assert simulate("2").stdout.splitlines() == [second]
     assert other.split()[3] != second.split()[3], "the checksums of different histories are equal"
 

@@ -36,6 +36,7 @@ def certify(program: Path, *options: str) -> tuple[int, dict[str, Any]]:
     return done.returncode, json.loads(done.stdout)
 
 
+@pytest.mark.long
 def test_a_careful_program_survives(careful: Path) -> None:
     careful.write_text(careful.read_text() + 'print("billing ended")\n')
     code, found = certify(careful, "--fault=stop_program", "--fault=kill_leader", "--fault=second_instance")

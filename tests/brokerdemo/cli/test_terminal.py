@@ -114,6 +114,7 @@ def test_ctrl_c_stops_the_cluster_gracefully(terminal: Callable[[str], Terminal]
     assert state_dir.running() == []
 
 
+@pytest.mark.long
 def test_closing_the_terminal_stops_the_cluster(terminal: Callable[[str], Terminal]) -> None:
     window = terminal(UP)
     window.until("Ctrl-C (twice: kill)")

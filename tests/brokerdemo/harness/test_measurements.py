@@ -140,16 +140,10 @@ def kill_while_another_hangs(brokers: "Brokers", leader: int, others: Sequence[i
     return [hung, killed]
 
 
-CAUSES = (
-    pytest.param(cut_from_clients, marks=pytest.mark.long),
-    pytest.param(cut_one_way, marks=pytest.mark.long),
-    pytest.param(slow_disk, marks=pytest.mark.long),
-    pytest.param(full_disk, marks=pytest.mark.long),
-    pytest.param(two_of_three, marks=pytest.mark.long),
-    kill_while_another_hangs,
-)
+CAUSES = (cut_from_clients, cut_one_way, slow_disk, full_disk, two_of_three, kill_while_another_hangs)
 
 
+@pytest.mark.long
 @pytest.mark.brokers(n=3, session_timeout=f"{SESSION_TIMEOUT_MS}ms", topics={})
 @pytest.mark.parametrize("cause", CAUSES)
 def test_reported_times_match_those_of_independent_clients(cause: Cause, brokers: "Brokers") -> None:

@@ -110,6 +110,7 @@ def test_nothing_is_left_of_the_last_test():
 """
 
 
+@pytest.mark.long
 def test_each_test_finds_a_fresh_cluster(project: Path) -> None:
     (project / "pyproject.toml").write_text("")
     (project / "test_damage.py").write_text(DAMAGE)

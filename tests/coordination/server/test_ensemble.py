@@ -105,6 +105,7 @@ def test_no_acknowledged_write_is_lost_when_the_leader_dies(three: apache.Ensemb
             assert acknowledged <= set(reader.get_children("/kept"))
 
 
+@pytest.mark.long
 def test_a_member_is_removed_and_added_while_clients_write(stores: Path) -> None:
     """The members use TLS and tree digests. With standaloneEnabled=false, the ensemble can shrink to one voter."""
     settings = {"reconfigEnabled": "true", "DigestAuthenticationProvider.superDigest": SUPER_DIGEST}

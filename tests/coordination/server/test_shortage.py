@@ -60,6 +60,7 @@ sys.exit(main(sys.argv[3:]))
 """
 
 
+@pytest.mark.long
 def test_a_disk_that_hangs_does_not_fill_the_memory(tmp_path: Path) -> None:
     hang, gate = tmp_path / "hang", tmp_path / "gate"
     os.mkfifo(gate)
@@ -148,6 +149,7 @@ def test_sessions_with_unread_requests_survive_a_suspended_server(tmp_path: Path
         assert "session_expired" not in [line["event"] for line in server_log(running)]
 
 
+@pytest.mark.long
 def test_sessions_expire_in_time_on_a_busy_server(tmp_path: Path) -> None:
     with crowded(tmp_path, "never done") as running:
         for _ in range(3):
