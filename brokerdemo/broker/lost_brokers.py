@@ -3,6 +3,9 @@
 The controller creates /admin/lost_brokers/<id> when a broker that has replicas goes down, and deletes it when the
 broker returns or its replicas have moved. The znode's ctime is compared with the time of the last controller election.
 The coordination service stamps both, so the brokers' clocks do not matter.
+
+The delay counts from the oldest registration of a live broker at the earliest. Otherwise a cluster that was stopped for
+longer than the delay would start by moving the replicas of every broker that registers after the election.
 """
 
 from collections.abc import Set as AbstractSet
@@ -32,13 +35,19 @@ class LostBrokers:
         """Return when each lost broker went down, as recorded by earlier controllers, in ms on trio's clock."""
         since_ms: dict[int, int] = {}
         elected = await self._zk.exists(znodes.MASTER_EPOCH)
-        for name in await self._zk.children(znodes.LOST_BROKERS):
+        names = await self._zk.children(znodes.LOST_BROKERS)
+        running_since_ms = await self._oldest_registration_ms() if names else 0
+        for name in names:
             broker, stat = znodes.parse_id(name), await self._zk.exists(f"{znodes.LOST_BROKERS}/{name}")
             if broker is not None and stat is not None and elected is not None:
                 self._written.add(broker)
-                since_ms[broker] = self._elected_ms - max(0, elected.mtime_ms - stat.ctime_ms)
+                since_ms[broker] = self._elected_ms - max(0, elected.mtime_ms - max(stat.ctime_ms, running_since_ms))
         self._wanted = frozenset(self._written)
         return since_ms
+
+    async def _oldest_registration_ms(self) -> int:
+        stats = [await self._zk.exists(f"{znodes.WORKERS}/{name}") for name in await self._zk.children(znodes.WORKERS)]
+        return min((stat.ctime_ms for stat in stats if stat is not None), default=0)
 
     def keep(self, lost: AbstractSet[int]) -> None:
         """Set the brokers that are currently down. `run` updates the znodes in the background."""
