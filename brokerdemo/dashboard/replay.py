@@ -135,7 +135,7 @@ def _in_order(events: Iterable[Event], faults: Sequence[FaultTimeline]) -> Itera
 
 
 def _first_followed_ns(events: Iterable[Event]) -> dict[int, int]:
-    """Map the time of each controller's write to when a broker first followed a partition that it has assigned.
+    """Return when a broker first started to follow a partition of each assignment, keyed by the assignment's time.
 
     A new replica needs no new leader epoch, so it belongs to the write if it starts between the plan and the write.
     """

@@ -19,7 +19,7 @@ from brokerdemo.plurals import plural
 R = TypeVar("R")
 """The record of one run."""
 A = TypeVar("A")
-"""The full record of a run, as it is kept while its point is being tried. It is then reduced to an `R`."""
+"""The detailed record of a run. Once its point has been judged, only a smaller record of type `R` is kept."""
 
 
 class Status(StrEnum):

@@ -1,4 +1,4 @@
-"""From when a new controller counts the reassignment delay of a broker that is down."""
+"""Tests for the time at which a new controller starts the reassignment delay of a lost broker."""
 
 import pytest
 import trio
