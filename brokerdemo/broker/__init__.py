@@ -6,7 +6,8 @@
     request_handlers/                 one handler per Kafka API; kafka_apis.py holds their shared state
     replica_*.py, log_cleaner.py      store, replicate and compact records
     isr_writer.py                     stores the leader's ISR changes
-    metadata_*.py, settings_watch.py  watch and cache the znodes
+    metadata_*.py                     watch and cache the znodes of brokers, topics and partitions
+    settings_watch.py                 watches /config, which config_znodes.py writes, and updates live_settings.py
     *coordinator*.py                  the group and transaction coordinators
     controller_*.py, lost_brokers.py  elect the controller, and run while this broker is the controller
 

@@ -26,9 +26,9 @@ from brokerdemo.broker.controller_election import ControllerElection
 from brokerdemo.broker.controller_epoch import ControllerEpochs
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.fence import Fence
+from brokerdemo.broker.live_settings import LiveSettings
 from brokerdemo.broker.lost_brokers import LostBrokers
 from brokerdemo.broker.membership import OUTCOME_UNKNOWN
-from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.controller.controller import FEW_PARTITIONS, Controller
 from brokerdemo.controller.model import Fact, Multi, Set
 from brokerdemo.settings.definitions import controller_settings

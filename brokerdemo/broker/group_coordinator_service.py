@@ -12,9 +12,9 @@ from functools import partial
 import trio
 
 from brokerdemo.broker.coordinator_runtime import CoordinatorRuntime
+from brokerdemo.broker.live_settings import LiveSettings
 from brokerdemo.broker.metadata_cache import CurrentTopics, MetadataCache, TopicMetadata
 from brokerdemo.broker.replica_manager import ReplicaManager
-from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.broker.timers import Timers, monotonic_ms, wall_ms
 from brokerdemo.coordinator.group.consumer_state import GroupTiming
 from brokerdemo.coordinator.group.group import Write

@@ -11,15 +11,16 @@ from functools import partial
 from typing import Any
 
 import coordination
+from brokerdemo.broker.config_znodes import BusyZnodeError
 from brokerdemo.broker.connection import PendingResponse
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.group_coordinator_service import GroupCoordinatorService
+from brokerdemo.broker.live_settings import LiveSettings
 from brokerdemo.broker.membership import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata_cache import MetadataCache
 from brokerdemo.broker.replica import Replica
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.request_log import RequestLog
-from brokerdemo.broker.settings_watch import BusyZnodeError, LiveSettings
 from brokerdemo.broker.timers import Timers, monotonic_ms
 from brokerdemo.broker.transaction_coordinator_service import (
     ProducerIds,

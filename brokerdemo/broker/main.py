@@ -40,13 +40,14 @@ from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.fence import Fence, watch_clock
 from brokerdemo.broker.group_coordinator_service import GroupCoordinatorService
 from brokerdemo.broker.kafka_apis import KafkaApis
+from brokerdemo.broker.live_settings import LiveSettings
 from brokerdemo.broker.membership import OUTCOME_UNKNOWN, IdTakenError, register, watch_registration
 from brokerdemo.broker.metadata_cache import CurrentTopics, MetadataCache
 from brokerdemo.broker.metadata_watch import MetadataWatch
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.request_log import RequestLog
 from brokerdemo.broker.secure_connection import Security
-from brokerdemo.broker.settings_watch import ConfigWatch, LiveSettings
+from brokerdemo.broker.settings_watch import ConfigWatch
 from brokerdemo.broker.timers import Timers
 from brokerdemo.broker.transaction_coordinator_service import (
     TransactionCoordinatorService,

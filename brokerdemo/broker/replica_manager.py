@@ -13,12 +13,12 @@ import trio
 
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.isr_writer import IsrWriter
+from brokerdemo.broker.live_settings import LiveSettings
 from brokerdemo.broker.log_cleaner import LogCleaner
 from brokerdemo.broker.log_flusher import LogFlusher
 from brokerdemo.broker.metadata_cache import MetadataCache, topic_id_bytes
 from brokerdemo.broker.replica import Replica
 from brokerdemo.broker.replica_fetcher import ReplicaFetcher
-from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.replication.fetch_session import FetchSession

@@ -9,7 +9,7 @@ import trio
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.settings_watch import change_config
+from brokerdemo.broker.config_znodes import change_config
 
 from . import operations
 from .burst import Burst

@@ -11,10 +11,10 @@ from typing import Any
 import trio
 
 from brokerdemo import znodes
+from brokerdemo.broker.config_znodes import change_config, read_config
 from brokerdemo.broker.connection import PendingResponse, handles
 from brokerdemo.broker.kafka_apis import KafkaApis, errors_in
 from brokerdemo.broker.membership import OUTCOME_UNKNOWN
-from brokerdemo.broker.settings_watch import change_config, read_config
 from brokerdemo.kafka.api.configs import (
     ALTER_CONFIGS,
     CREATE_ACLS,

@@ -11,7 +11,7 @@ import trio
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.settings_watch import read_config
+from brokerdemo.broker.config_znodes import read_config
 from brokerdemo.cluster import stalls
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext

@@ -11,10 +11,10 @@ from trio.testing import wait_all_tasks_blocked
 from brokerdemo.broker.connection import PendingResponse
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.kafka_apis import KafkaApis
+from brokerdemo.broker.live_settings import LiveSettings
 from brokerdemo.broker.metadata_cache import MetadataCache
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.request_handlers.fetch import fetch
-from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.broker.timers import Timers
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchResponse, FetchTopic, ReplicaState
 from brokerdemo.kafka.errors import ErrorCode

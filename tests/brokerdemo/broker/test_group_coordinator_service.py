@@ -11,10 +11,10 @@ import trio
 from brokerdemo import znodes
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.group_coordinator_service import DEAD_GROUPS_INTERVAL_S, GroupCoordinatorService
+from brokerdemo.broker.live_settings import LiveSettings
 from brokerdemo.broker.metadata_cache import CurrentTopics, MetadataCache
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.request_handlers.group_offsets import offset_fetch
-from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.broker.timers import Timers, wall_ms
 from brokerdemo.coordinator.group.consumer_group import ConsumerHeartbeat
 from brokerdemo.coordinator.group.group_metadata_manager import GroupMetadataManager

@@ -10,9 +10,9 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from brokerdemo import znodes
 from brokerdemo.broker import log_flusher
 from brokerdemo.broker.event_channel import Channel
+from brokerdemo.broker.live_settings import LiveSettings
 from brokerdemo.broker.metadata_cache import MetadataCache
 from brokerdemo.broker.replica_manager import ReplicaManager
-from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.znodes import PartitionState, ReplicaAssignment

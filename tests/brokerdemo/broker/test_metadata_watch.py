@@ -9,9 +9,10 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.broker import metadata_watch
 from brokerdemo.broker.event_channel import Channel
+from brokerdemo.broker.live_settings import LiveSettings
 from brokerdemo.broker.metadata_cache import MetadataCache, topic_id_bytes
 from brokerdemo.broker.replica_manager import ReplicaManager
-from brokerdemo.broker.settings_watch import ConfigWatch, LiveSettings
+from brokerdemo.broker.settings_watch import ConfigWatch
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.znodes import Config, ReplicaAssignment, Topic, Worker
 from coordination.client.watches import TreeWatch

@@ -13,10 +13,10 @@ from trio.testing import wait_all_tasks_blocked
 from brokerdemo.broker.connection import PendingResponse
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.kafka_apis import InOrder
+from brokerdemo.broker.live_settings import LiveSettings
 from brokerdemo.broker.metadata_cache import CurrentTopics, LiveBroker, MetadataCache
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.request_handlers.produce import produce
-from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.broker.timers import Timers, monotonic_ms
 from brokerdemo.broker.transaction_coordinator_service import (
     BrokerRequests,

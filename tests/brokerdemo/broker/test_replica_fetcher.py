@@ -10,9 +10,9 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from brokerdemo.broker.event_channel import Channel
+from brokerdemo.broker.live_settings import LiveSettings
 from brokerdemo.broker.metadata_cache import LiveBroker, MetadataCache
 from brokerdemo.broker.replica_manager import ReplicaManager
-from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.kafka.api.fetch import FETCH, FetchableTopicResponse, FetchRequest, FetchResponse, PartitionData
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, build

@@ -7,10 +7,10 @@ import pytest
 import trio
 
 from brokerdemo.broker.event_channel import Channel
+from brokerdemo.broker.live_settings import LiveSettings
 from brokerdemo.broker.log_cleaner import LogCleaner
 from brokerdemo.broker.metadata_cache import MetadataCache
 from brokerdemo.broker.replica_manager import HIGH_WATERMARKS, ReplicaManager
-from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.storage.log_directory import topic_id_text
 from brokerdemo.storage.log_validator import LogSettings

@@ -13,8 +13,8 @@ from brokerdemo.broker.controller_context import ControllerContext
 from brokerdemo.broker.controller_loop import ControllerLoop
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.fence import Fence
+from brokerdemo.broker.live_settings import LiveSettings
 from brokerdemo.broker.metadata_cache import MetadataCache
-from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.controller.model import Set
 from brokerdemo.settings.definitions import SETTINGS
 from brokerdemo.settings.model import CLUSTER, Value

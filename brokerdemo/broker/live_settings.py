@@ -1,0 +1,46 @@
+"""The settings that a broker is using now: its startup values, overridden by the /config znodes.
+
+`ConfigWatch` is the only writer. The other components read `LiveSettings.present` whenever they need a setting, and
+those that sleep on a timer also wait for `LiveSettings.changed`. The settings outlive the broker's session, so a broker
+that registers again does not fall back to its startup values meanwhile.
+
+Kafka counterpart: DynamicBrokerConfig.
+"""
+
+from dataclasses import dataclass, field
+
+import trio
+
+from brokerdemo.settings.model import Settings, Value, Values
+
+
+@dataclass(slots=True)
+class LiveSettings:
+    """The current settings of a broker process."""
+
+    start: Values
+    """The values that the broker was started with."""
+    broker_id: int
+    znodes: dict[str, dict[str, Value]] = field(default_factory=dict)
+    """The validated settings of each config znode, by path."""
+    answered: dict[str, int] = field(default_factory=dict)
+    """For each config znode, the mzxid of the last version that this broker has applied or rejected."""
+    present: Settings = field(init=False)
+    """The settings in effect. This is an immutable snapshot, which each change replaces."""
+    changed: trio.Event = field(default_factory=trio.Event)
+    """Set, and replaced by a new event, whenever `present` changes."""
+
+    def __post_init__(self) -> None:
+        self.present = Settings.of(self.start, {}, self.broker_id)
+
+    def put(self, znode: str, values: dict[str, Value]) -> None:
+        """Replace the settings of one znode, and wake the tasks that wait for a change."""
+        self.znodes[znode] = values
+        self.present = Settings.of(self.start, self.znodes, self.broker_id)
+        self.changed.set()
+        self.changed = trio.Event()
+
+    async def applied(self, znode: str, values: Values) -> None:
+        """Wait until this broker has applied exactly `values` from `znode`."""
+        while self.znodes.get(znode, {}) != values:
+            await self.changed.wait()
