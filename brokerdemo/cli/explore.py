@@ -1,6 +1,7 @@
 """The `explore` command: inject each fault at each request type of a program, and report which ones break it."""
 
 import os
+import re
 import shlex
 import sys
 import time
@@ -21,6 +22,9 @@ if TYPE_CHECKING:
     from brokerdemo.explore.progress import Progress
 
 BAR_WIDTH = 24
+_SECRET = re.compile(
+    r"(://[^\s:/]*:|(?:pass|secret|token)[\w.-]*=|--\S*(?:pass|secret|token)\S* )[^\s@]+", re.IGNORECASE
+)
 _STARTING = "running the program without a fault ..."
 _STOPPED = "\nStopped; the program and its clusters are gone."
 
@@ -116,6 +120,7 @@ def explore(
         exploration = new_exploration(options)
     exploration.first, exploration.only_lists = first, only_lists
     _warn_about_variables(exploration)
+    _show_rewritten_commands(exploration)
     if only_lists:
         _list(exploration, as_json=as_json)
         return
@@ -133,6 +138,20 @@ def _warn_about_variables(exploration: "Exploration") -> None:
     for name in (RUN_VARIABLE, PORT_VARIABLE):
         if name in os.environ and exploration.subject.needs_isolation:
             screen.warn(f"${name} is set, so every run gets that value instead of its own")
+
+
+def _show_rewritten_commands(exploration: "Exploration") -> None:
+    """Tell the user which commands work on the files of the project, and which get copies."""
+    from brokerdemo.explore.project_files import PrivateCopies, with_absolute_paths
+
+    subject, unused = exploration.subject, exploration.directory / "unused"
+    for name, command in (("the program", subject.command), ("the check", subject.check)):
+        if (rewritten := with_absolute_paths(command, subject.origin)) != command:
+            screen.say(f"{name} runs as: " + _SECRET.sub(r"\1***", rewritten))
+    for name, command in (("the setup", subject.setup), ("the feed command", subject.feed_command)):
+        if originals := PrivateCopies(command, subject.origin, unused, unused).originals:
+            names = ", ".join(sorted(os.path.relpath(original, subject.origin) for original in originals))
+            screen.say(f"{name} gets a copy of {names}; for a new file of that name, write $PWD/NAME")
 
 
 def _list(exploration: "Exploration", *, as_json: bool) -> None:

@@ -23,10 +23,11 @@ from brokerdemo.explore.kafka_driver import KafkaDriver
 from brokerdemo.explore.kafka_observations import QUIET_NS
 from brokerdemo.explore.open_transactions import left_open
 from brokerdemo.explore.plan import FIRST, Plan
+from brokerdemo.explore.project_files import PrivateCopies, environment_for, with_absolute_paths
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import Step
 from brokerdemo.explore.run_variables import DESTINATION_VARIABLE, RunVariables
-from brokerdemo.explore.working_directory import FileWatcher, environment_for, files_open_outside, with_absolute_paths
+from brokerdemo.explore.working_directory import FileWatcher, files_open_outside
 from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLE, INSTANCE_VARIABLE, Instances
 from brokerdemo.explore.zookeeper.server import Server
 from brokerdemo.harness.feed import Feed
@@ -111,15 +112,18 @@ class Execution:
         self._first = self._instances.programs[FIRST]
         self._second: Program | None = None
         self._files = FileWatcher(run.directory / "work")
+        self._copies: list[PrivateCopies] = []
         self._has_core = False
         self._is_checked = False
 
     async def set_up(self) -> None:
         """Run the `--setup` command. Its Kafka requests are no part of the run. Raises SetupError if it fails."""
-        if failure := await self._run_to_end(self._subject.setup, "setup"):
+        copies = await self._private_copies(self._subject.setup, "setup")
+        if failure := await self._run_to_end(copies.command, "setup"):
             why = f"{failure}\nsee {self._run.directory}"
-            do = "--setup runs before each run, in an empty directory; it must exit with 0, and leave nothing running"
+            do = "--setup runs before each run; it must exit with 0, and leave nothing running"
             raise SetupError(Code.SCENARIO_BROKEN, "the setup failed", why, do)
+        await trio.to_thread.run_sync(copies.move_changes)
         self._kafka.begin_history()
 
     async def execute(self, before_end: Callable[[], Awaitable[None]] | None = None) -> None:
@@ -152,14 +156,32 @@ class Execution:
             self._feed_command.stop()
         self._run.check_failure = await self._check()
 
+    def remove_copies(self) -> None:
+        for copies in self._copies:
+            copies.remove()
+
     # --- the commands
+
+    async def _private_copies(self, command: str, name: str) -> PrivateCopies:
+        """Copy the files of the project that the setup or the feed command names. Raises ClusterError."""
+        directory = self._run.directory.absolute()
+        copies = PrivateCopies(command, self._subject.origin, directory / "work", directory / f"{name}-files")
+        self._copies.append(copies)
+        try:
+            await trio.to_thread.run_sync(copies.create)
+        except OSError as error:
+            what = f"the files that the {name} command names cannot be copied"
+            do = "name them by absolute paths, which are not copied"
+            raise ClusterError(Code.ENVIRONMENT, what, str(error), do) from None
+        return copies
 
     def _instance(self, output: str, zookeeper: str, variables: Mapping[str, str]) -> Program:
         """Return an instance of the program. It reaches the destination through our proxy."""
         variables = {**variables, **self._variables.of_instance(variables[INSTANCE_VARIABLE])}
         if self._proxy:
             variables[DESTINATION_VARIABLE] = self._proxy.address
-        return self._command(self._subject.command, output, self._kafka.access(), zookeeper, variables)
+        command = with_absolute_paths(self._subject.command, self._subject.origin)
+        return self._command(command, output, self._kafka.access(), zookeeper, variables)
 
     def _helper(self, command: str, name: str, kafka: tuple[str, dict[str, str]]) -> Program:
         """Return the setup, feed or check command. It has the variables of instance 1, and the real destination."""
@@ -177,7 +199,7 @@ class Execution:
         environment |= {**variables, **environment_for(command, origin)}
         if not self._subject.gets_zookeeper_variable:
             del environment[CONNECT_VARIABLE]
-        line = with_absolute_paths(command, origin).replace(ZOOKEEPER, zookeeper)
+        line = command.replace(ZOOKEEPER, zookeeper)
         if self._subject.destination:
             line = line.replace(DESTINATION, variables[DESTINATION_VARIABLE])
         return Program(line, bootstrap, directory / output, directory=directory / "work", environment=environment)
@@ -286,8 +308,9 @@ class Execution:
         if indexes:
             await self._feed(indexes)
         if subject.feed_command:
-            command = self._helper(subject.feed_command, "feed", self._kafka.access_without_faults(self._nursery))
-            self._feed_command = FeedCommand(self._run, command, subject.stdin_of, self._kafka.read_requests)
+            copies = await self._private_copies(subject.feed_command, "feed")
+            command = self._helper(copies.command, "feed", self._kafka.access_without_faults(self._nursery))
+            self._feed_command = FeedCommand(self._run, command, copies, subject.stdin_of, self._kafka.read_requests)
             self._nursery.start_soon(self._feed_command.offer_records)
             await self._feed_command.wait_while_accepted()
 
@@ -408,4 +431,5 @@ class Execution:
         self._run.compare(self._references, now_ns)
 
     async def _check(self) -> str:
-        return await self._run_to_end(self._subject.check, "check") if self._subject.check else ""
+        check = with_absolute_paths(self._subject.check, self._subject.origin)
+        return await self._run_to_end(check, "check") if check else ""

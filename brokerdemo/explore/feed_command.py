@@ -8,6 +8,7 @@ import trio
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.plan import FIRST
+from brokerdemo.explore.project_files import PrivateCopies
 from brokerdemo.explore.run import Run
 from brokerdemo.harness.program import Program
 from brokerdemo.harness.request_log_reader import POLL_S
@@ -24,10 +25,16 @@ class FeedCommand:
     """Offers the records that `run` has been fed. `stdin_of` returns the standard input for the index of a record."""
 
     def __init__(
-        self, run: Run, command: Program, stdin_of: Callable[[int], bytes], read_requests: Callable[[], None]
+        self,
+        run: Run,
+        command: Program,
+        copies: PrivateCopies,
+        stdin_of: Callable[[int], bytes],
+        read_requests: Callable[[], None],
     ) -> None:
         self._run = run
         self._command = command
+        self._copies = copies
         self._stdin_of = stdin_of
         self._read_requests = read_requests
         self._scope = trio.CancelScope()
@@ -76,6 +83,7 @@ class FeedCommand:
         if command.exit_code != 0:
             kafka.offers.refuse(f"{command.last_output()}\nexit code {command.exit_code}".lstrip())
             return False
+        await trio.to_thread.run_sync(self._copies.move_changes)
         self._read_requests()
         kafka.accepted(time.monotonic_ns())
         return True

@@ -129,10 +129,13 @@ class RunnerPool:
         async with kafka_driver(runner.cluster, run, self.subject.feed) as kafka, trio.open_nursery() as nursery:
             runner.previous = run
             execution = Execution(run, references, self.subject, kafka, runner.server, self.cores, nursery)
-            if self.subject.setup:
-                async with self._setting_up:
-                    await execution.set_up()
-            yield execution
+            try:
+                if self.subject.setup:
+                    async with self._setting_up:
+                        await execution.set_up()
+                yield execution
+            finally:
+                execution.remove_copies()
             nursery.cancel_scope.cancel()
         run.seconds = trio.current_time() - began_s
 

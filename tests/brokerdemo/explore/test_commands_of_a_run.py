@@ -75,6 +75,14 @@ async def test_variables_of_the_user_and_a_literal_placeholder_stay_as_they_are(
     assert await execute(SHOW) == ["run port destination {destination}"]
 
 
+async def test_the_setup_and_the_feed_command_get_copies_of_the_files_that_they_name(execute, tmp_path):
+    for name in ("first.txt", "second.txt"):
+        (tmp_path / name).write_text(f"{name}\n")
+    options = {"setup": "mv first.txt log", "feed_command": "cat second.txt >> log; rm second.txt", "origin": tmp_path}
+    assert await execute("true", OFFERED[:1], **options) == ["first.txt", "second.txt"]
+    assert ((tmp_path / "first.txt").exists(), (tmp_path / "second.txt").exists()) == (True, True)
+
+
 async def test_a_record_is_offered_until_it_is_accepted(execute):
     feed = Feed(((b"anna", b"order {n}"),))
     offer = "cat >> log; test -e up"
