@@ -29,7 +29,7 @@ def test_an_archive_gets_the_time_and_id_of_its_commit(copy: Path) -> None:
     assert source.count("$Format:%ct %h$") == 1
     assert "brokerdemo/version.py export-subst" in (ROOT / ".gitattributes").read_text()
     copy.write_text(source.replace("$Format:%ct %h$", "1782160839 d5367be"))
-    assert version_of(copy) == "0.2.20260622204039+d5367be"
+    assert version_of(copy) == "0.3.20260622204039+d5367be"
 
 
 def test_a_checkout_gets_the_time_and_id_of_its_latest_commit(copy: Path) -> None:
@@ -41,5 +41,5 @@ def test_a_checkout_gets_the_time_and_id_of_its_latest_commit(copy: Path) -> Non
         when = {"GIT_COMMITTER_DATE": f"2026-12-31T23:59:5{second}+0000", "PATH": "/usr/bin:/bin:/usr/local/bin"}
         subprocess.run([*git, "commit", "-q", "--allow-empty", "-m", "one"], check=True, env=when)
         found.append(Version(version_of(copy)))
-    assert Version("0.1.0") < found[0] < found[1]
-    assert str(found[1]).startswith("0.2.20261231235952+")
+    assert Version("0.2.20261227095639+9cb20d55") < found[0] < found[1]
+    assert str(found[1]).startswith("0.3.20261231235952+")
