@@ -133,7 +133,7 @@ class EnsembleRole:
 
     def _begin(self, role: str, zxid: int) -> None:
         context = self._context
-        if context.role is READ_ONLY:
+        if self.is_read_only:
             self.stop_serving()
         context.role = role
         if role is LEARNER:
@@ -146,6 +146,10 @@ class EnsembleRole:
     def serve_read_only(self) -> None:
         """Enter read-only mode: without a leader, serve reads to the clients that allow it."""
         self._context.role = READ_ONLY
+
+    @property
+    def is_read_only(self) -> bool:
+        return self._context.role is READ_ONLY
 
     def stop_serving(self) -> None:
         """Leave the current role: disconnect the clients and discard all pending requests."""

@@ -390,7 +390,11 @@ class MemberPipeline:
         self._peer = peer
         self._pipeline = pipeline
         self.role: Leader | Learner | None = None
-        """The `Leader` or `Learner` under which clients are being served, or None."""
+        """The `Leader` or `Learner` under which clients are being served.
+
+        Deliveries lag behind the peer, so None can also mean that the role ended before its start was delivered. The
+        pipeline then has that role until the `Looking` that follows.
+        """
         self._syncs: list[tuple[int, int]] = []
         """Forwarded `sync` requests, as pairs of the learner's connection and the latest zxid at their arrival."""
 
@@ -448,8 +452,8 @@ class MemberPipeline:
                 for _, payload in txns:
                     pipeline.replay(payload)
             case Looking(tail, _):
-                if self.role is not None or tail:
-                    self.role = None
+                self.role = None
+                if tail or not ensemble.is_read_only:  # read-only clients may stay unless the tree changes
                     ensemble.stop_serving()
                 for _, payload in tail:  # logged but uncommitted: kept unless the next leader truncates them
                     pipeline.replay(payload)
