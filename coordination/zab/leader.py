@@ -8,7 +8,7 @@ ZooKeeper counterparts: Leader and LearnerHandler.
 """
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -56,14 +56,19 @@ class Leader:
         timing: Timing,
         now_ms: int,
         *,
+        close: Callable[[int], None],
         reconfig_enabled: bool = False,
     ) -> None:
-        """Start discovery. The leader adopts its whole log, including txns that were never committed."""
+        """Start discovery. The leader adopts its whole log, including txns that were never committed.
+
+        `close` closes a learner's connection, and discards any bytes that still arrive on it.
+        """
         self._my_id = my_id
         self._membership = membership
         self._log = log
         self._out = out
         self._timing = timing
+        self._close = close
         self.phase = Phase.DISCOVERY
         self.learners: dict[int, LearnerHandler] = {}
         self.epoch = 0
@@ -99,7 +104,7 @@ class Leader:
         self._check_quorum()
 
     def _disconnect(self, learner: LearnerHandler) -> None:
-        self._out.close.append(learner.connection)
+        self._close(learner.connection)
         self.disconnected(learner.connection)
 
     # --- packets

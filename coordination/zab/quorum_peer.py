@@ -158,6 +158,7 @@ class QuorumPeer:
                 self.output,
                 self.timing,
                 self.now_ms,
+                close=self._close,
                 reconfig_enabled=self._reconfig_enabled,
             )
             early, self._early_data = self._early_data, {}
