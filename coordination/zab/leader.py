@@ -21,6 +21,7 @@ from coordination.zab.peer_output import (
     AppendTxns,
     Committed,
     ConfigurationChanged,
+    HungUp,
     Leading,
     Outgoing,
     RejectedError,
@@ -103,7 +104,8 @@ class Leader:
         self.learners.pop(connection, None)
         self._check_quorum()
 
-    def _disconnect(self, learner: LearnerHandler) -> None:
+    def _disconnect(self, learner: LearnerHandler, reason: str) -> None:
+        self._out.deliver.append(HungUp(f"{learner!r} {reason}", violation=False))
         self._close(learner.connection)
         self.disconnected(learner.connection)
 
@@ -136,6 +138,10 @@ class Leader:
         if packet.type in (packets.FOLLOWERINFO, packets.OBSERVERINFO):
             server_id = learner.server_id = packets.decode_learner_info(packet.data)
             learner.observes = packet.type == packets.OBSERVERINFO
+            for other in list(self.learners.values()):
+                if other is not learner and other.server_id == server_id and not other.observes:
+                    # A late ack on the old connection could count for a txn that the follower is about to truncate.
+                    self._disconnect(other, "has opened a new connection")
             accepted_epoch = packet.zxid >> 32
             self._accepted_epochs[server_id] = max(accepted_epoch, self._accepted_epochs.get(server_id, 0))
             if self.epoch and accepted_epoch > self.epoch and server_id in self._membership.voters:
@@ -396,7 +402,7 @@ class Leader:
         for learner in list(self.learners.values()):
             timeout_ms = timing.sync_ms if learner.phase is Phase.BROADCAST else timing.init_ms
             if now_ms >= learner.heard_ms + timeout_ms:
-                self._disconnect(learner)
+                self._disconnect(learner, f"has sent nothing for {timeout_ms} ms")
             elif learner.phase is Phase.BROADCAST:
                 learner.send(encode(packets.PING, self.last_zxid))
         self._check_quorum()

@@ -90,8 +90,8 @@ class ConfigurationChanged(NamedTuple):
 class HungUp(NamedTuple):
     """This member closed a quorum connection for the given reason.
 
-    `violation` is True if the peer broke the protocol. Otherwise the peer's history or epoch was incompatible, which
-    can happen in normal operation.
+    `violation` is True if the peer broke the protocol. Otherwise the peer was too slow, has reconnected, or has an
+    incompatible history or epoch, all of which can happen in normal operation.
     """
 
     reason: str
