@@ -126,6 +126,7 @@ class EnsembleMember:
             log=committed_log,
             snapshot_zxid=store.newest_snapshot_zxid(),
             heard_sessions=pipeline.ensemble.take_touched_sessions,
+            unsent_bytes=lambda connection: self._quorum_port.unsent_bytes(connection),
             reconfig_enabled=reconfig_enabled,
             logged_configuration=parse_configuration(logged_configuration.decode()) if logged_configuration else None,
             votes_when_empty=ensemble.votes_when_empty or any(file.exists() for file in self._initialize_files),

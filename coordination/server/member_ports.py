@@ -69,6 +69,10 @@ class MemberSocket:
         if len(self._unsent) == 1 and self._source is None:
             self._send()
 
+    @property
+    def unsent_bytes(self) -> int:
+        return sum(map(len, self._unsent))
+
     def send_all_of(self, source: Iterator[bytes], on_end: Callable[[], None]) -> None:
         """Stream the chunks of `source`, fetching the next whenever the send buffer is empty. Then call `on_end`."""
         self._source, self._on_source_end = source, on_end
@@ -474,6 +478,12 @@ class QuorumPort:
         if (connection := self._connections.get(number)) is not None:
             connection.send_all_of(snapshot, partial(self._peer.snapshot_sent, number))
 
+    def unsent_bytes(self, number: int) -> int:
+        """Return the size of a connection's send buffer."""
+        connection = self._connections.get(number)
+        return 0 if connection is None else connection.unsent_bytes
+
     def close(self, number: int) -> None:
+        """Close a connection and discard its send buffer, which a slow learner might never read."""
         if (connection := self._connections.pop(number, None)) is not None:
-            connection.close(after_sending=True)
+            connection.close()

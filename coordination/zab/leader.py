@@ -38,6 +38,8 @@ COUNTER_MAX = 0xF0000000
 
 The check runs once per tick, so the limit leaves a margin of about 268 million txns before the counter overflows.
 """
+BACKLOG_BYTES_MAX = 128 << 20
+"""The leader drops a learner if more than this is queued for it, in addition to the proposals in flight."""
 
 
 class _PendingSync(NamedTuple):
@@ -58,11 +60,13 @@ class Leader:
         now_ms: int,
         *,
         close: Callable[[int], None],
+        unsent_bytes: Callable[[int], int],
         reconfig_enabled: bool = False,
     ) -> None:
         """Start discovery. The leader adopts its whole log, including txns that were never committed.
 
-        `close` closes a learner's connection, and discards any bytes that still arrive on it.
+        `close` closes a learner's connection, and discards any bytes that still arrive on it. `unsent_bytes`
+        returns the size of a connection's send buffer.
         """
         self._my_id = my_id
         self._membership = membership
@@ -70,6 +74,7 @@ class Leader:
         self._out = out
         self._timing = timing
         self._close = close
+        self._unsent_bytes = unsent_bytes
         self.phase = Phase.DISCOVERY
         self.learners: dict[int, LearnerHandler] = {}
         self.epoch = 0
@@ -130,6 +135,7 @@ class Leader:
                 self._receive_newleader_ack(learner, packet)
             else:
                 self._receive_broadcast(learner, packet)
+        learner.confirmed_zxid = max(learner.confirmed_zxid, acked)
         if acked > self._acked.get(learner.server_id, 0):
             self._acked[learner.server_id] = acked
             self._commit()
@@ -246,6 +252,7 @@ class Leader:
             self._send_newleader(learner)
 
     def _send_newleader(self, learner: LearnerHandler) -> None:
+        learner.confirmed_zxid = max(self.last_zxid, self.epoch << 32)  # the ack of NEWLEADER covers the history
         learner.send(encode(packets.NEWLEADER, self.epoch << 32, str(self._membership.newest).encode()))
 
     def _receive_newleader_ack(self, learner: LearnerHandler, packet: Packet) -> None:
@@ -375,6 +382,8 @@ class Leader:
             request = packets.decode_request(packet.data)
             self._out.requests.append(RequestReceived(connection, request, packet.authinfo))
         elif packet.type == packets.PING:
+            if learner.observes:
+                learner.confirmed_zxid = max(learner.confirmed_zxid, packet.zxid)
             self._out.requests.append(SessionsHeard(connection, packets.decode_sessions(packet.data)))
         elif packet.type == packets.REVALIDATE:
             ((session_id, timeout_ms),) = packets.decode_sessions(packet.data)
@@ -400,14 +409,25 @@ class Leader:
             return
         self._ping_at_ms = now_ms + timing.ping_ms
         for learner in list(self.learners.values()):
-            timeout_ms = timing.sync_ms if learner.phase is Phase.BROADCAST else timing.init_ms
-            if now_ms >= learner.heard_ms + timeout_ms:
-                self._disconnect(learner, f"has sent nothing for {timeout_ms} ms")
+            if reason := self._reason_to_drop(learner, now_ms):
+                self._disconnect(learner, reason)
             elif learner.phase is Phase.BROADCAST:
                 learner.send(encode(packets.PING, self.last_zxid))
         self._check_quorum()
         if self.last_zxid & COUNTER_MASK > COUNTER_MAX:
             self.ended = "the zxids of this epoch are used up"
+
+    def _reason_to_drop(self, learner: LearnerHandler, now_ms: int) -> str | None:
+        """Return why a learner is too slow to keep, or None. Its clients read stale data, and its backlog grows."""
+        timeout_ms = self._timing.sync_ms if learner.phase is Phase.BROADCAST else self._timing.init_ms
+        if now_ms >= learner.heard_ms + timeout_ms:
+            return f"has sent nothing for {timeout_ms} ms"
+        if learner.phase is Phase.BROADCAST and learner.measure_lag_ms(self.last_zxid, now_ms) >= timeout_ms:
+            return f"has not confirmed a txn within syncLimit ({timeout_ms} ms)"
+        backlog = self._unsent_bytes(learner.connection) + sum(map(len, learner.held or ()))
+        if backlog > BACKLOG_BYTES_MAX + sum(len(txn.payload) for txn in self.outstanding):
+            return f"has a backlog of {backlog} bytes"
+        return None
 
     def next_deadline(self) -> int:
         return self._ping_at_ms if self.phase is Phase.BROADCAST else self._began_ms + self._timing.init_ms

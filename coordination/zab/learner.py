@@ -9,6 +9,7 @@ ZooKeeper counterparts: Learner, Follower, Observer.
 from collections import deque
 from collections.abc import Callable, Iterable
 from enum import Enum, auto
+from functools import partial
 
 from coordination.errors import RemoteProtocolError
 from coordination.zab import packets
@@ -216,6 +217,7 @@ class Learner:
 
     def _receive_broadcast(self, received: Iterable[Packet]) -> None:
         txns: list[Txn] = []
+        pings: list[int] = []
         proposal, commit, inform = packets.PROPOSAL, packets.COMMIT, packets.INFORM
         proposed, committed = self._proposed, self._committed
         for packet in received:
@@ -242,7 +244,7 @@ class Learner:
                 committed.append(txn)
             elif type_ == packets.PING:
                 if self.phase is Phase.BROADCAST:  # the leader expects no reply before UPTODATE
-                    self._send(encode(type_, packet.zxid, packets.encode_sessions(self._heard_sessions())))
+                    pings.append(packet.zxid)
             elif type_ == packets.SYNC:
                 self._syncs.append(committed[-1].zxid if committed else 0)
                 self._deliver()
@@ -267,7 +269,15 @@ class Learner:
             self._out.write(AppendTxns(txns))
             zxids = [txn.zxid for txn in txns]
             self._out.once_persisted(lambda: self._ack(zxids))
+        for zxid in pings:
+            if self.observes:  # the reply is an observer's only ack, so it must reveal a disk that hangs
+                self._out.once_persisted(partial(self._answer_ping, zxid))
+            else:
+                self._answer_ping(zxid)
         self._deliver()
+
+    def _answer_ping(self, zxid: int) -> None:
+        self._send(encode(packets.PING, zxid, packets.encode_sessions(self._heard_sessions())))
 
     def _commit(self, zxid: int) -> None:
         if not self._proposed or self._proposed[0].zxid != zxid:

@@ -44,9 +44,27 @@ class LearnerHandler:
         """True once the learner receives every new proposal and commit."""
         self.held: list[bytes] | None = None
         """Packets that are held back while a snapshot is being sent; None at other times."""
+        self.confirmed_zxid = 0
+        """The learner owes no confirmation up to this zxid. A follower confirms with acks.
+
+        An observer sends no acks. It confirms by echoing the zxid of a PING, which was queued behind the earlier txns.
+        """
+        self._awaited_zxid = 0
+        self._awaited_since_ms = now_ms
 
     def __repr__(self) -> str:
         return f"<learner {self.server_id} {self.phase.name.lower()}>"
+
+    def measure_lag_ms(self, last_zxid: int, now_ms: int) -> int:
+        """Return how long the leader has waited for the learner to confirm a sampled proposal.
+
+        Once that proposal is confirmed, the latest one, `last_zxid`, becomes the sample.
+
+        ZooKeeper counterpart: LearnerHandler.SyncLimitCheck.
+        """
+        if self.confirmed_zxid >= self._awaited_zxid:
+            self._awaited_zxid, self._awaited_since_ms = last_zxid, now_ms
+        return now_ms - self._awaited_since_ms
 
     def send(self, encoded: bytes) -> None:
         if self.held is None:

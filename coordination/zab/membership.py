@@ -36,7 +36,7 @@ class Timing:
     init_limit: int = 10
     """The number of ticks that a learner may take to synchronise with the leader."""
     sync_limit: int = 5
-    """The number of ticks that a leader or learner may stay silent before it is disconnected."""
+    """The number of ticks that a leader or learner may stay silent, or a learner may take to confirm a txn."""
 
     @property
     def init_ms(self) -> int:

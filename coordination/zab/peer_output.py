@@ -169,7 +169,7 @@ class PeerOutput(NamedTuple):
     snapshots: list[int]
     """Connections that need a snapshot of the current tree. Call `snapshot_sent` after each transfer."""
     close: list[int]
-    """Quorum connections to close after their pending data has been sent."""
+    """Quorum connections to close. Data that their sockets have not accepted yet is discarded."""
 
 
 class RejectedError(Exception):

@@ -37,6 +37,7 @@ class QuorumPeer:
         log: CommittedLog,
         snapshot_zxid: int = 0,
         heard_sessions: Callable[[], Iterable[tuple[int, int]]] = tuple,
+        unsent_bytes: Callable[[int], int] = lambda connection: 0,
         reconfig_enabled: bool = False,
         logged_configuration: Configuration | None = None,
         votes_when_empty: bool = True,
@@ -45,9 +46,9 @@ class QuorumPeer:
         """Create a member from its persisted state. Call `start` to begin the first election.
 
         `accepted_epoch` and `current_epoch` come from the epoch files. `log` ends with the last txn on disk, committed
-        or not. `snapshot_zxid` belongs to the latest snapshot on disk. See `Learner` for `heard_sessions`.
-        `logged_configuration` is the latest configuration in the log. It may have been committed, so an election needs
-        a quorum of that configuration too.
+        or not. `snapshot_zxid` belongs to the latest snapshot on disk. See `Learner` for `heard_sessions`, and
+        `Leader` for `unsent_bytes`. `logged_configuration` is the latest configuration in the log. It may have been
+        committed, so an election needs a quorum of that configuration too.
         """
         self.my_id = my_id
         self.membership = Membership(configuration)
@@ -65,6 +66,7 @@ class QuorumPeer:
         self._votes_when_empty = votes_when_empty
         self._packet_bytes_max = packet_bytes_max
         self._heard_sessions = heard_sessions
+        self._unsent_bytes = unsent_bytes
         self._reconfig_enabled = reconfig_enabled
         self.output = Outgoing(
             accepted_epoch=accepted_epoch,
@@ -159,6 +161,7 @@ class QuorumPeer:
                 self.timing,
                 self.now_ms,
                 close=self._close,
+                unsent_bytes=self._unsent_bytes,
                 reconfig_enabled=self._reconfig_enabled,
             )
             early, self._early_data = self._early_data, {}
