@@ -254,7 +254,7 @@ class Learner:
                 self._deliver()
                 self.phase = Phase.BROADCAST
                 newest = self._membership.newest
-                if not any(txn.zxid == newest.version for txn in proposed) and self._membership.activate():
+                if self._is_committed(newest.version) and self._membership.activate():
                     self._out.deliver.append(ConfigurationChanged(newest))
                 self._out.deliver.append(Following(self.leader, self.epoch))
             else:
@@ -278,6 +278,13 @@ class Learner:
 
     def _answer_ping(self, zxid: int) -> None:
         self._send(encode(packets.PING, zxid, packets.encode_sessions(self._heard_sessions())))
+
+    def _is_committed(self, zxid: int) -> bool:
+        """Return True if the leader has committed its history up to `zxid`. Valid once UPTODATE has arrived."""
+        if self._proposed:
+            return zxid < self._proposed[0].zxid
+        last_zxid = self._committed[-1].zxid if self._committed else self._log.last_zxid
+        return zxid <= max(last_zxid, self.epoch << 32)
 
     def _commit(self, zxid: int) -> None:
         if not self._proposed or self._proposed[0].zxid != zxid:

@@ -1,5 +1,7 @@
 """Learner synchronisation: the choice of DIFF, TRUNC or SNAP, and the order of a learner's writes, acks and commits."""
 
+from dataclasses import replace
+
 import pytest
 
 from coordination.zab import packets
@@ -16,6 +18,7 @@ from coordination.zab.peer_output import (
     SaveCurrentEpoch,
     Txn,
 )
+from tests.coordination.zab.scripted_peers import MEMBERS, OBSERVER, looking, synchronise
 
 ALONE = parse_configuration("server.1=h:1:11")
 E1, E2, E3 = 1 << 32, 2 << 32, 3 << 32
@@ -135,3 +138,12 @@ def test_an_epoch_is_accepted_once() -> None:
     out.take()
     learner.receive([Packet(packets.LEADERINFO, E2, b"\0\1\0\0")], 0)
     assert out.take().send == [(0, encode(packets.ACKEPOCH, E1 + 1, b"\xff\xff\xff\xff"))]
+
+
+@pytest.mark.parametrize(("version", "is_active"), [(E1, True), (E2, True), (E2 + 1, False)])
+def test_an_observer_activates_only_a_committed_configuration(version: int, is_active: bool) -> None:
+    """NEWLEADER carries the latest proposed configuration, but an observer does not receive the open proposal."""
+    peer = looking(OBSERVER, reconfig_enabled=True)
+    newest = replace(MEMBERS, version=version)
+    synchronise(peer, configuration=newest)
+    assert peer.configuration == (newest if is_active else MEMBERS)
