@@ -168,7 +168,8 @@ class EnsembleRole:
     def apply(self, payloads: Iterable[bytes]) -> None:
         """Apply txns that the leader has committed, and reply to the local clients that wait for them."""
         context = self._context
-        outstanding, digest = self._proposals.outstanding, context.digest
+        outstanding = self._proposals.outstanding
+        digest = context.digest if context.role is LEARNER else None  # it is stale until `follow` restarts it
         for payload in payloads:
             header, body, logged = decode_entry(payload)
             if digest is not None:

@@ -30,14 +30,14 @@ from coordination.errors import KeeperError, MarshallingError, NotReadOnlyCallEr
 from coordination.processors.audit import Audit
 from coordination.processors.connection import GONE, REVALIDATING, Authentication, Connection, PipelineOutput
 from coordination.processors.container_manager import ContainerManager
-from coordination.processors.context import LEADER, LEARNER, LOOKING, READ_ONLY, Context, Settings
+from coordination.processors.context import LEADER, LEARNER, READ_ONLY, Context, Settings
 from coordination.processors.ensemble_role import EnsembleRole
 from coordination.processors.final import Final
 from coordination.processors.forwarding import Forwarding
 from coordination.processors.prep import WRITES, Prep
 from coordination.processors.reads import HANDLERS, LEARNER_HANDLERS, SEARCH_COST_BYTES, SEARCHES
 from coordination.processors.session_manager import SessionManager
-from coordination.tree.tree_digest import ZxidDigest
+from coordination.tree.tree_digest import TreeDigest, ZxidDigest
 from coordination.tree.txn import (
     CloseSessionTxn,
     CreateSessionTxn,
@@ -116,14 +116,13 @@ class Pipeline:
 
     def check_snapshot_digest(self, digest: tuple[int, int, int] | None) -> None:
         """Verify the tree against the (zxid, digest, version) stored in the loaded snapshot, if it has one."""
-        if self.digest is not None:
-            self.digest.snapshot_loaded(self.tree.last_zxid, None if digest is None else ZxidDigest(*digest))
+        if (digest_check := self._startup_digest) is not None:
+            digest_check.snapshot_loaded(self.tree.last_zxid, None if digest is None else ZxidDigest(*digest))
 
     def replay(self, payload: bytes) -> None:
         """Apply one entry of the txn log, during recovery or synchronisation. No watch is triggered."""
         header, body, logged = decode_entry(payload)
-        # While LOOKING, the tree may be a fuzzy snapshot from the leader, whose digest is unknown.
-        digest = None if self._context.role is LOOKING else self.digest
+        digest = self._startup_digest
         if digest is not None:
             digest.before_replay(header, body)
         self.tree.replay(header, body)
@@ -143,10 +142,18 @@ class Pipeline:
         self._proposals.last_zxid = max(self._proposals.last_zxid, self.tree.last_zxid)
         for owner in sorted(self.tree.ephemerals.keys() - self.sessions.by_id.keys()):
             self.sessions.track(owner, self._context.settings.min_session_timeout_ms, self.now_ms)
-        if self.digest is not None:
-            for name, fields in self.digest.finish_recovery():
+        if (digest := self._startup_digest) is not None:
+            for name, fields in digest.finish_recovery():
                 self._responses.log(name, **fields)
         self.sessions.touch_all(self.now_ms)
+
+    @property
+    def _startup_digest(self) -> TreeDigest | None:
+        """The digest to verify during recovery, or None if this member is synchronising with a leader instead.
+
+        Synchronisation passes through trees whose digest is unknown, so the next role recomputes the digest.
+        """
+        return self.digest if self._context.role is LEADER else None
 
     def zxid_digest(self) -> ZxidDigest | None:
         """Return the current digest of the tree, or None if digests are disabled."""

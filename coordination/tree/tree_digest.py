@@ -10,7 +10,8 @@ znodes. `_recent` holds the predicted state of the znodes that txns in flight ha
 nothing about digests, so they cost nothing while they are disabled (the default).
 
 * `precalculate` must agree with `DataTree.apply`: the digest always equals `digest_of` the resulting tree.
-* During recovery from a fuzzy snapshot, comparisons start at the txn that the snapshot's digest refers to.
+* During recovery from a fuzzy snapshot, comparisons start at the txn that the snapshot's digest refers to. A
+  snapshot from a leader has no digest, so comparisons start at the first txn that matches, if there is one.
 * A mismatch is counted and logged. As in ZooKeeper, the server keeps running.
 
 ZooKeeper counterparts: DigestCalculator, AdHash, and the digests that PrepRequestProcessor precalculates.
@@ -142,6 +143,8 @@ class TreeDigest:
         """The tree's digest after all txns in flight, or None if it has not been computed yet."""
         self._expected: ZxidDigest | None = None
         """The digest stored in a fuzzy snapshot, kept until the txn that it refers to has been replayed."""
+        self._may_be_fuzzy = False
+        """True from loading a snapshot that has no digest until the first txn whose digest matches."""
         self._applied = ZxidDigest(0, 0)
         self._history: deque[ZxidDigest] = deque(maxlen=HISTORY_MAX)
         self.mismatches = 0
@@ -152,6 +155,7 @@ class TreeDigest:
     def snapshot_loaded(self, zxid: int, expected: ZxidDigest | None) -> None:
         """Reset the digest after loading the snapshot for `zxid`. `expected` is the digest stored in it, if any."""
         self._forget()
+        self._may_be_fuzzy = zxid > 0 and expected is None
         if expected is not None and expected.zxid and expected.zxid >= zxid:
             self._expected = expected
             self._check_snapshot(zxid)
@@ -169,7 +173,9 @@ class TreeDigest:
                 return
         if self._digest is not None:
             self.applied(zxid)
-        self.compare(zxid, logged)
+        differs = self.compare(zxid, logged)
+        if self._may_be_fuzzy and logged is not None and not differs:
+            self._may_be_fuzzy, self.mismatches, self.first_mismatch = False, 0, None
 
     def finish_recovery(self) -> list[tuple[str, dict[str, Any]]]:
         """Finish recovery, and return a (name, fields) log event for each kind of mismatch that was found."""

@@ -2,8 +2,11 @@
 server.
 """
 
+import pytest
+
 from coordination.errors import SessionMovedError, UnimplementedError
 from coordination.processors.connection import REVALIDATING, PipelineOutput
+from coordination.processors.context import Settings
 from coordination.processors.forwarding import Forwarded
 from coordination.processors.session_tracker import password_of
 from coordination.tree.txn import CloseSessionTxn, ErrorTxn, decode_entry
@@ -163,3 +166,52 @@ def test_clients_of_a_lost_learner_have_time_to_move() -> None:
     leader.tick(60)
     leader.persist()
     assert SESSION not in leader.pipeline.sessions.by_id
+
+
+# --- digests
+
+
+def history_with_digests() -> tuple[Machine, Machine]:
+    """Return a leader with six txns, and a member that has none and is not serving."""
+    leader, member = (Machine(Settings(digest_enabled=True)) for _ in range(2))
+    for each in (leader, member):
+        each.pipeline.finish_recovery()
+    client = leader.client()
+    for name in "abcde":
+        client.call(create(f"/{name}"))
+    member.pipeline.ensemble.stop_serving()
+    return leader, member
+
+
+def test_commits_that_precede_uptodate_cause_no_digest_mismatch() -> None:
+    leader, member = history_with_digests()
+    for payload in leader.log[:3]:
+        member.pipeline.replay(payload)
+    member.pipeline.ensemble.apply(leader.log[3:4])
+    member.pipeline.ensemble.follow(0)
+    member.pipeline.ensemble.apply(leader.log[4:])
+    assert member.pipeline.digest.mismatches == 0
+    assert member.pipeline.zxid_digest() == leader.pipeline.zxid_digest()
+
+
+def test_a_serving_learner_reports_a_tree_that_differs() -> None:
+    leader, member = history_with_digests()
+    member.pipeline.ensemble.follow(0)
+    member.pipeline.ensemble.apply(leader.log[:2] + leader.log[3:])
+    member.take()
+    assert member.log_events == ["digest_mismatch"]
+
+
+@pytest.mark.parametrize("read_only", [False, True])
+def test_reloading_a_fuzzy_snapshot_to_synchronise_causes_no_digest_warning(read_only: bool) -> None:
+    leader, member = history_with_digests()
+    if read_only:
+        member.pipeline.ensemble.serve_read_only()
+    tree = leader.pipeline.tree
+    member.pipeline.load({}, tree.acl_table(), tree.dump(), 2)
+    member.pipeline.check_snapshot_digest(leader.pipeline.zxid_digest())
+    member.pipeline.finish_recovery()
+    for payload in leader.log[2:]:
+        member.pipeline.replay(payload)
+    member.take()
+    assert (member.log_events, member.pipeline.digest.mismatches) == ([], 0)

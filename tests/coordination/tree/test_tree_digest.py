@@ -174,6 +174,26 @@ def test_a_fuzzy_snapshot_is_compared_at_the_zxid_of_its_digest() -> None:
     assert digest.latest().digest == digests()[-1]
 
 
+@pytest.mark.parametrize("contained", range(2, len(TXNS)))
+@pytest.mark.parametrize(("wrong", "mismatches"), [({}, 0), ({len(TXNS): 99}, 1)])
+def test_a_fuzzy_snapshot_without_a_digest_is_compared_from_the_first_match(
+    contained: int, wrong: dict[int, int | None], mismatches: int
+) -> None:
+    """A snapshot that a leader has sent has no digest. This one is named after zxid 1, but contains later txns."""
+    source, tree = grown(contained), DataTree()
+    tree.load(source.acl_table(), source.dump(), 1)
+    digest = TreeDigest(tree)
+    digest.snapshot_loaded(1, None)
+    replay(tree, digest, 2, wrong)
+    assert digest.mismatches == mismatches
+
+
+def test_a_snapshot_without_a_digest_that_never_matches_is_reported() -> None:
+    tree, digest = loaded(2, None)
+    replay(tree, digest, 3, dict.fromkeys(range(len(TXNS) + 1), 99))
+    assert [(name, fields["zxid"]) for name, fields in digest.finish_recovery()] == [("digest_mismatch", 3)]
+
+
 def test_a_log_that_ends_before_the_digest_of_the_snapshot() -> None:
     tree, digest = loaded(2, ZxidDigest(99, 1))
     replay(tree, digest, 3, {})
