@@ -312,7 +312,8 @@ class Client:
     async def get_many(self, znode_paths: Sequence[str]) -> list[tuple[bytes, Stat] | None]:
         """Return the value and Stat of each znode, read with one multiRead request.
 
-        The reply must fit into the server's limit, so read a few hundred small znodes at a time.
+        Read a few hundred small znodes at a time. The server closes the connection if the reply exceeds its limit, so
+        after losing the connection twice, this method reads each znode with a request of its own.
 
         ZooKeeper before 3.6 rejects a multiRead and closes the connection, which interrupts other calls once. For the
         rest of the session, this method then reads each znode with a request of its own.
@@ -325,9 +326,12 @@ class Client:
         """
         session = self._session
         request = MultiRead([session.servers.server_path(paths.validate(path)) for path in znode_paths])
+        attempts_left = 2
 
         async def multi_read() -> Any:
-            if session.has_multi_read:
+            nonlocal attempts_left
+            if session.has_multi_read and attempts_left:
+                attempts_left -= 1
                 try:
                     return await session.submit_request("/", request)
                 except UnimplementedError:

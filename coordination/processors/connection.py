@@ -172,6 +172,11 @@ class Responses:
         self.close(connection)
         connection.waiting.clear()
 
+    def close_oversized(self, connection: Connection) -> None:
+        """Disconnect a client whose next reply would exceed a size limit."""
+        self.log("answers_too_large", host=connection.host, session_id=connection.session_id)
+        self.close_now(connection)
+
     def close(self, connection: Connection) -> None:
         """Mark the connection to be closed once its output has been sent."""
         if connection.closing:

@@ -12,7 +12,7 @@ from coordination.errors import InternalError, KeeperError, SessionMovedError, U
 from coordination.processors.connection import GONE, Connection, LastReply
 from coordination.processors.context import LEARNER, Context
 from coordination.processors.proposals import Proposal, Proposals
-from coordination.processors.reads import HANDLERS
+from coordination.processors.reads import HANDLERS, ReplyTooLargeError
 from coordination.processors.session_manager import SessionManager
 from coordination.tree.data_tree import CONFIG_PATH, Change, PartResult
 from coordination.tree.txn import SetDataTxn
@@ -175,8 +175,7 @@ class Final:
             if kind is Proposal:
                 break
             if answered_bytes > WAITING_REPLIES_BYTES_MAX:
-                self._responses.log("answers_too_large", host=connection.host, session_id=connection.session_id)
-                self._responses.close_now(connection)
+                self._responses.close_oversized(connection)
                 break
             waiting.popleft()
             answered += 1
@@ -192,6 +191,8 @@ class Final:
                     body = read(context, connection, request)
                 except KeeperError as error:
                     append(error_reply(request.xid, zxid, error.code))
+                except ReplyTooLargeError:
+                    self._responses.close_oversized(connection)
                 else:
                     append(pack_reply_head(HEADER_BYTES + len(body), request.xid, zxid, 0))
                     append(body)

@@ -35,7 +35,7 @@ from coordination.processors.ensemble_role import EnsembleRole
 from coordination.processors.final import Final
 from coordination.processors.forwarding import Forwarding
 from coordination.processors.prep import WRITES, Prep
-from coordination.processors.reads import HANDLERS, LEARNER_HANDLERS, SEARCH_COST_BYTES, SEARCHES
+from coordination.processors.reads import HANDLERS, LEARNER_HANDLERS, SEARCH_COST_BYTES, SEARCHES, ReplyTooLargeError
 from coordination.processors.session_manager import SessionManager
 from coordination.tree.tree_digest import TreeDigest, ZxidDigest
 from coordination.tree.txn import (
@@ -253,6 +253,9 @@ class Pipeline:
                     body = read(context, connection, request)
                 except KeeperError as error:
                     append(error_reply(request.xid, zxid, error.code))  # type: ignore[union-attr]
+                except ReplyTooLargeError:
+                    self._responses.close_oversized(connection)
+                    break
                 else:
                     append(pack_reply_head(HEADER_BYTES + len(body), request.xid, zxid, 0))  # type: ignore[union-attr]
                     append(body)

@@ -1,6 +1,7 @@
 """Handlers for read requests, and for the requests that set, check and remove watches.
 
 * `HANDLERS` has one function per request type, which returns the reply's body or raises a `KeeperError`.
+  Only `multi_read` can also raise `ReplyTooLargeError`.
 * As in ZooKeeper's DataTree.nodes, the empty path means the root.
 * A read sets its watch only if the client may read the znode. `exists` also sets a watch on a missing znode.
 
@@ -41,6 +42,14 @@ MISSED_EVENT_ZXID = -1
 CACHED_CHILDREN_MIN = 1000
 MULTI_READ_BYTES_MAX = 16 << 20
 """The maximum size of a multi-read reply. A 1 MB request could otherwise fetch a 1 MB znode 30,000 times."""
+
+
+class ReplyTooLargeError(Exception):
+    """A read's reply would exceed this server's limit, so its client must be disconnected.
+
+    ZooKeeper sends a reply of any size, and its Java client drops the connection if the reply is too large. Programs
+    therefore split a batch of reads after a lost connection, whereas they take an error code as final.
+    """
 
 
 def get_data(context: Context, connection: Connection, request: requests.GetData) -> bytes:
@@ -138,7 +147,7 @@ def who_am_i(context: Context, connection: Connection, request: requests.WhoAmI)
 
 
 def multi_read(context: Context, connection: Connection, request: requests.MultiRead) -> bytes:
-    """Run the reads of a multi. Raises `MarshallingError` if the reply would exceed MULTI_READ_BYTES_MAX."""
+    """Run the reads of a multi. Raises `ReplyTooLargeError` if the reply would exceed MULTI_READ_BYTES_MAX."""
     parts: list[bytes] = []
     bytes_left = MULTI_READ_BYTES_MAX
     for operation in request.operations:
@@ -152,7 +161,7 @@ def multi_read(context: Context, connection: Connection, request: requests.Multi
         except KeeperError as error:
             parts.append(multi_error(error.code))
         if bytes_left < 0:
-            raise MarshallingError(message=f"the reply would be larger than {MULTI_READ_BYTES_MAX} bytes")
+            raise ReplyTooLargeError
     parts.append(MULTI_END)
     return b"".join(parts)
 

@@ -45,6 +45,13 @@ async def test_get_many_reads_several_znodes_in_order(zk: coordination.Client, r
         await zk.get_many([f"{root}/a", f"{root}/secret"])
 
 
+async def test_get_many_reads_more_than_fits_into_one_reply(zk: coordination.Client, root: str) -> None:
+    paths = [await zk.create(f"{root}/{number}", bytes([number]) * 900_000) for number in range(20)]
+    with trio.fail_after(30):
+        items = await zk.get_many(paths)
+    assert [value for value, _ in items] == [bytes([number]) * 900_000 for number in range(20)]
+
+
 async def test_an_empty_value_is_bytes(zk: coordination.Client, root: str) -> None:
     await zk.create(f"{root}/a")
     assert (await zk.get(f"{root}/a"))[0] == b""

@@ -227,6 +227,23 @@ def test_unexpectedly_large_replies_behind_a_write_end_the_connection(
     assert "/behind" in machine.pipeline.tree.nodes
 
 
+@pytest.mark.parametrize("behind_a_write", [False, True])
+def test_a_multi_read_with_too_large_a_reply_ends_the_connection(machine: Machine, behind_a_write: bool) -> None:
+    """Clients of ZooKeeper split the batch after a lost connection, but take an error code as final."""
+    client = machine.client()
+    client.call(requests.Create(1, opcodes.CREATE, "/a", bytes(1_000_000), OPEN_ACL, 0))
+    client.send(
+        requests.SetData(1, "/", b"", -1) if behind_a_write else requests.Exists(1, "/", False),
+        requests.MultiRead(2, [requests.GetData(0, "/a", False)] * 17),
+        requests.Exists(3, "/", False),
+    )
+    machine.persist()
+    assert xids(client.answers()) == [1]
+    assert client.connection.closing
+    assert "answers_too_large" in machine.log_events
+    assert client.session_id in machine.pipeline.sessions.by_id
+
+
 # --- latencies
 
 
