@@ -6,7 +6,7 @@ epoch has one leader, and that this leader has every committed txn.
 ZooKeeper counterparts: FastLeaderElection, and the messages of QuorumCnxManager.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from enum import IntEnum
 from struct import Struct
 from typing import NamedTuple
@@ -126,13 +126,12 @@ class NotificationReader:
 
 FINALIZE_WAIT_MS = 200
 """How long to wait for a better vote after a quorum agrees (finalizeWait in ZooKeeper)."""
-RESEND_MS, RESEND_MS_MAX = 200, 60_000
+RESEND_MS, RESEND_MS_MAX = 200, 1000
+"""The backoff of resends, which also reconnect to voters and poll for a result. ZooKeeper backs off to a minute."""
 NO_VOTE = -(1 << 63)
 """The value that a non-voting member puts in every field of its vote."""
 EMPTY_ZXID = -1
 """The zxid in the vote of a member that abstains, because its database is unexpectedly empty."""
-ABSTAINING_RESEND_MS_MAX = 1000
-"""The maximum resend interval of an abstaining member. It must poll, because election results are not announced."""
 
 
 class Vote(NamedTuple):
@@ -231,6 +230,8 @@ class LeaderElection:
         elif self._eligible(received.vote) > self.vote:
             self.vote = received.vote
             self._notify_all(now_ms)
+        elif received != self._votes.get(sender):  # the sender may have discarded our vote before it began to look
+            self._notify(sender, self.notification())
         self._votes[sender] = received
         self._count(now_ms)
 
@@ -281,11 +282,11 @@ class LeaderElection:
         leaders_vote = votes.get(leader)
         return leaders_vote is not None and leaders_vote.state is ServerState.LEADING
 
-    def _notify_all(self, now_ms: int) -> None:
+    def _notify_all(self, now_ms: int, skipped: Iterable[int] = ()) -> None:
         self._agreed_ms = None
         self._resend_at_ms = now_ms + self._resend_after_ms
         message = self.notification()
-        for id_ in sorted(self._membership.voters - {self._my_id}):
+        for id_ in sorted(self._membership.voters - {self._my_id, *skipped}):
             self._notify(id_, message)
 
     def tick(self, now_ms: int) -> None:
@@ -297,9 +298,16 @@ class LeaderElection:
             else:
                 self._count(now_ms)  # a member that we were waiting for may have disconnected
         elif now_ms >= self._resend_at_ms:
-            longest_ms = ABSTAINING_RESEND_MS_MAX if self._abstains else RESEND_MS_MAX
-            self._resend_after_ms = min(2 * self._resend_after_ms, longest_ms)
-            self._notify_all(now_ms)
+            self._resend(now_ms)
+
+    def _resend(self, now_ms: int) -> None:
+        """Repeat this member's vote, except to the connected voters that share it while no voter reports a result.
+
+        An Apache ZooKeeper member reconnects to the others only after a silence, which regular resends would prevent.
+        """
+        self._resend_after_ms = min(2 * self._resend_after_ms, RESEND_MS_MAX)
+        agreeing = {id_ for id_, other in self._votes.items() if other.vote == self.vote and self._is_connected(id_)}
+        self._notify_all(now_ms, skipped=() if self._out_of_election else agreeing)
 
     def next_deadline(self) -> int:
         return self._resend_at_ms if self._agreed_ms is None else self._agreed_ms + FINALIZE_WAIT_MS

@@ -78,6 +78,8 @@ class QuorumPeer:
         self._connected: set[int] = set()
         self.election = LeaderElection(my_id, self.output.send_notification, self._connected.__contains__)
         self._electing = False
+        self._early_votes: dict[int, Notification] = {}
+        """The votes that arrived since the last election, by sender, who may not repeat them for a minute."""
         self.looking_count = 0
         """The number of times that this member has entered the LOOKING state."""
         self.election_ms: int | None = None
@@ -141,6 +143,10 @@ class QuorumPeer:
                 self.election_ms, self._election_began_ms = None, self.now_ms
             self._electing = True
             self.election.start(self.membership, vote if votes else Vote(NO_VOTE, NO_VOTE, NO_VOTE), self.now_ms)
+            early_votes, self._early_votes = self._early_votes, {}
+            for sender, notification in early_votes.items():
+                if sender in self.membership.voters and self.election.decided is None:
+                    self.election.receive(sender, notification, self.now_ms)
             self._follow_decision()
 
         self.output.once_persisted(begin)
@@ -215,6 +221,9 @@ class QuorumPeer:
         """Handle an election notification from another member."""
         if self._reconfig_enabled and self.state is ServerState.LOOKING and notification.config:
             self._adopt(notification.config)
+        self._early_votes.pop(sender, None)
+        if not self._electing and notification.state is ServerState.LOOKING:
+            self._early_votes[sender] = notification
         if self.state is ServerState.LOOKING and sender in self.membership.voters:
             if self._electing:
                 self.election.receive(sender, notification, self.now_ms)
@@ -254,6 +263,7 @@ class QuorumPeer:
 
     def member_disconnected(self, member: int) -> None:
         self._connected.discard(member)
+        self._early_votes.pop(member, None)
         self.tick()
 
     # --- the quorum port

@@ -15,6 +15,7 @@ from coordination.zab.learner_handler import CommittedLog
 from coordination.zab.membership import Configuration, Membership, Timing, parse_configuration
 from coordination.zab.peer_output import AppendTxns, Outgoing, Txn
 from coordination.zab.quorum_peer import QuorumPeer
+from tests.coordination.zab.scripted_peers import E1, TO_LEADER, looking, synchronise
 
 THREE = parse_configuration("server.1=h:1:11\nserver.2=h:2:12\nserver.3=h:3:13")
 OWN = Vote(1, 5, 1)
@@ -78,6 +79,48 @@ def test_notifications_are_resent_with_backoff() -> None:
     voter.election.tick(RESEND_MS)
     assert voter.told() == [(2, 1, 1), (3, 1, 1)]
     assert voter.election.next_deadline() == 3 * RESEND_MS
+
+
+def test_a_worse_vote_is_answered_once() -> None:
+    """The sender may have discarded this member's vote, because it was still following when the vote arrived."""
+    voter = Voter()
+    voter.hears(2, 2, zxid=1)
+    assert voter.told() == [(2, 1, 1)]
+    voter.hears(2, 2, zxid=1)
+    assert voter.told() == []
+
+
+@pytest.mark.parametrize(("is_connected", "connects_to"), [(True, 2), (False, None)])
+def test_a_vote_that_arrives_before_the_election_counts(is_connected: bool, connects_to: int | None) -> None:
+    """Member 2 notices the leader's death first. If it is Apache ZooKeeper, it will not answer a worse vote."""
+    peer = looking(1)
+    synchronise(peer)
+    peer.member_connected(2)
+    peer.notified(2, Notification(LOOKING, 2, E1 + 5, peer.election.round + 1, 2))
+    if not is_connected:
+        peer.member_disconnected(2)
+    peer.disconnected(TO_LEADER)
+    assert peer.output.take().connect == connects_to
+
+
+def test_a_long_election_still_resends_every_second() -> None:
+    voter = Voter(connected="")
+    for _ in range(20):
+        now_ms = voter.election.next_deadline()
+        voter.election.tick(now_ms)
+        assert voter.told() == [(2, 1, 1), (3, 1, 1)]
+        assert voter.election.next_deadline() <= now_ms + 1000
+
+
+def test_a_connected_voter_that_agrees_gets_no_resends_until_another_has_decided() -> None:
+    voter = Voter(parse_configuration("\n".join(f"server.{id_}=h:{id_}:1{id_}" for id_ in range(1, 6))))
+    voter.hears(2, 2)
+    voter.told()
+    voter.election.tick(voter.election.next_deadline())
+    assert [to for to, _, _ in voter.told()] == [3, 4, 5]
+    voter.hears(3, 2, epoch=2, state=FOLLOWING)
+    voter.election.tick(voter.election.next_deadline())
+    assert [to for to, _, _ in voter.told()] == [2, 3, 4, 5]
 
 
 def test_an_established_ensemble_is_joined_once_its_leader_confirms() -> None:
