@@ -30,6 +30,7 @@ from coordination.server.server_log import ServerLog
 from coordination.server.server_stats import ElectionStats, StorageStats
 from coordination.server.snapshots_and_recovery import (
     Snapshotter,
+    check_history,
     collector_off,
     read_epochs,
     recover,
@@ -115,6 +116,7 @@ class EnsembleMember:
         self._client_port = config.port
         directories = () if ensemble.votes_when_empty else (store.directory, store.log.directory)
         self._initialize_files = {directory.parent / INITIALIZE for directory in directories}
+        check_history(store)
         accepted_epoch, current_epoch = read_epochs(store)
         logged_configuration = pipeline.tree.get(CONFIG_PATH).data if reconfig_enabled else None
         self.peer = QuorumPeer(

@@ -23,7 +23,14 @@ from coordination.server.server_stats import StorageStats
 from coordination.storage import SnapshotWriter, StorageError, TxnSnapLog
 from coordination.storage.errors import repair_command
 from coordination.storage.purge import purge
-from coordination.storage.snapshot import END_OF_NODES, HEADER_BYTES, OPEN_ACL_ID, encode_head, encode_nodes
+from coordination.storage.snapshot import (
+    END_OF_NODES,
+    HEADER_BYTES,
+    OPEN_ACL_ID,
+    encode_head,
+    encode_nodes,
+    snapshot_files,
+)
 from coordination.storage.txn_log import VERSION_DIRECTORY
 from coordination.storage.txn_snap_log import ACCEPTED_EPOCH, CURRENT_EPOCH, read_epoch, write_epoch
 from coordination.zab.packets import SIGNATURE
@@ -104,6 +111,20 @@ def recover(
         sessions=len(pipeline.sessions),
         took_ms=took_ms,
     )
+
+
+def check_history(store: TxnSnapLog) -> None:
+    """Raise `StorageError` if a member has no snapshot, although its log begins after the first epoch.
+
+    The member has then probably lost a snapshot that it copied from a leader. No leader would notice, because the log
+    is up to date.
+    """
+    first_zxid = min((zxid for zxid, _ in store.log.files()), default=0)
+    if first_zxid >> 32 > 1 and not snapshot_files(store.directory):
+        raise StorageError(
+            f"{store.directory} has no snapshot, and its log begins at zxid 0x{first_zxid:x}, so earlier writes may be "
+            "missing. Restore the snapshot, or empty this member's data directory: the other members have everything."
+        )
 
 
 def read_epochs(store: TxnSnapLog) -> tuple[int, int]:

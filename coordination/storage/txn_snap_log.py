@@ -10,8 +10,8 @@
 
 * No zxid is reused: after `restore`, `log.last_zxid` is at least the snapshot's zxid, even if the log ends before it
   (ZOOKEEPER-582).
-* A corrupt snapshot is skipped in favour of an older one, and listed in `passed_over`. The log must then reach back to
-  the older snapshot; missing txns are an error.
+* A corrupt snapshot is skipped in favour of an older one, and listed in `passed_over`. The log must then lead from the
+  older snapshot to the corrupt one; missing txns are an error.
 * Only one server at a time can use a directory.
 
 ZooKeeper counterpart: FileTxnSnapLog.
@@ -157,7 +157,10 @@ class TxnSnapLog:
             return cls(snap_directory, log, locks.pop_all(), retain_count, log.repairs, compression)
 
     def restore(self) -> Restored:
-        """Open the newest valid snapshot for recovery, and advance `log.last_zxid` to at least its zxid."""
+        """Open the newest valid snapshot for recovery, and advance `log.last_zxid` to at least its zxid.
+
+        Raises `StorageError` if a newer snapshot is corrupt and the log cannot replace it.
+        """
         passed_over: list[SnapshotDamagedError] = []
         snapshot = None
         for _, path in snapshot_files(self.directory):
@@ -167,19 +170,39 @@ class TxnSnapLog:
             except SnapshotDamagedError as error:
                 passed_over.append(error)
                 self.passed_over.add(path)
-        # A corrupt snapshot's name still shows which zxids were used. If the log lacks those txns, they are lost.
         restored = Restored(snapshot, self.log, passed_over)
-        lost = [zxid for zxid, _ in snapshot_files(self.directory) if zxid > max(restored.zxid, self.log.last_zxid)]
-        if lost:
-            restored.__exit__()
-            raise StorageError(
-                f"{passed_over[0]} The log ends at zxid 0x{self.log.last_zxid:x}, so writes up to 0x{max(lost):x} are "
-                "only in it. Restore it from a copy or another member. "
-                f"To start without those writes, move {passed_over[0].path.name} away."
-            )
+        with ExitStack() as on_error:
+            on_error.enter_context(restored)
+            self._check_fallback(restored)
+            on_error.pop_all()
         if restored.zxid > self.log.last_zxid:
             self.log.advance(restored.zxid)
         return restored
+
+    def _check_fallback(self, restored: Restored) -> None:
+        """Raise `StorageError` unless the log contains the txn that each skipped snapshot is named after.
+
+        A log that merely continues after such a snapshot proves nothing: a member that copied the snapshot from its
+        leader never logged the earlier txns, and the zxids of different epochs do not reveal the gap.
+        """
+        unlogged = {zxid: path for zxid, path in snapshot_files(self.directory) if zxid > restored.zxid}
+        if unlogged:
+            for zxid, _ in restored.txns():
+                unlogged.pop(zxid, None)
+        if not unlogged:
+            return
+        zxid = max(unlogged)
+        damage = next(each for each in restored.passed_over if each.path == unlogged[zxid])
+        if zxid > self.log.last_zxid:
+            cause = f"The log ends at zxid 0x{self.log.last_zxid:x}"
+            advice = f"To start without those writes, move {damage.path.name} away."
+        else:
+            cause = "The log only continues after it"
+            advice = "On a member of an ensemble, you can instead empty the data directory, except for myid."
+        raise StorageError(
+            f"{damage} {cause}, so writes up to 0x{zxid:x} are only in it. Restore it from a copy or another member. "
+            + advice
+        )
 
     def newest_snapshot_zxid(self) -> int:
         """Return the zxid in the name of the newest snapshot, or 0."""
@@ -208,15 +231,15 @@ class TxnSnapLog:
         `content` holds the sessions, the ACLs and the znodes, with their end marker. The log is deleted only after the
         snapshot is durable. It must never be replayed, because any txn in it that the leader lacks was never committed
         (ZOOKEEPER-1154). Snapshots with a higher zxid are deleted for the same reason: they came from a leader that
-        died before a quorum had its history.
+        died before a quorum had its history. Older snapshots are deleted because no log leads on from them.
         """
         writer = SnapshotWriter(self.directory, zxid, {}, {}, ())
         writer.write(HEADER_BYTES + content.removesuffix(END_OF_NODES))
         writer.finish()
         self.log.truncate(0)
         self.log.advance(zxid)
-        for newer, path in snapshot_files(self.directory):
-            if newer > zxid:
+        for _, path in snapshot_files(self.directory):
+            if path != writer.path:
                 path.unlink()
 
     def close(self) -> None:

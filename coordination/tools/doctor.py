@@ -304,7 +304,7 @@ def _snapshots(snapshots: list[SnapshotReport]) -> Iterator[Finding]:
     for report in snapshots:
         if report.fault:
             older = next((each for each in sound if each.zxid < report.zxid), None)
-            hint = f"a server skips it and uses {older.path.name}; remove it afterwards" if older else ""
+            hint = f"a server uses {older.path.name} if the log allows; remove this one afterwards" if older else ""
             hint = hint or "restore it from a copy or another member, unless the logs go back to the first txn"
             yield Finding("snapshots", WARN, report.fault, hint)
     if sound:
@@ -337,6 +337,12 @@ def _recovery(logs: list[LogReport], snapshots: list[SnapshotReport]) -> Iterato
             "restore it from a copy or another member, or move it away to start without those writes",
         )
         return
+    for damaged in (report.zxid for report in snapshots if report.zxid > base):
+        if not any(report.first_zxid <= damaged <= report.last_zxid for report in logs) or not damaged & 0xFFFFFFFF:
+            text = f"the log only continues after the damaged snapshot.{damaged:x}, so it cannot replace that snapshot"
+            hint = "restore it from a copy, or empty this member's data directory so that it copies the leader's"
+            yield Finding("recovery", FAIL, text, hint)
+            return
     if logs and base > last:
         text = f"the log ends at 0x{last:x}, before the newest snapshot (0x{base:x}); see ZOOKEEPER-582"
         hint = "this server continues after the snapshot and reuses no zxid; restore any missing log file"

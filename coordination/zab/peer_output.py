@@ -45,7 +45,7 @@ class TruncateLog(NamedTuple):
 
 
 class InstallSnapshot(NamedTuple):
-    """Store this snapshot, delete the log and all older snapshots, and load the tree from the snapshot."""
+    """Store this snapshot, delete the log and all other snapshots, and load the tree from the snapshot."""
 
     zxid: int
     content: bytes

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from coordination.server.snapshots_and_recovery import check_history
 from coordination.storage import DirectoryLockedError, LogDamagedError, NewerFormatError, StorageError, TxnSnapLog
 from coordination.storage.purge import purge
 from coordination.storage.snapshot import (
@@ -19,6 +20,7 @@ from coordination.tools import doctor, log_command
 from tests.coordination.storage.conftest import payload
 
 ROOT: list[SnapshotNode] = [("/", b"", OPEN_ACL_ID, (0,) * 9)]
+E1, E2 = 1 << 32, 2 << 32
 
 
 class Store:
@@ -37,6 +39,13 @@ class Store:
     def snapshot(self, zxid: int) -> "Store":
         self.store.log.roll()
         self.store.begin_snapshot(zxid, {zxid: 1}, {}, ROOT).write_all()
+        return self
+
+    def install(self, zxid: int) -> "Store":
+        """Install a snapshot from a leader."""
+        head, closed_acl = encode_head({}, {})
+        nodes = encode_nodes(iter(ROOT), {OPEN_ACL_ID}, closed_acl)
+        self.store.install_snapshot(zxid, head[len(HEADER_BYTES) :] + nodes + END_OF_NODES)
         return self
 
     def reopen(self) -> "Store":
@@ -171,10 +180,27 @@ def test_retention_keeps_the_snapshot_that_the_server_started_from(store: Store)
 def test_a_snapshot_from_a_leader_takes_the_place_of_everything(store: Store) -> None:
     """It even replaces a newer snapshot, which came from a leader that died before a quorum had its history."""
     store.txns(1, 2).snapshot(9).txns(10)
-    head, closed_acl = encode_head({}, {})
-    content = head[len(HEADER_BYTES) :] + encode_nodes(iter(ROOT), {-1}, closed_acl) + END_OF_NODES
-    store.store.install_snapshot(5, content)
-    assert store.reopen().restored() == (5, [])
+    assert store.install(5).reopen().restored() == (5, [])
+
+
+@pytest.mark.parametrize("installed", [E2, E1 + 100])
+@pytest.mark.parametrize("older_is_kept", [False, True], ids=["alone", "as earlier releases left it"])
+def test_a_damaged_snapshot_from_a_leader_has_no_fallback(store: Store, installed: int, older_is_kept: bool) -> None:
+    """The log resumes with the first txn of an epoch, so its zxids alone do not reveal the missing txns."""
+    store.snapshot(0).install(installed).txns(E2 + 1, E2 + 2)
+    if older_is_kept:
+        store.snapshot(0)
+    store.damage(f"snapshot.{installed:x}").reopen()
+    with pytest.raises(StorageError, match=rf"writes up to {installed:#x} are only in it.*empty the data directory"):
+        store.restored()
+
+
+def test_a_member_does_not_start_once_the_snapshot_from_its_leader_is_deleted(store: Store) -> None:
+    store.snapshot(0).install(E2).txns(E2 + 1)
+    check_history(store.store)
+    (store.directory / "version-2" / f"snapshot.{E2:x}").unlink()
+    with pytest.raises(StorageError, match="has no snapshot, and its log begins at zxid 0x200000001"):
+        check_history(store.reopen().store)
 
 
 def test_one_server_per_directory(store: Store) -> None:

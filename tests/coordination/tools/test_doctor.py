@@ -7,7 +7,10 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from coordination.storage import TxnLog
 from coordination.tools import doctor, log_scan
+from coordination.tree import txn
+from coordination.wire import opcodes
 from tests.coordination import forked_server
 
 from .conftest import Run, damage, without_records, write_log, write_snapshot
@@ -75,6 +78,14 @@ def snapshot_ahead_damaged(data: Path) -> None:
     damage(write_snapshot(data, 40), 50)
 
 
+def snapshot_from_a_leader_damaged(data: Path) -> None:
+    damage(write_snapshot(data, 2 << 32), 50)
+    log = TxnLog.open(data, prealloc_bytes=0)
+    log.roll()
+    log.append([txn.encode(txn.TxnHeader(1, 1, 2 << 32 | 1, 0, opcodes.ERROR), txn.ErrorTxn(-101))])
+    log.close()
+
+
 def log_lost(data: Path) -> None:
     (data / "version-2" / "log.a").unlink()
 
@@ -125,6 +136,7 @@ def renamed(data: Path) -> None:
     [
         (snapshot_damaged, {"snapshots": ["WARN"]}, 0),
         (snapshot_ahead_damaged, {"snapshots": ["WARN"], "recovery": ["FAIL"]}, 7),
+        (snapshot_from_a_leader_damaged, {"snapshots": ["WARN"], "recovery": ["FAIL"]}, 7),
         (log_lost, {"gaps": ["FAIL"]}, 7),
         (logs_begin_late, {"recovery": ["FAIL"]}, 7),
         (files_misplaced, {"layout": ["FAIL"]}, 7),
