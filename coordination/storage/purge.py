@@ -27,7 +27,7 @@ def purge(store: TxnSnapLog) -> list[Path]:
     removed = [path for zxid, path in snapshots if zxid < oldest_kept]
     removed += [path for zxid, path in logs if zxid < needed_from]
     for path in removed:
-        path.unlink()
+        path.unlink(missing_ok=True)  # a snapshot from a leader may have replaced all files meanwhile
     return removed
 
 

@@ -273,7 +273,7 @@ class TxnLog:
         with _as_storage_error("truncate the transaction log in", self.directory):
             for named, path in reversed(self.files()):
                 if named > after_zxid:
-                    path.unlink()
+                    path.unlink(missing_ok=True)  # a purge may be running in another thread
                     sync_directory(self.directory)
                 else:
                     self._truncate_file(path, after_zxid)

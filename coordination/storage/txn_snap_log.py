@@ -240,7 +240,7 @@ class TxnSnapLog:
         self.log.advance(zxid)
         for _, path in snapshot_files(self.directory):
             if path != writer.path:
-                path.unlink()
+                path.unlink(missing_ok=True)  # a purge may be running in another thread
 
     def close(self) -> None:
         """Close the log, and release the directories for another server."""

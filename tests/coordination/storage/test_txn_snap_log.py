@@ -203,6 +203,28 @@ def test_a_member_does_not_start_once_the_snapshot_from_its_leader_is_deleted(st
         check_history(store.reopen().store)
 
 
+@pytest.mark.parametrize("interrupted", ["purge", "install"])
+@pytest.mark.parametrize("kind", ["log", "snapshot"])
+def test_a_purge_may_overlap_with_a_snapshot_from_a_leader(
+    store: Store, monkeypatch: pytest.MonkeyPatch, interrupted: str, kind: str
+) -> None:
+    """A purge runs in its own thread. Here one of the two runs just before the other deletes its first file."""
+    for zxid in range(1, 7):
+        store.txns(zxid).snapshot(zxid)
+    actions = {"purge": lambda: purge(store.store), "install": lambda: store.install(E2)}
+    first, unlink = actions.pop(interrupted), Path.unlink
+
+    def unlink_late(path: Path, missing_ok: bool = False) -> None:
+        if actions and path.name.startswith(kind):
+            actions.popitem()[1]()
+        unlink(path, missing_ok)
+
+    monkeypatch.setattr(Path, "unlink", unlink_late)
+    first()
+    assert not actions
+    assert store.names() == [f"snapshot.{E2:x}"]
+
+
 def test_one_server_per_directory(store: Store) -> None:
     with pytest.raises(DirectoryLockedError, match="in use by process"):
         TxnSnapLog.open(store.directory)
