@@ -45,7 +45,7 @@ class LearnerHandler:
         self.held: list[bytes] | None = None
         """Packets that are held back while a snapshot is being sent; None at other times."""
         self.confirmed_zxid = 0
-        """The learner owes no confirmation up to this zxid. A follower confirms with acks.
+        """The zxid up to which the learner has confirmed the txns. A follower confirms with acks.
 
         An observer sends no acks. It confirms by echoing the zxid of a PING, which was queued behind the earlier txns.
         """

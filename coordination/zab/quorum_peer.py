@@ -79,7 +79,7 @@ class QuorumPeer:
         self.election = LeaderElection(my_id, self.output.send_notification, self._connected.__contains__)
         self._electing = False
         self._early_votes: dict[int, Notification] = {}
-        """The votes that arrived since the last election, by sender, who may not repeat them for a minute."""
+        """The votes that arrived since the last election, by sender. Apache ZooKeeper is slow to repeat a vote."""
         self.looking_count = 0
         """The number of times that this member has entered the LOOKING state."""
         self.election_ms: int | None = None
