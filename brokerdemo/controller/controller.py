@@ -15,8 +15,8 @@ empty one.
 Kafka counterpart: KafkaController.
 """
 
-from collections.abc import Iterator, Mapping
-from dataclasses import replace
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
 from itertools import chain, islice
 from typing import NamedTuple
 
@@ -28,6 +28,7 @@ from brokerdemo.controller.model import (
     Create,
     Delete,
     Fact,
+    Multi,
     Operation,
     Plan,
     Set,
@@ -37,7 +38,7 @@ from brokerdemo.controller.model import (
     bundle,
     names,
 )
-from brokerdemo.controller.replica_moves import ReplicaMoves, Targets, targets_of
+from brokerdemo.controller.replica_moves import Moves, ReplicaMoves, Targets, earliest, targets_of
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.znodes import NO_LEADER, ElectionRequest, PartitionState, ReplicaAssignment, TopicRequest
 
@@ -58,6 +59,23 @@ class _Unsettled(NamedTuple):
     version: int
 
 
+@dataclass(frozen=True, slots=True)
+class _Writes:
+    """The steps of one plan, in the order in which they are written. `deletions` has one list for each topic."""
+
+    urgent_elections: list[Step]
+    other_elections: list[Step]
+    creations: list[Step]
+    reassignments: list[Step]
+    deletions: list[list[Step]]
+
+    @property
+    def steps(self) -> list[Step]:
+        return list(
+            chain(self.urgent_elections, self.other_elections, self.creations, self.reassignments, *self.deletions)
+        )
+
+
 class Controller:
     """The controller's decision logic for one controller epoch. Each election creates a new instance."""
 
@@ -67,45 +85,63 @@ class Controller:
         self._seen: dict[int, int] | None = None
         self._seen_since_ms: dict[int, int] = {}
         self._leader_return_ms: int | None = None
+        self._replica_moves_ms: int | None = None
         self.replica_moves = ReplicaMoves()
 
     def next_deadline(self) -> int | None:
         """Return when the next delay expires and `step` must be called, on the clock of `now_ms`; or None."""
-        return min(
-            (due for due in (self.replica_moves.deadline_ms, self._leader_return_ms) if due is not None), default=None
-        )
+        return earliest(self._replica_moves_ms, self._leader_return_ms)
 
     def step(self, view: ControllerView, now_ms: int) -> Plan:
         """Return the writes and events that the view calls for. The result is deterministic."""
-        facts = self._membership(view, now_ms)
         topics = {name: topic for name, topic in sorted(view.topics.items()) if name not in view.deletions}
+        lost_brokers = self._membership(view, now_ms)
+        decision = self.replica_moves.plan(view, topics, now_ms)
+        self._replica_moves_ms = decision.deadline_ms
+        facts = (*lost_brokers, *decision.facts)
 
+        writes = self._writes(view, topics, decision.moves, now_ms)
+        balanced = balanced_brokers.multis(view, decision.balanced)
+        if writes.steps:
+            return Plan((*facts, self._planned(writes, decision.moves)), self._multis(view, writes, balanced))
+        # `placed_without` is in the topics' znodes, so it is updated only when no other write changes their versions.
+        placed_without = balanced_brokers.topic_multis(view, topics, decision.balanced, decision.unweighed)
+        return Plan(facts, balanced + placed_without)
+
+    def _writes(self, view: ControllerView, topics: Mapping[str, TopicView], moves: Moves, now_ms: int) -> _Writes:
+        """Return the steps that elect leaders, create topics, start and finish replica moves, and delete topics."""
+        urgent, others = self._elections(view, topics, now_ms)
         creations = list(islice(self._creations(view, topics), STEPS_MAX))
-        moves, move_facts = self.replica_moves.plan(view, topics, now_ms)
-        facts += move_facts
-        groups = [*self._elections(view, topics, now_ms), creations]
-        electing = {where for group in groups for step in group for where in step.partitions}
-        groups.append(list(replica_moves.steps(view, topics, moves, electing)))
-        groups += self._deletions(view)
-        touched = {where for group in groups for step in group for where in step.partitions}
-        balanced = balanced_brokers.multis(view, self.replica_moves.balanced)
-        if not any(groups):
-            planner = self.replica_moves
-            marks = balanced_brokers.topic_multis(view, topics, planner.balanced, planner.unweighed)
-            return Plan(tuple(facts), balanced + marks)
-        planned: dict[str, object] = {
+        electing = _partitions_of(chain(urgent, others, creations))
+        reassignments = list(replica_moves.steps(view, topics, moves, electing))
+        return _Writes(urgent, others, creations, reassignments, list(self._deletions(view)))
+
+    def _multis(self, view: ControllerView, writes: _Writes, balanced: tuple[Multi, ...]) -> tuple[Multi, ...]:
+        """Pack each list of steps into its own multis, so that a rejected deletion does not block an election."""
+
+        def fenced(steps: list[Step]) -> tuple[Multi, ...]:
+            return bundle(steps, controller_epoch=self.controller_epoch, master_epoch_version=view.master_epoch_version)
+
+        return (
+            *fenced(writes.urgent_elections),
+            *fenced(writes.other_elections),
+            *balanced,  # a broker without replicas is recorded as new before a topic is placed without it
+            *fenced(writes.creations),
+            *fenced(writes.reassignments),
+            *(multi for deletion in writes.deletions for multi in fenced(deletion)),
+        )
+
+    def _planned(self, writes: _Writes, moves: Moves) -> Fact:
+        """Return the event that announces a plan's writes."""
+        fields: dict[str, object] = {
             "controller_epoch": self.controller_epoch,
             "moves": moves.moves,
             "lower_bound": moves.lower_bound,
-            "partitions": names(touched),
+            "partitions": names(_partitions_of(writes.steps)),
         }
         if moves.moves:
-            planned |= {"reason": moves.reason, "brokers": list(moves.brokers), "moving": names(moves.targets)}
-        # Each group gets its own multis, so that a rejected deletion does not block an election.
-        fence = {"controller_epoch": self.controller_epoch, "master_epoch_version": view.master_epoch_version}
-        urgent, elected, *later = (bundle(group, **fence) for group in groups)
-        # A broker without replicas is recorded as new before a topic is placed without it.
-        return Plan((*facts, Fact("assignment_planned", planned)), tuple(chain(urgent, elected, balanced, *later)))
+            fields |= {"reason": moves.reason, "brokers": list(moves.brokers), "moving": names(moves.targets)}
+        return Fact("assignment_planned", fields)
 
     # --- registered brokers
 
@@ -298,6 +334,10 @@ class Controller:
             facts = (Fact("topic_deleted", {"topic": name}),) if topic is not None else ()
             yield [*steps, Step(tuple(last), facts)]
             steps = []
+
+
+def _partitions_of(steps: Iterable[Step]) -> set[tuple[str, int]]:
+    return {where for step in steps for where in step.partitions}
 
 
 def _unsettled(view: ControllerView, topics: Mapping[str, TopicView]) -> list[_Unsettled]:

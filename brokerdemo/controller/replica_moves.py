@@ -126,59 +126,71 @@ class Moves:
     by_hand: frozenset[str] = frozenset()
 
 
+@dataclass(frozen=True, slots=True)
+class Decision:
+    """The result of `ReplicaMoves.plan`.
+
+    Attributes:
+        moves: The replica moves to start now.
+        facts: The events to report.
+        deadline_ms: When a delay expires, so that `plan` must be called again even if nothing changes; or None.
+        balanced: The value that /admin/balanced_brokers must have before the moves begin.
+        unweighed: By topic, the brokers to add to `placed_without` before the due brokers can count as balanced.
+    """
+
+    moves: Moves = field(default_factory=Moves)
+    facts: tuple[Fact, ...] = ()
+    deadline_ms: int | None = None
+    balanced: Mapping[int, int] = field(default_factory=dict)
+    unweighed: Mapping[str, frozenset[int]] = field(default_factory=dict)
+
+
 class ReplicaMoves:
     """Plans replica moves for one controller. It remembers only when delays began, and what it has reported."""
 
     def __init__(self) -> None:
         self.lost_since_ms: dict[int, int] = {}
         """For each broker that is down and still has replicas, the time when it went down."""
-        self.deadline_ms: int | None = None
-        """When `plan` must be called again even if nothing changes, because a delay expires."""
-        self.balanced: dict[int, int] = {}
-        """The value that /admin/balanced_brokers must have before the moves of the last `plan` begin."""
-        self.unweighed: dict[str, frozenset[int]] = {}
-        """By topic, the brokers to add to `placed_without` before the due brokers can count as balanced."""
+        self._scheduled: dict[int, int] = {}  # for each lost broker, the time for which its moves were announced
         self._joined: AbstractSet[int] = frozenset()  # the brokers that the rebalance at `_rebalance_ms` is for
         self._rebalance_ms = 0
         self._is_rebalance_pending = False  # it was reported as scheduled, and has not begun
-        self._scheduled: dict[int, int] = {}
 
     def remember_lost(self, since_ms: Mapping[int, int]) -> None:
         """Adopt the times at which brokers went down, as recorded by the previous controller."""
         for broker in self.lost_since_ms.keys() & since_ms.keys():
             self.lost_since_ms[broker] = min(self.lost_since_ms[broker], since_ms[broker])
 
-    def plan(self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int) -> tuple[Moves, list[Fact]]:
-        """Return the moves to start now and the events to report. Also update the public attributes."""
+    def plan(self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int) -> Decision:
+        """Decide which replicas start to move now. The first reason that applies wins, and the others wait."""
         holders = {broker for replicas in targets_of(view.topics).values() for broker in replicas}
         self.lost_since_ms = {b: self.lost_since_ms.get(b, now_ms) for b in sorted(holders - view.brokers.keys())}
-        self.balanced = balanced_brokers.current(view, holders)
-        self.deadline_ms, self.unweighed = None, {}
-        moves, facts = self._of_lost_brokers(view, topics, now_ms)
+        balanced = balanced_brokers.current(view, holders)
+        # The delays of lost brokers run, and are reported, whichever reason wins.
+        lost = self._of_lost_brokers(view, topics, now_ms)
+        facts = lost.facts
+
         if view.reassign is not None:
             requested = _requested(view, topics)
             if isinstance(requested, Moves):
-                # An operator's request has priority. Automatic moves that are still needed follow in the next plan.
                 # A new broker that gets replicas this way needs no rebalance, which would undo the request.
                 named = {broker for replicas in requested.targets.values() for broker in replicas}
-                self.balanced |= {broker: epoch for broker, epoch in view.live.items() if broker in named}
-                return requested, facts
-            facts.append(_rejected(requested))
+                balanced |= {broker: epoch for broker, epoch in view.live.items() if broker in named}
+                return Decision(requested, facts, lost.deadline_ms, balanced)
+            facts += (_rejected(requested),)
+
+        moves = lost.moves
         if not moves.moves and holders & view.draining.brokers:
             moves = _of_draining_brokers(view, topics)
         if not moves.moves:
             moves = _of_internal_topics(view, topics)
-        if not moves.moves:
-            moves, move_facts = self._of_joined_brokers(view, topics, now_ms)
-            facts += move_facts
-        return moves, facts
+        if moves.moves:
+            return Decision(moves, facts, lost.deadline_ms, balanced)
 
-    def _due(self, due_ms: int) -> None:
-        self.deadline_ms = due_ms if self.deadline_ms is None else min(self.deadline_ms, due_ms)
+        joined = self._of_joined_brokers(view, topics, balanced, now_ms)
+        return replace(joined, facts=facts + joined.facts, deadline_ms=earliest(lost.deadline_ms, joined.deadline_ms))
 
-    def _of_lost_brokers(
-        self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int
-    ) -> tuple[Moves, list[Fact]]:
+    def _of_lost_brokers(self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int) -> Decision:
         """Plan moves off the brokers that have been down for longer than the topic's reassignment delay."""
         wished: dict[tuple[str, int], tuple[int, ...]] = {}
         moves = lower_bound = 0
@@ -196,7 +208,6 @@ class ReplicaMoves:
                 if due_ms <= now_ms:
                     gone.add(broker)
                 else:
-                    self._due(due_ms)
                     scheduled.setdefault(broker, due_ms)
             if gone:
                 plan = placement.plan_moves(targets, view.racks, gone=frozenset(gone))
@@ -207,19 +218,23 @@ class ReplicaMoves:
                     relieved |= gone
         news = [broker for broker, due_ms in sorted(scheduled.items()) if self._scheduled.get(broker) != due_ms]
         self._scheduled = scheduled
-        facts = [
+        facts = tuple(
             Fact("replica_moves_scheduled", {"broker": b, "in_ms": scheduled[b] - now_ms, "reason": "broker_lost"})
             for b in news
-        ]
-        return Moves(wished, moves, lower_bound, "broker_lost", tuple(sorted(relieved))), facts
+        )
+        return Decision(
+            Moves(wished, moves, lower_bound, "broker_lost", tuple(sorted(relieved))),
+            facts,
+            earliest(*scheduled.values()),
+        )
 
     def _of_joined_brokers(
-        self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int
-    ) -> tuple[Moves, list[Fact]]:
-        """Plan moves that give brokers the share that they are due. If none is needed, add them to `balanced`."""
+        self, view: ControllerView, topics: Mapping[str, TopicView], balanced: Mapping[int, int], now_ms: int
+    ) -> Decision:
+        """Plan moves that give brokers the share that they are due. If none is needed, they count as balanced."""
         racks = view.racks
-        joined = {broker for broker in racks if self.balanced.get(broker) != view.brokers[broker].epoch}
-        shared = balanced_brokers.shared_topics(topics, joined, self.balanced)
+        joined = {broker for broker in racks if balanced.get(broker) != view.brokers[broker].epoch}
+        shared = balanced_brokers.shared_topics(topics, joined, balanced)
         if not view.settings.auto_replica_rebalance:
             shared = set()
         uneven = _uneven(targets_of(topics), racks, shared) if shared else {}
@@ -228,18 +243,27 @@ class ReplicaMoves:
             if news:
                 self._rebalance_ms, self._is_rebalance_pending = now_ms + JOIN_DELAY_MS, True
             if now_ms < self._rebalance_ms:
-                self._due(self._rebalance_ms)
                 fields = {"in_ms": JOIN_DELAY_MS, "reason": "broker_joined"}
-                return Moves(), [Fact("replica_moves_scheduled", {"broker": broker, **fields}) for broker in news]
+                facts = tuple(Fact("replica_moves_scheduled", {"broker": broker, **fields}) for broker in news)
+                return Decision(facts=facts, deadline_ms=self._rebalance_ms, balanced=balanced)
             plan = spread_evenly(uneven, racks, pinned=topics.keys() - shared)
             if plan.moves:
                 self._is_rebalance_pending = False
-                return Moves(plan.assignments, plan.moves, plan.lower_bound, "broker_joined", tuple(sorted(joined))), []
-        self.unweighed = balanced_brokers.unweighed_holders(view, shared)
-        if not self.unweighed:
-            self.balanced |= {broker: view.brokers[broker].epoch for broker in joined}
-        was_pending, self._is_rebalance_pending, self._joined = self._is_rebalance_pending, False, frozenset()
-        return Moves(), [Fact("replica_moves_finished", {"partitions": []})] if was_pending else []
+                moves = Moves(plan.assignments, plan.moves, plan.lower_bound, "broker_joined", tuple(sorted(joined)))
+                return Decision(moves, balanced=balanced)
+
+        # No move is needed. A rebalance that was reported as scheduled is reported as finished.
+        facts = (Fact("replica_moves_finished", {"partitions": []}),) if self._is_rebalance_pending else ()
+        self._is_rebalance_pending, self._joined = False, frozenset()
+        unweighed = balanced_brokers.unweighed_holders(view, shared)
+        if not unweighed:
+            balanced = {**balanced, **{broker: view.brokers[broker].epoch for broker in joined}}
+        return Decision(facts=facts, balanced=balanced, unweighed=unweighed)
+
+
+def earliest(*deadlines_ms: int | None) -> int | None:
+    """Return the earliest of the deadlines that are set, or None if none is."""
+    return min((due_ms for due_ms in deadlines_ms if due_ms is not None), default=None)
 
 
 def _uneven(targets: Targets, racks: Mapping[int, str], shared: AbstractSet[str]) -> Targets:
