@@ -84,13 +84,15 @@ class GroupMetadataManager(StoredState):
     def consumer_group(self, group_id: str, now_ms: int, *, joins: bool) -> MixedGroup:
         """Return the group for a consumer-protocol request. If the member `joins`, create or convert it as needed.
 
-        Otherwise raise `KafkaError` if there is no such group of that protocol.
+        Otherwise raise `KafkaError` with UNKNOWN_MEMBER_ID if there is no such group of that protocol, so that the
+        member rejoins. Its group may have been lost in a power cut, or converted or deleted while it was paused. Kafka
+        responds with GROUP_ID_NOT_FOUND, which is fatal for librdkafka.
         """
         group = self.groups.get(group_id)
         if isinstance(group, MixedGroup):
             return group
         if not joins:
-            raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {group_id} of the consumer protocol")
+            raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no group {group_id} of the consumer protocol")
         assert group is None or isinstance(group, ClassicGroup)
         mixed = MixedGroup.of_classic(group or ClassicGroup(group_id), self.context, now_ms)
         self.groups[group_id] = mixed

@@ -175,7 +175,7 @@ class Consumer:
     def receive(self, response: ConsumerGroupHeartbeatResponse) -> None:
         self.asked = None
         self.error = ErrorCode(response.error_code)  # type: ignore[call-arg]
-        if self.error in (ErrorCode.FENCED_MEMBER_EPOCH, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.GROUP_ID_NOT_FOUND):
+        if self.error in (ErrorCode.FENCED_MEMBER_EPOCH, ErrorCode.UNKNOWN_MEMBER_ID):
             self.epoch, self.is_unsure = JOIN, True
             self.owned = self.assignment = frozenset()
         elif self.error:

@@ -255,6 +255,20 @@ def test_a_request_that_contradicts_the_protocol_is_rejected(wrong: dict[str, ob
     assert coordinator.shard.groups == {}
 
 
+@pytest.mark.parametrize("has_offsets", [False, True], ids=["no group", "an empty classic group"])
+def test_a_member_rejoins_after_the_coordinator_has_lost_its_group(has_offsets: bool) -> None:
+    """After a power cut, the log may lack the group. GROUP_ID_NOT_FOUND would be fatal for librdkafka."""
+    coordinator = Coordinator(orders=2)
+    member = Consumer(coordinator, "a", "orders")
+    until_stable(member)
+    coordinator.log.clear()
+    coordinator.die()
+    if has_offsets:
+        coordinator.shard.group(GROUP)
+    assert member.beat() is ErrorCode.UNKNOWN_MEMBER_ID
+    assert (member.beat(), member.numbers) == (ErrorCode.NONE, [0, 1])
+
+
 # --- static members
 
 
