@@ -68,6 +68,7 @@ class ClassicGroup(Group[ClassicMember]):
     is_initial_rebalance: bool = False  # the rebalance began in an empty group
     rebalance_deadline_ms: int = NEVER_MS  # for the joins, then for the syncs
     is_reopened: bool = False  # see `reopen_rebalance`
+    has_new_static_id: bool = False  # a static member will learn its member id when this rebalance completes
 
     @classmethod
     def load(cls, group_id: str, value: GroupValue, now_ms: int) -> "ClassicGroup":
@@ -78,7 +79,7 @@ class ClassicGroup(Group[ClassicMember]):
             group.members[member.member_id] = ClassicMember.load(member, value.protocol or "", now_ms)
         if group.members:
             group.state = State.STABLE
-            if group.leader is None:  # see `take_over`
+            if group.leader is None:  # see `_unassigned_changes`
                 group.prepare_rebalance(now_ms)
         return group
 
@@ -88,14 +89,13 @@ class ClassicGroup(Group[ClassicMember]):
     ) -> "ClassicGroup":
         """Create the classic group that replaces a consumer-protocol group, and start a rebalance.
 
-        `removed` holds the tombstones of the old group. The new one is stored without a leader, which tells a later
-        coordinator that the rebalance is still pending.
+        `removed` holds the tombstones of the old group.
         """
         group = cls(group_id, "consumer", generation=generation)
         if members:
             group.members = {member.member_id: member for member in members}
             group.state, group.protocol = State.STABLE, group._vote()
-        group.writes.append(Write([*removed, *group._changes()], lambda error, now_ms: None))
+        group.writes.append(Write([*removed, *group._unassigned_changes()], lambda error, now_ms: None))
         if members:
             group.prepare_rebalance(now_ms)
         return group
@@ -165,6 +165,7 @@ class ClassicGroup(Group[ClassicMember]):
         member = ClassicMember(member_id, request.group_instance_id, asked.client_id, asked.client_host, 0, 0, {})
         self.members[member_id] = member
         self.leader = self.leader or member_id
+        self.has_new_static_id |= member.instance_id is not None
         self._update(member, asked, now_ms)
         self.prepare_rebalance(now_ms)
 
@@ -183,6 +184,7 @@ class ClassicGroup(Group[ClassicMember]):
         former.member_id = member_id
         self._update(former, asked, now_ms)
         if self.state is not State.STABLE or self._vote() != self.protocol:
+            self.has_new_static_id = True
             self.prepare_rebalance(now_ms)
             return
         former.join = None
@@ -192,14 +194,22 @@ class ClassicGroup(Group[ClassicMember]):
         elif self.leader == member_id:
             # A client too old for skip_assignment must not learn that it is the leader.
             response.leader, response.members = leader_before or "", []
+        self._answer_joins_once_stored(self._changes(), [Answer(asked.respond, response)])
+
+    def _answer_joins_once_stored(self, changes: Changes, answers: list[Answer]) -> None:
+        """Store the group before sending JoinGroup responses that give a static member its member id.
+
+        Otherwise the next coordinator might know only the member's previous id, and fence the member, which is fatal.
+        """
 
         def stored(error: ErrorCode, now_ms: int) -> None:
-            if error is ErrorCode.NONE:
-                self.answers.append(Answer(asked.respond, response))
-            else:
-                self._reject_join(asked.respond, error, "")
+            for answer in answers:
+                if error is ErrorCode.NONE:
+                    self.answers.append(answer)
+                else:
+                    self._reject_join(answer.respond, error, "")
 
-        self.writes.append(Write(self._changes(), stored))
+        self.writes.append(Write(changes, stored))
 
     def _reject_join(self, respond: Respond, error: ErrorCode, member_id: str) -> None:
         self.answers.append(Answer(respond, rejected_join(member_id, error)))
@@ -280,11 +290,17 @@ class ClassicGroup(Group[ClassicMember]):
             self.leader = joined[0].member_id
         self.state, self.protocol = State.COMPLETING_REBALANCE, self._vote()
         self.rebalance_deadline_ms = now_ms + max(member.rebalance_timeout_ms for member in joined)
+        answers = []
         for member in joined:
             assert member.join is not None
-            self.answers.append(Answer(member.join, self._joined(member)))
+            answers.append(Answer(member.join, self._joined(member)))
             member.join, member.owes_sync = None, True
             member.renew_session(now_ms)
+        if self.has_new_static_id:
+            self.has_new_static_id = False
+            self._answer_joins_once_stored(self._unassigned_changes(), answers)
+        else:
+            self.answers += answers
 
     def _vote(self) -> str:
         """Return the protocol that most members prefer, among those that all of them support."""
@@ -463,6 +479,12 @@ class ClassicGroup(Group[ClassicMember]):
             members=[member.value(self.protocol or "", parts.get(member.member_id, b"")) for member in members],
         )
         return [(GroupKey(group=self.group_id), value)]
+
+    def _unassigned_changes(self) -> Changes:
+        """Return the group's record without a leader, which tells a later coordinator that a rebalance is pending."""
+        ((key, value),) = self._changes()
+        value.leader = None
+        return [(key, value)]
 
     @property
     def state_name(self) -> str:

@@ -237,6 +237,31 @@ def test_a_static_member_that_restarts_keeps_its_partitions_without_a_rebalance(
         assert members.heartbeat(ids[name], 2, instance=name) is ErrorCode.FENCED_INSTANCE_ID
 
 
+@pytest.mark.parametrize("was_removed", [False, True])
+def test_a_failover_during_a_rebalance_does_not_fence_a_restarted_static_member(was_removed: bool) -> None:
+    members = Members()
+    ids = static(members, "a", "b")
+    if was_removed:
+        members.leave("", "b")
+    members.join("a", ids["a"], instance="a")
+    members.join("b", instance="b")
+    members.join("a", ids["a"], instance="a")
+    joined = members.last("b")
+    successor = Members(ClassicGroup.load("g", members.stored, 0))
+    assert successor.heartbeat(joined.member_id, joined.generation_id, "b") is ErrorCode.REBALANCE_IN_PROGRESS
+    assert successor.heartbeat(ids["b"], 2, "b") is ErrorCode.FENCED_INSTANCE_ID
+
+
+def test_a_static_member_does_not_learn_an_id_that_cannot_be_stored() -> None:
+    members = Members()
+    members.store_error = ErrorCode.COORDINATOR_NOT_AVAILABLE
+    members.join("a", instance="a")
+    assert (members.last("a").error_code, members.last("a").member_id) == (members.store_error, "")
+    members.store_error = ErrorCode.NONE
+    members.join("a", instance="a")
+    assert [member.member_id for member in members.stored.members] == [members.last("a").member_id]
+
+
 def test_a_static_member_is_removed_by_its_instance_id() -> None:
     members = Members()
     static(members, "a", "b")
