@@ -326,12 +326,12 @@ class ClassicGroup(Group[ClassicMember]):
             return
         member = self.members[request.member_id]
         member.renew_session(now_ms)
-        member.owes_sync = False
+        is_first_sync, member.owes_sync = member.owes_sync, False
         self._answer_sync(member, ErrorCode.REBALANCE_IN_PROGRESS)
         member.sync = respond
         if self.state is State.STABLE:
             self._answer_sync(member, ErrorCode.NONE)
-        elif member.member_id == self.leader:
+        elif member.member_id == self.leader and is_first_sync:  # a retry waits for the assignment being stored
             assignments = {one.member_id: bytes(one.assignment) for one in request.assignments}
             self.writes.append(Write(self._changes(assignments), partial(self._assigned, self.generation, assignments)))
 

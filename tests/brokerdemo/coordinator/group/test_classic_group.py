@@ -5,7 +5,7 @@ import struct
 import pytest
 
 from brokerdemo.coordinator.group.classic_group import ClassicGroup, State
-from brokerdemo.kafka.api.group_membership import encode_assignment
+from brokerdemo.kafka.api.group_membership import SyncGroupRequest, SyncGroupRequestAssignment, encode_assignment
 from brokerdemo.kafka.errors import ErrorCode
 
 from .classic_members import REBALANCE_MS, SESSION_MS, Members
@@ -294,6 +294,18 @@ def test_an_assignment_that_cannot_be_stored_is_given_to_no_member() -> None:
     members.sync("a")
     assert (members.last("a").error_code, members.last("a").assignment) == (ErrorCode.NOT_COORDINATOR, b"")
     assert members.group.state is State.PREPARING_REBALANCE
+
+
+def test_only_the_first_assignment_of_a_generation_is_stored() -> None:
+    """A leader that retries may assign differently. The log must hold the assignment that the members receive."""
+    members = Members()
+    members.join("a")
+    leader = members.last("a").member_id
+    for assignment in (b"first", b"second"):
+        parts = [SyncGroupRequestAssignment(member_id=leader, assignment=assignment)]
+        members.group.sync(SyncGroupRequest(group_id="g", generation_id=1, member_id=leader, assignments=parts), "a", 0)
+    members.process_outputs()
+    assert members.last("a").assignment == members.stored.members[0].assignment == b"first"
 
 
 def test_the_next_coordinator_keeps_the_generation() -> None:
