@@ -183,7 +183,9 @@ class MixedGroup(ConsumerGroup):
     def of_classic(cls, classic: ClassicGroup, context: CoordinatorContext, now_ms: int) -> "MixedGroup":
         """Convert a classic group for its first consumer-protocol member. Raise `KafkaError` if that is impossible.
 
-        The members keep their current partitions, and any rebalance in progress is abandoned.
+        The members keep their current partitions, and any rebalance in progress is abandoned. A cooperative member
+        also keeps the partitions that it reported in its last JoinGroup and that are assigned to nobody, because it may
+        still be revoking them.
         """
         group = cls(classic.group_id, context=context, epoch=classic.generation)
         if classic.is_stored:
@@ -192,6 +194,7 @@ class MixedGroup(ConsumerGroup):
         if topics is None:
             raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)  # the members' topic ids are not known yet
         known = {name: (topic.topic_id, len(topic.partitions)) for name, topic in topics.items()}
+        given = {part for former in classic.members.values() for part in assigned_partitions(former.assignment)}
         for former in classic.members.values():
             try:
                 subscription = read_subscription(next(iter(former.protocols.values())))
@@ -200,7 +203,8 @@ class MixedGroup(ConsumerGroup):
                     ErrorCode.GROUP_ID_NOT_FOUND, f"{classic.group_id} is not a group of consumers"
                 ) from None
             protocols = [ClassicProtocol(name=name, metadata=data) for name, data in former.protocols.items()]
-            read = _by_id(assigned_partitions(former.assignment), known)
+            revoking = [part for part in owned_partitions(protocols[0].metadata) if part not in given]
+            read = _by_id(assigned_partitions(former.assignment) + revoking, known)
             assigned = frozenset(part for part in read if part not in group.owners)
             member = ConsumerMember(
                 former.member_id,

@@ -7,6 +7,8 @@ from brokerdemo.coordinator.group.group import Join
 from brokerdemo.coordinator.group.group_metadata_manager import AnyGroup
 from brokerdemo.coordinator.group.mixed_group import MixedGroup
 from brokerdemo.kafka.api.group_membership import (
+    ConsumerAssignmentTopic,
+    ConsumerSubscription,
     HeartbeatRequest,
     JoinGroupRequest,
     JoinGroupRequestProtocol,
@@ -19,6 +21,7 @@ from brokerdemo.kafka.api.group_membership import (
     encode_subscription,
 )
 from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.message_codec import writer
 
 from .consumer_members import GROUP, REBALANCE_MS, SESSION_MS, Consumer, Coordinator, until_stable
 
@@ -46,15 +49,19 @@ class ClassicConsumer:
         self.coordinator.answers = [one for one in self.coordinator.answers if one[0] is not self]
         return found[-1] if found else None
 
-    def join(self, *, protocol: str = "range") -> JoinGroupResponse | None:
+    def subscription(self) -> bytes:
+        """Revoke all partitions, and return the metadata for JoinGroup."""
         self.numbers = []
+        return encode_subscription(["orders"])
+
+    def join(self, *, protocol: str = "range") -> JoinGroupResponse | None:
         request = JoinGroupRequest(
             group_id=GROUP,
             session_timeout_ms=SESSION_MS,
             rebalance_timeout_ms=REBALANCE_MS,
             member_id=self.member_id,
             protocol_type="consumer",
-            protocols=[JoinGroupRequestProtocol(name=protocol, metadata=encode_subscription(["orders"]))],
+            protocols=[JoinGroupRequestProtocol(name=protocol, metadata=self.subscription())],
         )
         group = self.group
         group.join(Join(request, 3, self.name, "/127.0.0.1", f"{self.name}-id", self), self.coordinator.now_ms)
@@ -99,6 +106,17 @@ class ClassicConsumer:
             self.join()
             self.sync()
         raise AssertionError("the member has to join again and again")
+
+
+class CooperativeConsumer(ClassicConsumer):
+    """A simulated classic consumer that keeps its partitions while it rejoins."""
+
+    def subscription(self) -> bytes:
+        owned = [ConsumerAssignmentTopic(topic="orders", partitions=self.numbers)]
+        subscription = ConsumerSubscription(version=1, topics=["orders"], owned_partitions=owned)
+        chunks: list[bytes] = []
+        writer(ConsumerSubscription, 1, flexible=False)(subscription, chunks)
+        return b"".join(chunks)
 
 
 @pytest.fixture
@@ -193,6 +211,32 @@ def test_a_rebalance_in_progress_ends_with_the_classic_group(
         other.follow()
         new.beat()
     assert sorted(new.numbers + classic.numbers + other.numbers) == [0, 1, 2, 3]
+
+
+@pytest.mark.parametrize("revoked_by", ["the group leader", "the coordinator"])
+def test_a_conversion_gives_away_no_partition_that_is_still_being_revoked(
+    coordinator: Coordinator, revoked_by: str
+) -> None:
+    old = CooperativeConsumer(coordinator, "old")
+    old.join()
+    old.sync([old.member_id])
+    if revoked_by == "the group leader":
+        old.join()
+        old.sync([])
+    else:
+        first = Consumer(coordinator, "first", "orders")
+        first.beat()
+        old.join()
+        old.sync()
+        first.leave()
+    assert isinstance(old.group, ClassicGroup)
+    assert len(old.numbers) < 4, "it is revoking the others, and confirms that by rejoining"
+    new = Consumer(coordinator, "new", "orders")
+    until_stable(new)
+    assert new.numbers == []
+    old.follow()
+    until_stable(new)
+    assert sorted(old.numbers + new.numbers) == [0, 1, 2, 3]
 
 
 def test_an_empty_group_takes_either_protocol(coordinator: Coordinator, classic: ClassicConsumer) -> None:
