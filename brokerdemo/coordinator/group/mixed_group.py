@@ -187,6 +187,9 @@ class MixedGroup(ConsumerGroup):
         also keeps the partitions that it reported in its last JoinGroup and that are assigned to nobody, because it may
         still be revoking them.
         """
+        not_consumers = KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, f"{classic.group_id} is not a group of consumers")
+        if classic.members and classic.protocol_type != "consumer":
+            raise not_consumers
         group = cls(classic.group_id, context=context, epoch=classic.generation)
         if classic.is_stored:
             group._change(GroupKey(group=classic.group_id), None)
@@ -199,9 +202,7 @@ class MixedGroup(ConsumerGroup):
             try:
                 subscription = read_subscription(next(iter(former.protocols.values())))
             except ProtocolError:
-                raise KafkaError(
-                    ErrorCode.GROUP_ID_NOT_FOUND, f"{classic.group_id} is not a group of consumers"
-                ) from None
+                raise not_consumers from None
             protocols = [ClassicProtocol(name=name, metadata=data) for name, data in former.protocols.items()]
             revoking = [part for part in owned_partitions(protocols[0].metadata) if part not in given]
             read = _by_id(assigned_partitions(former.assignment) + revoking, known)

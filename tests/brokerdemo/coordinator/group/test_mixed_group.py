@@ -254,7 +254,8 @@ def test_an_empty_group_takes_either_protocol(coordinator: Coordinator, classic:
     assert classic.group.state is State.EMPTY
 
 
-def test_a_group_of_another_protocol_type_is_not_converted(coordinator: Coordinator) -> None:
+@pytest.mark.parametrize("metadata", [b"", encode_subscription(["orders"])], ids=["opaque", "like a subscription"])
+def test_a_group_of_another_protocol_type_is_not_converted(coordinator: Coordinator, metadata: bytes) -> None:
     worker = ClassicConsumer(coordinator, "worker")
     group = coordinator.shard.group(GROUP)
     request = JoinGroupRequest(
@@ -262,7 +263,7 @@ def test_a_group_of_another_protocol_type_is_not_converted(coordinator: Coordina
         session_timeout_ms=SESSION_MS,
         member_id="",
         protocol_type="connect",
-        protocols=[JoinGroupRequestProtocol(name="default", metadata=b"")],
+        protocols=[JoinGroupRequestProtocol(name="default", metadata=metadata)],
     )
     group.join(Join(request, 3, "worker", "/127.0.0.1", "worker-id", worker), 0)
     coordinator.process_outputs(group)
