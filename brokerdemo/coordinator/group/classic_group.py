@@ -68,13 +68,14 @@ class ClassicGroup(Group[ClassicMember]):
     is_initial_rebalance: bool = False  # the rebalance began in an empty group
     rebalance_deadline_ms: int = NEVER_MS  # for the joins, then for the syncs
     is_reopened: bool = False  # see `reopen_rebalance`
+    has_record: bool = False  # the group was loaded or converted, so it is stored even in generation 0
     has_new_static_id: bool = False  # a static member will learn its member id when this rebalance completes
 
     @classmethod
     def load(cls, group_id: str, value: GroupValue, now_ms: int) -> "ClassicGroup":
         """Restore a group from its stored record. Each member gets a full session timeout to find this coordinator."""
         group = cls(group_id, value.protocol_type, changed_ms=value.changed_ms, generation=value.generation)
-        group.protocol, group.leader = value.protocol, value.leader
+        group.protocol, group.leader, group.has_record = value.protocol, value.leader, True
         for member in value.members:
             group.members[member.member_id] = ClassicMember.load(member, value.protocol or "", now_ms)
         if group.members:
@@ -91,7 +92,7 @@ class ClassicGroup(Group[ClassicMember]):
 
         `removed` holds the tombstones of the old group.
         """
-        group = cls(group_id, "consumer", generation=generation)
+        group = cls(group_id, "consumer", generation=generation, has_record=True)
         if members:
             group.members = {member.member_id: member for member in members}
             group.state, group.protocol = State.STABLE, group._vote()
@@ -492,7 +493,7 @@ class ClassicGroup(Group[ClassicMember]):
 
     @property
     def is_stored(self) -> bool:
-        return self.generation > 0
+        return self.has_record or self.generation > 0
 
     @property
     def is_idle(self) -> bool:

@@ -11,9 +11,9 @@ from typing import Any
 
 from brokerdemo.coordinator.group.classic_group import ClassicGroup
 from brokerdemo.coordinator.group.consumer_state import CoordinatorContext
-from brokerdemo.coordinator.group.group import Group
+from brokerdemo.coordinator.group.group import Group, Write
 from brokerdemo.coordinator.group.mixed_group import MixedGroup
-from brokerdemo.coordinator.group.records import GroupKey, Key, OffsetKey, OffsetValue, read
+from brokerdemo.coordinator.group.records import Changes, GroupKey, Key, OffsetKey, OffsetValue, read
 from brokerdemo.coordinator.records import StoredState
 from brokerdemo.kafka.errors import ErrorCode, KafkaError, ProtocolError
 
@@ -52,12 +52,24 @@ class GroupMetadataManager(StoredState):
         return unreadable
 
     def _load_group(self, group_id: str, records: list[GroupRecord], now_ms: int) -> AnyGroup:
-        key, value, _ = records[0]
-        if isinstance(key, GroupKey):
-            return ClassicGroup.load(group_id, value, now_ms)
-        group = MixedGroup(group_id, context=self.context, changed_ms=max(written_ms for _, _, written_ms in records))
-        group.read((key, value) for key, value, _ in records)
-        group.load(now_ms)
+        """Build a group from its records. If it has records of both protocols, queue tombstones for the obsolete ones.
+
+        Earlier releases kept a classic group's record of generation 0 when they converted the group.
+        """
+        classic = next((value for key, value, _ in records if isinstance(key, GroupKey)), None)
+        consumer = [(key, value) for key, value, _ in records if not isinstance(key, GroupKey)]
+        group: AnyGroup
+        obsolete: Changes
+        if classic is not None and (classic.generation > 0 or not consumer):
+            group = ClassicGroup.load(group_id, classic, now_ms)
+            obsolete = [(key, None) for key, _ in consumer]
+        else:
+            changed_ms = max(written_ms for _, _, written_ms in records)
+            group = MixedGroup(group_id, context=self.context, changed_ms=changed_ms).read(consumer)
+            group.load(now_ms)
+            obsolete = [] if classic is None else [(GroupKey(group=group_id), None)]
+        if obsolete:
+            group.writes.append(Write(obsolete, lambda error, now_ms: None))
         return group
 
     def load_again(self, group_id: str, now_ms: int) -> None:

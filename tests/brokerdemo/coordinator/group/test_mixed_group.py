@@ -6,6 +6,7 @@ from brokerdemo.coordinator.group.classic_group import ClassicGroup, State
 from brokerdemo.coordinator.group.group import Join
 from brokerdemo.coordinator.group.group_metadata_manager import AnyGroup
 from brokerdemo.coordinator.group.mixed_group import MixedGroup
+from brokerdemo.coordinator.group.records import GroupKey, GroupValue, read, records_of
 from brokerdemo.kafka.api.group_membership import (
     ConsumerAssignmentTopic,
     ConsumerSubscription,
@@ -237,6 +238,36 @@ def test_a_conversion_gives_away_no_partition_that_is_still_being_revoked(
     old.follow()
     until_stable(new)
     assert sorted(old.numbers + new.numbers) == [0, 1, 2, 3]
+
+
+def test_a_group_that_was_classic_in_generation_0_is_loaded_with_its_last_protocol(coordinator: Coordinator) -> None:
+    waiting = ClassicConsumer(coordinator, "waiting")
+    waiting.group.pending["about to join"] = SESSION_MS
+    waiting.group.state = State.PREPARING_REBALANCE
+    assert waiting.join() is None
+    first, second = Consumer(coordinator, "first", "orders"), Consumer(coordinator, "second", "orders")
+    first.beat()
+    first.leave()
+    assert (waiting.group.type_name, waiting.group.generation) == ("classic", 0)
+    second.beat()
+    assert GroupKey(group=GROUP) not in [read(record)[0] for record in coordinator.shard.latest.values()]
+    coordinator.die()
+    assert second.beat() is ErrorCode.NONE
+
+
+@pytest.mark.parametrize(("generation", "protocol"), [(0, "consumer"), (3, "classic")])
+def test_a_group_with_records_of_both_protocols_is_repaired(
+    coordinator: Coordinator, generation: int, protocol: str
+) -> None:
+    """Earlier releases left a record of generation 0 behind, and could then continue with the classic protocol."""
+    Consumer(coordinator, "new", "orders").beat()
+    classic = GroupValue(protocol_type="consumer", generation=generation, protocol=None, leader=None, members=[])
+    coordinator.log[:0] = records_of([(GroupKey(group=GROUP), classic)], 0)
+    coordinator.die()
+    group = coordinator.shard.groups[GROUP]
+    assert group.type_name == protocol
+    coordinator.process_outputs(group)
+    assert [key for key, _ in map(read, coordinator.shard.latest.values()) if key not in group.keys()] == []  # noqa: SIM118
 
 
 def test_an_empty_group_takes_either_protocol(coordinator: Coordinator, classic: ClassicConsumer) -> None:
