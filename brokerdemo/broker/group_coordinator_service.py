@@ -20,7 +20,7 @@ from brokerdemo.coordinator.group.consumer_state import GroupTiming
 from brokerdemo.coordinator.group.group import Write
 from brokerdemo.coordinator.group.group_metadata_manager import AnyGroup, GroupMetadataManager
 from brokerdemo.coordinator.group.mixed_group import MixedGroup
-from brokerdemo.coordinator.group.records import GroupKey, GroupValue, Key, OffsetValue, read, records_of
+from brokerdemo.coordinator.group.records import Changes, GroupKey, GroupValue, Key, OffsetValue, read, records_of
 from brokerdemo.coordinator.transaction import NO_PRODUCER, Producer
 from brokerdemo.durations import NEVER_MS
 from brokerdemo.internal_topics import OFFSETS_TOPIC
@@ -95,7 +95,7 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
                 if isinstance(value, GroupValue):
                     value.changed_ms = group.changed_ms
             records = records_of(write.changes, group.changed_ms)
-            self._append(shard, records, partial(self._written, shard, group, write))
+            self._write(shard, records, partial(self._written, shard, group, write))
         if shard.groups.get(group.group_id) is not group:
             return  # the group object was replaced by a protocol change or a reload
         self._note_standstill(shard, group)
@@ -154,13 +154,10 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
 
         With a `producer`, the offsets take effect only when its transaction commits.
         """
-
-        def stored(error: ErrorCode) -> None:
-            if error is ErrorCode.NONE and producer == NO_PRODUCER:
-                shard.commit(offsets)
-            done(error)
-
-        self._append(shard, records_of(offsets, wall_ms()), stored, producer=producer)
+        if producer == NO_PRODUCER:
+            self._change_offsets(shard, [*offsets], done)
+        else:
+            self._write(shard, records_of(offsets, wall_ms()), done, producer)
 
     def end_transaction(
         self,
@@ -171,8 +168,11 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
         done: Acknowledge,
     ) -> None:
         """Append a transaction marker, and apply the transaction's offsets if it committed."""
+        log_offset = self._log_end_offset(shard)
 
         def stored(error: ErrorCode, written: list[Record]) -> None:
+            if error is ErrorCode.NONE:
+                shard.apply_committed(log_offset)
             if marker.committed:
                 shard.commit(map(read, written))
             done(error)
@@ -185,13 +185,37 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
 
     def remove(self, shard: GroupMetadataManager, keys: Sequence[Key], done: Acknowledge) -> None:
         """Write tombstones for offsets and groups, and call `done` once they are replicated."""
+        self._change_offsets(shard, [(key, None) for key in keys], done)
+
+    def _change_offsets(self, shard: GroupMetadataManager, changes: Changes, done: Acknowledge) -> None:
+        """Append offset commits or tombstones. They take effect when they are committed, even after `done` failed."""
+        log_offset = self._log_end_offset(shard)
+        shard.uncommitted[log_offset] = changes
+
+        def stored(error: ErrorCode) -> None:
+            if self._log_end_offset(shard) == log_offset:
+                shard.uncommitted.pop(log_offset, None)  # the append was rejected
+            done(error)
+
+        self._write(shard, records_of(changes, wall_ms()), stored)
+
+    def _write(
+        self, shard: GroupMetadataManager, records: list[Record], done: Acknowledge, producer: Producer = NO_PRODUCER
+    ) -> None:
+        """Append records. Once they are committed, apply the offset changes up to them, and call `done`."""
+        log_offset = self._log_end_offset(shard)
 
         def stored(error: ErrorCode) -> None:
             if error is ErrorCode.NONE:
-                shard.removed(keys)
+                shard.apply_committed(log_offset)
             done(error)
 
-        self._append(shard, records_of([(key, None) for key in keys], wall_ms()), stored)
+        self._append(shard, records, stored, producer=producer)
+
+    def _log_end_offset(self, shard: GroupMetadataManager) -> int:
+        """Return the log offset of the shard's next record, or -1 if this broker no longer has the partition."""
+        replica = self._replicas.replicas.get((OFFSETS_TOPIC, shard.number))
+        return -1 if replica is None else replica.log.log_end_offset
 
     async def _remove_dead_groups(self) -> None:
         while True:

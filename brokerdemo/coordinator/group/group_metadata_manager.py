@@ -29,6 +29,7 @@ class GroupMetadataManager(StoredState):
     context: CoordinatorContext = field(kw_only=True)
     groups: dict[str, AnyGroup] = field(default_factory=dict)
     offsets: dict[str, dict[tuple[str, int], OffsetValue]] = field(default_factory=dict)
+    uncommitted: dict[int, Changes] = field(default_factory=dict)  # see `apply_committed`
     still_since_ms: dict[str, int] = field(default_factory=dict)  # since when a group has had unconsumed partitions
     unheard: set[str] = field(default_factory=set)  # groups whose members have not found this coordinator yet
 
@@ -116,6 +117,17 @@ class GroupMetadataManager(StoredState):
         return classic
 
     # --- changes: records to append, and what to do when they are committed
+
+    def apply_committed(self, log_offset: int) -> None:
+        """Apply the `uncommitted` changes up to the batch at `log_offset`, which has been committed.
+
+        `uncommitted` holds each batch of offset commits or of tombstones, by the log offset at which it was appended. A
+        batch stays there if its request fails after the append, because a later batch can still commit it.
+        """
+        while self.uncommitted and (first := next(iter(self.uncommitted))) <= log_offset:
+            changes = self.uncommitted.pop(first)
+            self.commit((key, value) for key, value in changes if value is not None)
+            self.removed(key for key, value in changes if value is None)
 
     def commit(self, offsets: Iterable[tuple[Key, Any]]) -> None:
         """Apply offsets whose records have been committed to the log."""

@@ -15,16 +15,22 @@ from brokerdemo.broker.live_settings import LiveSettings
 from brokerdemo.broker.metadata_cache import CurrentTopics, MetadataCache
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.request_handlers.group_offsets import offset_fetch
-from brokerdemo.broker.timers import Timers, wall_ms
+from brokerdemo.broker.timers import Timers, monotonic_ms, wall_ms
 from brokerdemo.coordinator.group.consumer_group import ConsumerHeartbeat
+from brokerdemo.coordinator.group.group import Join
 from brokerdemo.coordinator.group.group_metadata_manager import GroupMetadataManager
 from brokerdemo.coordinator.group.records import OffsetKey, OffsetValue
+from brokerdemo.coordinator.transaction import NO_PRODUCER, Producer
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.group_membership import (
     Assignment,
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse,
+    JoinGroupRequest,
+    JoinGroupRequestProtocol,
+    JoinGroupResponse,
     TopicPartitions,
+    encode_subscription,
 )
 from brokerdemo.kafka.api.group_offsets import (
     OFFSET_FETCH,
@@ -33,11 +39,13 @@ from brokerdemo.kafka.api.group_offsets import (
     OffsetFetchResponse,
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.kafka.record_batch import TxnMarker
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.znodes import PartitionState, ReplicaAssignment
 
 TOPIC_ID, ORDERS_ID = b"x" * 16, b"o" * 16
 SEGMENT_BYTES = 4096
+PRODUCER = Producer(7, 0)
 
 
 class Broker:
@@ -69,11 +77,13 @@ class Broker:
             await trio.lowlevel.checkpoint()
         return found[0]
 
-    def commit(self, shard: GroupMetadataManager, offset: int, group: str = "g") -> list[ErrorCode]:
+    def commit(
+        self, shard: GroupMetadataManager, offset: int, group: str = "g", producer: Producer = NO_PRODUCER
+    ) -> list[ErrorCode]:
         outcomes: list[ErrorCode] = []
         key = OffsetKey(group=group, topic="orders", partition=0)
         value = OffsetValue(offset=offset, metadata="", commit_timestamp_ms=1, topic_id=ORDERS_ID)
-        self.groups.commit(shard, [(key, value)], outcomes.append)
+        self.groups.commit(shard, [(key, value)], outcomes.append, producer)
         return outcomes
 
 
@@ -227,3 +237,114 @@ async def test_a_rejected_conversion_to_the_classic_protocol_is_not_retried_at_o
     broker.groups.process_outputs(shard, group)
     assert check_append.call_count == 1
     assert list(shard.groups["g"].members) == ["m"]
+
+
+# --- writes that wait for a follower, or fail
+
+
+class Replicated(Broker):
+    """Broker 1 as the leader of a partition of __consumer_offsets that broker 2 follows. Writes wait for `replicate`."""
+
+    version = 0
+
+    def set_isr(self, *isr: int, leader: int = 1, epoch: int = 0) -> None:
+        state = PartitionState(leader, epoch, isr, 1, dict.fromkeys(isr, 100))
+        self.version += 1
+        self.metadata.put_state(OFFSETS_TOPIC, 0, state)
+        self.replicas.become_leader_or_follower(
+            OFFSETS_TOPIC, TOPIC_ID, 0, ReplicaAssignment((1, 2)), state, self.version
+        )
+
+    def replicate(self) -> None:
+        replica = self.replicas.replicas[OFFSETS_TOPIC, 0]
+        self.replicas.follower_fetched(replica, 2, 100, replica.log.log_end_offset)
+
+    async def take_over(self) -> GroupMetadataManager:
+        """Become the coordinator in a new leader epoch, and return the loaded shard."""
+        self.set_isr(1, 2, leader=-1, epoch=self.version)
+        self.epoch = self.version
+        self.set_isr(1, 2, epoch=self.epoch)
+        self.replicate()
+        return await self.shard()
+
+    def fail_after_append(self) -> None:
+        """Fail the waiting writes with NOT_ENOUGH_REPLICAS_AFTER_APPEND, and then let the follower return."""
+        self.set_isr(1, epoch=self.epoch)
+        self.set_isr(1, 2, epoch=self.epoch)
+
+    def end_transaction(self, shard: GroupMetadataManager) -> None:
+        self.groups.end_transaction(shard, *PRODUCER, TxnMarker(True, 0), lambda _error: None)
+        self.replicate()
+
+    def heartbeat(self, shard: GroupMetadataManager, member_id: str, epoch: int) -> list:
+        request = ConsumerGroupHeartbeatRequest(
+            group_id="g",
+            member_id=member_id,
+            member_epoch=epoch,
+            rebalance_timeout_ms=1000,
+            subscribed_topic_names=["orders"],
+            topic_partitions=[],
+        )
+        responses: list[ConsumerGroupHeartbeatResponse] = []
+        group = shard.consumer_group("g", monotonic_ms(), joins=epoch == 0)
+        group.consumer_heartbeat(ConsumerHeartbeat(request, "client", "/127.0.0.1", responses.append), monotonic_ms())
+        self.groups.process_outputs(shard, group)
+        return responses
+
+    def join(self, shard: GroupMetadataManager, member_id: str) -> list:
+        request = JoinGroupRequest(
+            group_id="g",
+            session_timeout_ms=10_000,
+            member_id=member_id if member_id in shard.groups["g"].members else "",
+            protocol_type="consumer",
+            protocols=[JoinGroupRequestProtocol(name="range", metadata=encode_subscription(["orders"]))],
+        )
+        responses: list[JoinGroupResponse] = []
+        group = shard.groups["g"]
+        group.join(Join(request, 3, "client", "/127.0.0.1", member_id, responses.append), monotonic_ms())
+        self.groups.process_outputs(shard, group)
+        return responses
+
+
+@pytest.fixture
+async def leader(tmp_path: Path, nursery: trio.Nursery) -> Replicated:
+    broker = Replicated(tmp_path, nursery)
+    broker.metadata.complete = True
+    broker.metadata.put_topic("orders", ORDERS_ID, {0: ReplicaAssignment((1,))})
+    return broker
+
+
+def offsets_of(shard: GroupMetadataManager) -> dict[str, int]:
+    return {group: offsets["orders", 0].offset for group, offsets in shard.offsets.items()}
+
+
+async def test_a_failed_commit_takes_effect_once_its_record_is_committed(leader: Replicated) -> None:
+    """The failed commit overrides the transaction's offset, so the group would otherwise have neither."""
+    shard = await leader.take_over()
+    leader.commit(shard, 5, producer=PRODUCER)
+    leader.replicate()
+    outcomes = leader.commit(shard, 6)
+    leader.fail_after_append()
+    assert (outcomes, offsets_of(shard)) == ([ErrorCode.COORDINATOR_NOT_AVAILABLE], {})
+    leader.end_transaction(shard)
+    assert offsets_of(shard) == offsets_of(await leader.take_over()) == {"g": 6}
+
+
+async def test_a_failed_deletion_takes_effect_once_its_record_is_committed(leader: Replicated) -> None:
+    shard = await leader.take_over()
+    leader.commit(shard, 5)
+    leader.replicate()
+    leader.groups.remove(shard, shard.keys_of_group("g"), lambda _error: None)
+    leader.fail_after_append()
+    leader.commit(shard, 1, "other")
+    leader.replicate()
+    assert offsets_of(shard) == offsets_of(await leader.take_over()) == {"other": 1}
+
+
+async def test_a_commit_that_was_not_appended_never_takes_effect(leader: Replicated) -> None:
+    shard = await leader.take_over()
+    leader.set_isr(1, epoch=leader.epoch)
+    assert leader.commit(shard, 5) == [ErrorCode.COORDINATOR_NOT_AVAILABLE]
+    leader.set_isr(1, 2, epoch=leader.epoch)
+    leader.end_transaction(shard)
+    assert offsets_of(shard) == {}
