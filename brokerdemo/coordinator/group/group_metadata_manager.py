@@ -138,9 +138,23 @@ class GroupMetadataManager(StoredState):
 
     def unstable(self, group_id: str) -> set[tuple[str, int]]:
         """Return the partitions for which the group has an offset commit pending in a transaction."""
+        return {(key.topic, key.partition) for key in self._transactional_keys() if key.group == group_id}
+
+    def _transactional_keys(self) -> list[OffsetKey]:
         written = chain(*self.undecided.values(), *self.decided.values())
-        keys = [read(record)[0] for record in written]
-        return {(key.topic, key.partition) for key in keys if isinstance(key, OffsetKey) and key.group == group_id}
+        return [key for key, _ in map(read, written) if isinstance(key, OffsetKey)]
+
+    def _pending(self) -> dict[str, set[tuple[str, int]]]:
+        """Return, by group, the partitions with an offset that is in the log but has not taken effect yet.
+
+        A tombstone that is appended now overrides such an offset.
+        """
+        replicating = (key for key, value in chain(*self.uncommitted.values()) if value is not None)
+        pending: dict[str, set[tuple[str, int]]] = {}
+        for key in chain(replicating, self._transactional_keys()):
+            assert isinstance(key, OffsetKey)
+            pending.setdefault(key.group, set()).add((key.topic, key.partition))
+        return pending
 
     def removed(self, keys: Iterable[Key]) -> None:
         """Remove the offsets and groups whose tombstones have been committed to the log."""
@@ -155,18 +169,19 @@ class GroupMetadataManager(StoredState):
                 self.groups.pop(key.group, None)
 
     def keys_of_group(self, group_id: str) -> list[Key]:
-        """Return the keys of all of a group's records, including its offsets."""
-        offsets = self.offsets.get(group_id, {})
+        """Return the keys of all of a group's records, including its committed and pending offsets."""
+        offsets = sorted(self.offsets.get(group_id, {}).keys() | self._pending().get(group_id, set()))
         return [*(OffsetKey(group=group_id, topic=t, partition=p) for t, p in offsets), *self.group(group_id).keys()]
 
     def dead_since(self, before_ms: int) -> list[Key]:
         """Return the record keys of all groups that have been empty and without commits since `before_ms`
-        (wall clock).
+        (wall clock). A group with a pending offset is not dead.
         """
         keys: list[Key] = []
+        pending = self._pending()
         for group_id, group in self.groups.items():
             commits = (committed.commit_timestamp_ms for committed in self.offsets.get(group_id, {}).values())
-            if self._is_idle(group_id) and max([group.changed_ms, *commits]) < before_ms:
+            if group.is_idle and group_id not in pending and max([group.changed_ms, *commits]) < before_ms:
                 keys += self.keys_of_group(group_id)
         return keys
 
@@ -175,10 +190,14 @@ class GroupMetadataManager(StoredState):
         return group is None or group.is_idle
 
     def keys_of_offsets(self, which: Callable[[str, OffsetValue], bool]) -> list[OffsetKey]:
-        """Return the keys of the committed offsets for which `which(topic, offset)` is true."""
+        """Return the keys of the committed offsets for which `which(topic, offset)` is true.
+
+        An offset that a pending one is about to replace is left out.
+        """
+        pending = self._pending()
         return [
             OffsetKey(group=group_id, topic=topic, partition=partition)
             for group_id, offsets in self.offsets.items()
             for (topic, partition), committed in offsets.items()
-            if which(topic, committed)
+            if which(topic, committed) and (topic, partition) not in pending.get(group_id, ())
         ]

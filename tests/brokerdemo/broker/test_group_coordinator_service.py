@@ -3,7 +3,7 @@
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -348,3 +348,32 @@ async def test_a_commit_that_was_not_appended_never_takes_effect(leader: Replica
     leader.set_isr(1, 2, epoch=leader.epoch)
     leader.end_transaction(shard)
     assert offsets_of(shard) == {}
+
+
+@pytest.mark.parametrize("producer", [NO_PRODUCER, PRODUCER], ids=["being replicated", "in a transaction"])
+@pytest.mark.parametrize("reason", ["the group has expired", "the topic was recreated"])
+async def test_the_periodic_cleanup_spares_an_offset_that_is_being_committed(
+    leader: Replicated, autojump_clock, monkeypatch, producer: Producer, reason: str
+) -> None:
+    shard = await leader.take_over()
+    leader.commit(shard, 5)
+    leader.replicate()
+    if reason == "the topic was recreated":
+        shard.group("g").changed_ms = wall_ms()
+        shard.offsets["g"]["orders", 0].topic_id = b"d" * 16
+        monkeypatch.setattr(leader.groups.topics, "learn", AsyncMock(return_value=True))
+    leader.commit(shard, 6, producer=producer)
+    await trio.sleep(DEAD_GROUPS_INTERVAL_S + 1)
+    leader.end_transaction(shard)
+    assert offsets_of(shard) == offsets_of(await leader.take_over()) == {"g": 6}
+
+
+@pytest.mark.parametrize("producer", [NO_PRODUCER, PRODUCER], ids=["failed after the append", "in a transaction"])
+async def test_a_deleted_group_does_not_return_with_a_pending_offset(leader: Replicated, producer: Producer) -> None:
+    shard = await leader.take_over()
+    shard.group("g")
+    leader.commit(shard, 5, producer=producer)
+    leader.fail_after_append()
+    leader.groups.remove(shard, shard.keys_of_group("g"), lambda _error: None)
+    leader.end_transaction(shard)
+    assert shard.groups == (await leader.take_over()).groups == {}
