@@ -129,9 +129,13 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
     def _written(self, shard: GroupMetadataManager, group: AnyGroup, write: Write, error: ErrorCode) -> None:
         write.done(error, monotonic_ms())
         self.process_outputs(shard, group)
-        stays = error not in (ErrorCode.NONE, ErrorCode.NOT_COORDINATOR)
-        if stays and any(not isinstance(key, GroupKey) for key, _ in write.changes):
+        # A fenced broker fails writes with NOT_COORDINATOR too, but keeps its shards.
+        has_failed = error is not ErrorCode.NONE and self._log_of(shard) is not None
+        if has_failed and any(not isinstance(key, GroupKey) for key, _ in write.changes):
+            replaced = shard.known_group(group.group_id)
             shard.load_again(group.group_id, monotonic_ms())
+            replaced.stand_down(error)
+            self.process_outputs(shard, replaced)
             # The failed write may have been the conversion. The group's next request or timer tries it again.
             self.process_outputs(shard, shard.groups[group.group_id], may_convert=False)
 

@@ -83,6 +83,7 @@ class GroupMetadataManager(StoredState):
                     if key.group == group_id and not isinstance(key, OffsetKey):
                         found.append((key, value, record.timestamp_ms))
         group = self.groups[group_id] = self._load_group(group_id, found, now_ms) if found else ClassicGroup(group_id)
+        group.writes.clear()  # the removal of obsolete records may be the write that has failed
         if isinstance(group, MixedGroup):
             group.store_again()
 

@@ -17,9 +17,9 @@ from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.request_handlers.group_offsets import offset_fetch
 from brokerdemo.broker.timers import Timers, monotonic_ms, wall_ms
 from brokerdemo.coordinator.group.consumer_group import ConsumerHeartbeat
-from brokerdemo.coordinator.group.group import Join
+from brokerdemo.coordinator.group.group import Join, Write
 from brokerdemo.coordinator.group.group_metadata_manager import GroupMetadataManager
-from brokerdemo.coordinator.group.records import OffsetKey, OffsetValue
+from brokerdemo.coordinator.group.records import GroupKey, GroupValue, OffsetKey, OffsetValue
 from brokerdemo.coordinator.transaction import NO_PRODUCER, Producer
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.group_membership import (
@@ -377,3 +377,41 @@ async def test_a_deleted_group_does_not_return_with_a_pending_offset(leader: Rep
     leader.groups.remove(shard, shard.keys_of_group("g"), lambda _error: None)
     leader.end_transaction(shard)
     assert shard.groups == (await leader.take_over()).groups == {}
+
+
+async def test_an_assignment_that_the_log_rejected_is_not_served_from_memory(leader: Replicated, monkeypatch) -> None:
+    """The broker is fenced for a moment. The client gets NOT_COORDINATOR, but the coordinator stays."""
+    shard = await leader.take_over()
+    with monkeypatch.context() as patch:
+        patch.setattr(leader.replicas, "may_serve", lambda: False)
+        assert leader.heartbeat(shard, "a", 0)[0].error_code == ErrorCode.NOT_COORDINATOR
+    responses = leader.heartbeat(shard, "b", 0)
+    leader.replicate()
+    assert responses[0].error_code == ErrorCode.NONE
+    assert list(shard.groups["g"].members) == list((await leader.take_over()).groups["g"].members) == ["b"]
+
+
+async def test_a_reload_answers_the_joins_that_wait_in_the_replaced_group(leader: Replicated) -> None:
+    shard = await leader.take_over()
+    leader.heartbeat(shard, "new", 0)
+    leader.join(shard, "a")
+    leader.join(shard, "b")
+    leader.replicate()
+    leader.heartbeat(shard, "new", -1)
+    responses = leader.join(shard, "a")
+    assert (shard.groups["g"].type_name, responses) == ("classic", []), "the join waits for the other member"
+    leader.fail_after_append()
+    assert [response.error_code for response in responses] == [ErrorCode.COORDINATOR_NOT_AVAILABLE]
+
+
+async def test_a_rejected_repair_of_a_group_is_not_retried_at_once(leader: Replicated, monkeypatch) -> None:
+    shard = await leader.take_over()
+    leader.heartbeat(shard, "a", 0)
+    classic = GroupValue(protocol_type="consumer", generation=3, protocol=None, leader=None, members=[])
+    shard.groups["g"].writes.append(Write([(GroupKey(group="g"), classic)], lambda error, now_ms: None))
+    leader.groups.process_outputs(shard, shard.groups["g"])
+    leader.replicate()
+    check_append = Mock(side_effect=KafkaError(ErrorCode.NOT_ENOUGH_REPLICAS))
+    monkeypatch.setattr(leader.replicas, "check_append", check_append)
+    assert (await leader.take_over()).groups["g"].type_name == "classic"
+    assert check_append.call_count == 1
