@@ -13,7 +13,7 @@ from brokerdemo.coordinator.group.classic_group import ClassicGroup
 from brokerdemo.coordinator.group.consumer_state import CoordinatorContext
 from brokerdemo.coordinator.group.group import Group, Write
 from brokerdemo.coordinator.group.mixed_group import MixedGroup
-from brokerdemo.coordinator.group.records import Changes, GroupKey, Key, OffsetKey, OffsetValue, read
+from brokerdemo.coordinator.group.records import Changes, GroupKey, Key, OffsetKey, OffsetValue, encode_key, read
 from brokerdemo.coordinator.records import StoredState
 from brokerdemo.kafka.errors import ErrorCode, KafkaError, ProtocolError
 
@@ -165,8 +165,8 @@ class GroupMetadataManager(StoredState):
                 offsets.pop((key.topic, key.partition), None)
             if not offsets:
                 self.offsets.pop(key.group, None)
-            # Keep a group that has gained a member or an offset since the tombstone was appended.
-            if not isinstance(key, OffsetKey) and not offsets and self._is_idle(key.group):
+            # Keep a group that has gained a member, an offset or a record since the tombstone was appended.
+            if not isinstance(key, OffsetKey) and not offsets and self._is_unused(key.group):
                 self.groups.pop(key.group, None)
 
     def keys_of_group(self, group_id: str) -> list[Key]:
@@ -186,9 +186,9 @@ class GroupMetadataManager(StoredState):
                 keys += self.keys_of_group(group_id)
         return keys
 
-    def _is_idle(self, group_id: str) -> bool:
-        group = self.groups.get(group_id)
-        return group is None or group.is_idle
+    def _is_unused(self, group_id: str) -> bool:
+        group = self.known_group(group_id)
+        return group.is_idle and self.latest.keys().isdisjoint(map(encode_key, group.keys()))
 
     def keys_of_offsets(self, which: Callable[[str, OffsetValue], bool]) -> list[OffsetKey]:
         """Return the keys of the committed offsets for which `which(topic, offset)` is true.

@@ -245,6 +245,10 @@ def records_of(changes: Changes, timestamp_ms: int) -> list[Record]:
     ]
 
 
+def encode_key(key: Key) -> bytes:
+    return _FORMAT.encode(key)
+
+
 def read(record: Record) -> tuple[Key, Any]:
     """Decode a record into its key and value. Raise `ProtocolError` for an unknown type or version."""
     key, value = _FORMAT.read(record)

@@ -415,3 +415,15 @@ async def test_a_rejected_repair_of_a_group_is_not_retried_at_once(leader: Repli
     monkeypatch.setattr(leader.replicas, "check_append", check_append)
     assert (await leader.take_over()).groups["g"].type_name == "classic"
     assert check_append.call_count == 1
+
+
+async def test_a_group_that_was_written_after_its_deletion_stays_known(leader: Replicated) -> None:
+    """Otherwise nothing would ever delete its new records."""
+    shard = await leader.take_over()
+    leader.commit(shard, 5)
+    leader.replicate()
+    leader.groups.remove(shard, shard.keys_of_group("g"), lambda _error: None)
+    leader.heartbeat(shard, "a", 0)
+    leader.heartbeat(shard, "a", -1)
+    leader.replicate()
+    assert list(shard.groups) == list((await leader.take_over()).groups) == ["g"]
