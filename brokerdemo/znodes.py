@@ -524,26 +524,35 @@ def _by_broker(znode: str, key: str, objects: Mapping[str, object], kind: type[_
 class DeletedTopics:
     """The value of /admin/delete_topics. `next_leader_epoch` is higher than any leader epoch of a deleted topic.
 
-    `names` lists the most recently deleted topics, oldest first.
+    `names` lists the most recently deleted topics, oldest first. Earlier releases recorded no names, so any name may be
+    that of a topic which they deleted. `unnamed_leader_epoch` keeps their `next_leader_epoch` once there are names.
     """
 
     next_leader_epoch: int = 0
     extra: Mapping[str, object] = field(default_factory=dict)
     names: tuple[str, ...] = ()
+    unnamed_leader_epoch: int = 0
 
     def first_leader_epoch(self, name: str) -> int:
         """Return the leader epoch with which a new topic of this name starts."""
-        return self.next_leader_epoch if name in self.names else 0
+        return self.next_leader_epoch if name in self.names or not self.names else self.unnamed_leader_epoch
 
     def including(self, last_leader_epochs: Mapping[str, int]) -> "DeletedTopics":
         """Return the value after the deletion of more topics, given the highest leader epoch of each."""
+        if not last_leader_epochs:
+            return self
         names = (*(name for name in self.names if name not in last_leader_epochs), *last_leader_epochs)
-        next_leader_epoch = max([self.next_leader_epoch, *(epoch + 1 for epoch in last_leader_epochs.values())])
-        return replace(self, next_leader_epoch=next_leader_epoch, names=names[-DELETED_NAMES_MAX:])
+        return replace(
+            self,
+            next_leader_epoch=max(self.next_leader_epoch, max(last_leader_epochs.values()) + 1),
+            names=names[-DELETED_NAMES_MAX:],
+            unnamed_leader_epoch=self.unnamed_leader_epoch if self.names else self.next_leader_epoch,
+        )
 
     def encode(self) -> bytes:
-        names = {"names": list(self.names)} if self.names else {}
-        return to_json(self.extra, next_leader_epoch=self.next_leader_epoch, **names)
+        optional = {"names": list(self.names), "unnamed_leader_epoch": self.unnamed_leader_epoch}
+        present = {field_name: value for field_name, value in optional.items() if value}
+        return to_json(self.extra, next_leader_epoch=self.next_leader_epoch, **present)
 
     @classmethod
     def decode(cls, value: bytes, znode: str = DELETE_TOPICS) -> "DeletedTopics":
@@ -551,7 +560,8 @@ class DeletedTopics:
         names = read.take("names", [])
         if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
             raise ZnodeValueError(znode, "names", names, "expected a list of topic names")
-        return cls(read.whole("next_leader_epoch", 0, 0), read.rest(), tuple(names))
+        unnamed_leader_epoch = read.whole("unnamed_leader_epoch", 0, 0)
+        return cls(read.whole("next_leader_epoch", 0, 0), read.rest(), tuple(names), unnamed_leader_epoch)
 
 
 @dataclass(frozen=True, slots=True)

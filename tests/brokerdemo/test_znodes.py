@@ -151,3 +151,13 @@ def test_a_new_topic_differs_in_more_than_dots_and_underscores() -> None:
     with pytest.raises(ValueError, match=r"col_x collides with col\.x"):
         znodes.check_topic_name("col_x", ["col", "col.x"])
     znodes.check_topic_name("col_x", ["col_x", "col-x", "colx"])
+
+
+def test_a_topic_that_an_earlier_release_deleted_is_recreated_above_its_leader_epochs() -> None:
+    """Earlier releases did not record the names of deleted topics, so any name may have been used."""
+    deleted = DeletedTopics.decode(b'{"version":1,"next_leader_epoch":4}')
+    assert deleted.first_leader_epoch("old") == 4
+    assert deleted.including({}) == deleted
+    for name in ("a", "b"):
+        deleted = DeletedTopics.decode(deleted.including({name: 8}).encode())
+        assert (deleted.first_leader_epoch("old"), deleted.first_leader_epoch(name)) == (4, 9)
