@@ -3,7 +3,7 @@
 Kafka counterpart: GroupMetadataManager, OffsetMetadataManager.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import chain
@@ -171,7 +171,10 @@ class GroupMetadataManager(StoredState):
 
     def keys_of_group(self, group_id: str) -> list[Key]:
         """Return the keys of all of a group's records, including its committed and pending offsets."""
-        offsets = sorted(self.offsets.get(group_id, {}).keys() | self._pending().get(group_id, set()))
+        return self._keys_of_group(group_id, self._pending())
+
+    def _keys_of_group(self, group_id: str, pending: Mapping[str, set[tuple[str, int]]]) -> list[Key]:
+        offsets = sorted(self.offsets.get(group_id, {}).keys() | pending.get(group_id, set()))
         return [*(OffsetKey(group=group_id, topic=t, partition=p) for t, p in offsets), *self.group(group_id).keys()]
 
     def dead_since(self, before_ms: int) -> list[Key]:
@@ -183,7 +186,7 @@ class GroupMetadataManager(StoredState):
         for group_id, group in self.groups.items():
             commits = (committed.commit_timestamp_ms for committed in self.offsets.get(group_id, {}).values())
             if group.is_idle and group_id not in pending and max([group.changed_ms, *commits]) < before_ms:
-                keys += self.keys_of_group(group_id)
+                keys += self._keys_of_group(group_id, pending)
         return keys
 
     def _is_unused(self, group_id: str) -> bool:

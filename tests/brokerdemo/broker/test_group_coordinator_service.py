@@ -243,9 +243,9 @@ async def test_a_rejected_conversion_to_the_classic_protocol_is_not_retried_at_o
 
 
 class Replicated(Broker):
-    """Broker 1 as the leader of a partition of __consumer_offsets that broker 2 follows. Writes wait for `replicate`."""
+    """Broker 1, whose partition of __consumer_offsets has broker 2 as a follower. Writes wait for `replicate`."""
 
-    version = 0
+    version = epoch = 0
 
     def set_isr(self, *isr: int, leader: int = 1, epoch: int = 0) -> None:
         state = PartitionState(leader, epoch, isr, 1, dict.fromkeys(isr, 100))
