@@ -13,7 +13,15 @@ Field = tuple[str, Literal["exact", "masked", "present"]]
 """The key, a header, a JSON field or a word of other text, and how much of it is compared."""
 _SEPARATORS = re.compile(rb"[,;|\s]+")
 _SMALL_NUMBER = re.compile(rb"\d{1,9}(\.\d+)?")
-_VOLATILE = re.compile(rb"(?i)\d{4}-\d\d-\d\d[T ][\d:.]+|\d{10,}(\.\d+)?|([\da-f]{8}(-[\da-f]{4}){3}-)?[\da-f]{12,}")
+_VOLATILE = re.compile(
+    rb"""\d{4}-\d\d-\d\d[T ][\d:.]+                   # a date with a time
+    | (?<![\da-f])(\d{10}|\d{13})\.\d+           # seconds or milliseconds since 1970, with a fraction
+    | ([\da-f]{8}(-[\da-f]{4}){3}-)?[\da-f]{12,}  # a UUID or a hexadecimal id, even if it begins with many digits
+    | \d{10,}""",
+    re.IGNORECASE | re.VERBOSE,
+)
+_MASK = b"\0"
+_MASK_OR_SHORT_ID = rb"(?:\0|[\da-fA-F]{4,})"
 
 
 def exact(record: TopicRecord) -> Hashable:
@@ -21,8 +29,8 @@ def exact(record: TopicRecord) -> Hashable:
 
 
 def mask(data: bytes | None) -> bytes | None:
-    """Remove anything that looks like a timestamp or a random id."""
-    return data and _VOLATILE.sub(b"", data)
+    """Replace anything that looks like a timestamp or a random id with a placeholder."""
+    return data and _VOLATILE.sub(_MASK, data)
 
 
 def masked(record: TopicRecord) -> Hashable:
@@ -35,10 +43,45 @@ def fields(record: TopicRecord, only: Container[Field] | None = None) -> frozens
     for part, name, text in texts_of(record):
         data = text.encode(errors="replace")
         found += [((f"{part} {place}", "exact"), word) for place, word in _words(part, name, data)]
-        found += [((f"{part} {place}", "masked"), word) for place, word in _words(part, name, _VOLATILE.sub(b"", data))]
+        found += [((f"{part} {place}", "masked"), word) for place, word in _words(part, name, mask(data) or b"")]
         if part == "field":
             found.append(((f"{part} {name}", "present"), b""))
     return frozenset(one for one in found if only is None or one[0] in only)
+
+
+class Shapes:
+    """The masked contents of the clean runs, which show where a record has a random id.
+
+    An id that is not padded, such as a random number, is now and then too short for `mask` to recognise. The methods
+    here mask it all the same if the clean runs have an id in that place.
+    """
+
+    def __init__(self, records: Iterable[TopicRecord]) -> None:
+        self._known: defaultdict[Field | None, set[bytes]] = defaultdict(set)
+        """The contents of each masked field, and under None the masked values as a whole."""
+        for record in records:
+            self._known[None].add(mask(record.value) or b"")
+            for name, text in fields(record):
+                if name[1] == "masked":
+                    self._known[name].add(text)
+
+    def masked(self, record: TopicRecord) -> Hashable:
+        return record.key, record.value and self._fitted(None, _VOLATILE.sub(_MASK, record.value))
+
+    def fields(self, record: TopicRecord, only: Container[Field]) -> frozenset[tuple[Field, bytes]]:
+        return frozenset((name, self._fitted(name, text)) for name, text in fields(record, only))
+
+    def _fitted(self, name: Field | None, text: bytes) -> bytes:
+        """Return the known content that differs from a masked text only in ids that are too short, or the text."""
+        known = self._known.get(name, ())
+        if text in known:
+            return text
+        for shape in known:
+            literals = shape.split(_MASK)
+            may_fit = len(literals) > 1 and text.startswith(literals[0]) and text.endswith(literals[-1])
+            if may_fit and re.fullmatch(_MASK_OR_SHORT_ID.join(map(re.escape, literals)), text):
+                return shape
+        return text
 
 
 def _words(part: str, name: str, data: bytes) -> Iterable[tuple[object, bytes]]:
@@ -61,13 +104,13 @@ def constant_fields(samples: Sequence[Groups]) -> dict[Field, bytes]:
         return {}
     common = frozenset.intersection(*map(fields, records))
     exact_ones = {name: text for name, text in common if name[1] == "exact"}
-    masked_ones = {name: text for name, text in common if name[1] == "masked" and re.fullmatch(rb"\D+", text)}
+    words = ((name, text) for name, text in common if name[1] == "masked" and text.strip(_MASK))
+    masked_ones = {name: text for name, text in words if not re.search(rb"\d", text)}
     return exact_ones | masked_ones
 
 
-def keeps_constants(record: TopicRecord, constants: Mapping[Field, bytes]) -> bool:
-    """Return whether a record has these constants. A 0 or a 1 may have grown, as the number of an attempt does."""
-    found = fields(record, constants.keys())
+def keeps_constants(found: frozenset[tuple[Field, bytes]], constants: Mapping[Field, bytes]) -> bool:
+    """Return whether a record's fields include these constants. A 0 or a 1 may have grown, as in `"attempt": 2`."""
     for name, text in constants.items():
         numbers = (other for its_name, other in found if its_name == name and _SMALL_NUMBER.fullmatch(other))
         has_grown = text in (b"0", b"1", b"0.0") and any(float(number) > float(text) for number in numbers)
@@ -77,9 +120,10 @@ def keeps_constants(record: TopicRecord, constants: Mapping[Field, bytes]) -> bo
 
 
 def result_fields(samples: Sequence[Groups]) -> set[Field]:
-    """Return the stable fields that depend on the input, and the presence of the others.
+    """Return the fields that hold a program's results: they vary with the input, and the clean runs agree on them.
 
-    The others are constants, which `keeps_constants` compares, and counters, which may rightly restart at 1.
+    Constants are left out, because `keeps_constants` compares them, and so are running numbers, which may restart at 1
+    after a crash. For every JSON field, the fact that it is present counts as a result.
     """
     records = sum(map(len, samples[0].values()))
     columns = {name: {text for _, text in column} for name, column in _columns(samples[0]).items()}

@@ -10,14 +10,14 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from itertools import cycle, pairwise
+from typing import NamedTuple
 
 from brokerdemo.judge.content import (
     Groups,
+    Shapes,
     constant_fields,
     exact,
-    fields,
     keeps_constants,
-    masked,
     result_fields,
     stable_fields,
 )
@@ -62,6 +62,17 @@ class _Method:
     """True if a group holds different records, which are only counted."""
 
 
+class _Group(NamedTuple):
+    """One group of records, such as the outputs of one input, in a run and in the clean runs."""
+
+    key: Hashable
+    found: list[TopicRecord]
+    required: list[TopicRecord]
+    """One entry for each record that the group must have: its input if that is known, or else a clean run's record."""
+    most: int
+    """The largest number of records that the group has in a clean run."""
+
+
 _NO_METHOD = _Method("", lambda _: {})
 
 
@@ -89,6 +100,7 @@ class Reference:
         self._is_reduced = len(self._clean) < len(inputs)
         """True for a filter or an aggregate."""
         self._id_field = id_field
+        self._shapes = Shapes(record for sample in samples for record in sample)
         self._is_exact = id_field is None and _agree(map(_by_content, samples))
         lasts: list[Groups] = [{one.key: [one._replace(headers=())] for one in sample} for sample in samples]
         self._last_fields = stable_fields(lasts)
@@ -98,7 +110,8 @@ class Reference:
         for method in self._methods(only_by_input=has_check and bool(inputs)):
             self._method = method
             self._sample_groups, self._clean_groups = list(map(method.groups, samples)), method.groups(self._clean)
-            self._results = lru_cache(8 * len(self._clean))(partial(fields, only=result_fields(self._sample_groups)))
+            results = partial(self._shapes.fields, only=result_fields(self._sample_groups))
+            self._results = lru_cache(8 * len(self._clean))(results)
             self._clean_results = {result for one in self._clean for result in self._results(one)}
             if all(not self.compare(sample).missing and self._notices_a_loss(sample) for sample in samples):
                 self.method = BY_CONTENT if self._is_exact and method.is_by_input else method.name
@@ -151,7 +164,10 @@ class Reference:
             yield _Method(BY_CONTENT, _by_content)
         if by_input and not self._is_reduced:
             yield by_input
-        by_masked_content, lasts = partial(_by_content, content=masked), map(_last_of_each_key, self._samples)
+        by_masked_content, lasts = (
+            partial(_by_content, content=self._shapes.masked),
+            map(_last_of_each_key, self._samples),
+        )
         # A field in which the last values differ may be the result itself, as the sum of a batch is.
         may_be_aggregate = self._has_last_values and _agree(map(by_masked_content, lasts))
         is_filter = self._is_reduced and len(by_masked_content(self._clean)) == len(self._clean)
@@ -166,7 +182,7 @@ class Reference:
             yield _Method(BY_COUNTING, lambda records: {None: list(records)}, is_counted=True)
 
     def _notices_a_loss(self, sample: Records) -> bool:
-        """Return whether the comparison fails a clean run from which one record and its copies were removed."""
+        """Return whether the current method notices it if one record and its copies are removed from a clean run."""
         if self._method.name == BY_LAST_VALUE:
             victims = [_by_content(sample)[exact(last)] for last in _last_of_each_key(sample)]
         else:
@@ -180,31 +196,65 @@ class Reference:
         return bool(victims) and all(one.missing or one.changed for one in differences)
 
     def compare(self, records: Records) -> Difference:
+        """Return how the records of a run differ from those of the clean runs. Each checker states one property."""
         difference = Difference(self.topic, self._method.is_counted)
-        if (method := self._method) is _NO_METHOD:
+        if self._method is _NO_METHOD:
             return difference
-        actual, clean, wrong_constants = method.groups(records), self._sample_groups, []
-        for group in {group: None for groups in (*clean, actual) for group in groups}:
-            found, counts = actual.get(group, []), [len(groups.get(group, ())) for groups in clean]
-            names = max((groups.get(group, []) for groups in clean), key=len)
-            if method.is_by_input and isinstance(group, TopicRecord) and names:
-                required = max(counts) if len(set(counts)) == 1 else 1
-                names = [group] * required
-                difference.matches.append(Match(names, found))
-            difference.missing += names[len(found) :]
-            if len(found) > max(counts):
-                difference.twice += names[:1] * (len(found) - max(counts))
-            if not names:
-                difference.unexpected += found
-            is_tied = method.is_counted or (method.is_by_input and group is not None)
-            if is_tied and self._clean_groups.get(group) and len(found) >= len(names):
-                difference.changed += self._wrong_contents(group, found)
-                wrong_constants += self._wrong_constants(group, found, needed=len(names))
-        ignores_fields = method.is_by_input and (self._id_field or self._may_renumber)
-        if self._has_last_values and not difference.changed and not ignores_fields:
-            self._compare_last_values(difference, records)
+        groups = list(self._groups(records))
+        difference.matches = [
+            Match(one.required, one.found) for one in groups if self._is_of_one_input(one.key, one.most)
+        ]
+        _check_nothing_is_missing(difference, groups)
+        _check_nothing_is_repeated(difference, groups)
+        _check_nothing_is_unexpected(difference, groups)
+        self._check_results_are_right(difference, groups)
+        self._check_last_values_are_right(difference, records)
         difference.has_wrong_results = bool(difference.changed)
-        difference.changed = difference.changed or wrong_constants
+        self._check_constants_are_kept(difference, groups)
+        self._check_comparison_is_conclusive(difference)
+        is_reduced_further = self._is_reduced and (difference.missing or difference.doubt)
+        difference.may_depend_on_timing = bool(
+            difference.changed or is_reduced_further or (difference.missing and difference.unexpected)
+        )
+        return difference
+
+    def _groups(self, records: Records) -> Iterator[_Group]:
+        actual = self._method.groups(records)
+        for key in {key: None for groups in (*self._sample_groups, actual) for key in groups}:
+            in_samples = [groups.get(key, []) for groups in self._sample_groups]
+            required, counts = max(in_samples, key=len), set(map(len, in_samples))
+            if isinstance(key, TopicRecord) and self._is_of_one_input(key, len(required)):
+                required = [key] * (len(required) if len(counts) == 1 else 1)
+            yield _Group(key, actual.get(key, []), required, max(counts))
+
+    def _is_of_one_input(self, key: Hashable, clean_records: int) -> bool:
+        return self._method.is_by_input and isinstance(key, TopicRecord) and clean_records > 0
+
+    def _with_comparable_content(self, groups: Sequence[_Group]) -> Iterator[_Group]:
+        """Yield the complete groups that are not defined by their content, so that the content can still be wrong."""
+        for group in groups:
+            is_tied = self._method.is_counted or (self._method.is_by_input and group.key is not None)
+            if is_tied and self._clean_groups.get(group.key) and len(group.found) >= len(group.required):
+                yield group
+
+    def _check_results_are_right(self, difference: Difference, groups: Sequence[_Group]) -> None:
+        """Check that each record has the results that the clean runs have computed for its input."""
+        for group in self._with_comparable_content(groups):
+            difference.changed += self._wrong_contents(group.key, group.found)
+
+    def _check_constants_are_kept(self, difference: Difference, groups: Sequence[_Group]) -> None:
+        """Check that a field which never varies in the clean runs has that value, except in surplus copies."""
+        if difference.changed:
+            return  # wrong results explain more
+        for key, found, required, _ in self._with_comparable_content(groups):
+            constants = self._constants
+            wrong = [one for one in found if not keeps_constants(self._shapes.fields(one, constants), constants)]
+            if len(found) - len(wrong) < len(required):
+                difference.changed += [(record, self._clean_groups[key][0]) for record in wrong]
+
+    def _check_comparison_is_conclusive(self, difference: Difference) -> None:
+        """Check that no other record can hide a loss, and that no other batching can look like one."""
+        method = self._method
         if method.is_counted and difference.twice and not self._are_distinct:
             difference.doubt = f"{self.topic} is only counted, so its duplicates could hide a loss"
         elif method.name == BY_COUNTING and len(self._clean) % (len(self._inputs) or 1) and not self._are_distinct:
@@ -212,11 +262,6 @@ class Reference:
         elif self._is_reduced and difference.missing and difference.unexpected:
             difference.doubt = f"{self.topic} has other records than in the clean runs, as if its input was regrouped"
             difference.missing, difference.matches = [], []
-        is_reduced_further = self._is_reduced and (difference.missing or difference.doubt)
-        difference.may_depend_on_timing = bool(
-            difference.changed or is_reduced_further or (difference.missing and difference.unexpected)
-        )
-        return difference
 
     @property
     def _are_distinct(self) -> bool:
@@ -241,21 +286,17 @@ class Reference:
         # A copy may repeat a later result, but a result that no clean run has shows that its input was applied twice.
         return [(one, self._clean_groups[group][0]) for one in found if not self._results(one) <= self._clean_results]
 
-    def _wrong_constants(self, group: Hashable, found: Records, needed: int) -> list[tuple[TopicRecord, TopicRecord]]:
-        """Return the records of a group that lack a constant of the clean runs, unless they are only extra copies."""
-        wrong = [record for record in found if not keeps_constants(record, self._constants)]
-        if len(found) - len(wrong) >= needed:
-            return []
-        return [(record, self._clean_groups[group][0]) for record in wrong]
-
     def _last_content(self, record: TopicRecord) -> Hashable:
-        return record.key, record.value is None, fields(record, self._last_fields)
+        return record.key, record.value is None, self._shapes.fields(record, self._last_fields)
 
     def _last_values(self, records: Records) -> Groups:
         return {self._last_content(last): [last] for last in _last_of_each_key(records)}
 
-    def _compare_last_values(self, difference: Difference, records: Records) -> None:
-        """Add the keys of an aggregate whose last value is wrong."""
+    def _check_last_values_are_right(self, difference: Difference, records: Records) -> None:
+        """Check that each key of an aggregate ends with the value that it has in the clean runs."""
+        ignores_fields = self._method.is_by_input and (self._id_field or self._may_renumber)
+        if not self._has_last_values or difference.changed or ignores_fields:
+            return
         expected = {record.key: record for record in self._clean}
         if not (self._is_reduced or len(expected) < len(self._clean) or self._method.name == BY_LAST_VALUE):
             return
@@ -286,14 +327,17 @@ class Reference:
 
     @property
     def shows_order(self) -> bool:
-        """True if records that change places would be noticed, and nothing but a fault makes them do so."""
+        """True if the order can be checked: some key has several records, and the clean runs agree on their order."""
         if self._method.name == BY_LAST_VALUE:
             return True
         is_stable = self._method.is_by_input or not any(map(self.reordered, self._samples))
         return is_stable and any(len(lane) > 1 for lane in self._lanes(self._clean))
 
     def _lanes(self, records: Records) -> Iterable[list[TopicRecord]]:
-        """Return, for each key and partition, the inputs or clean records in the order of their first copies."""
+        """Return the sequences whose order a program must keep: one for each key and each route between partitions.
+
+        A sequence lists the inputs, or else the records of a clean run, in the order in which `records` first has them.
+        """
         if self._method is _NO_METHOD or self._method.name == BY_LAST_VALUE:
             return ()
         clean, lanes = self._clean_groups, defaultdict(list)
@@ -306,7 +350,7 @@ class Reference:
         return lanes.values()
 
     def divert(self, difference: Difference, records: Records) -> list[TopicRecord]:
-        """Accept `records` of other topics, such as dead letters, in place of missing ones. Return those accepted."""
+        """Let records of another topic, such as dead letters, stand in for missing ones, and return those that do."""
         matching = match(self._inputs if difference.matches else self._clean, records)
         if matching.only_counted and len(records) >= len(difference.missing):
             difference.doubt = f"the records in {records[0].topic} cannot be tied to those missing from {self.topic}"
@@ -319,6 +363,21 @@ class Reference:
                 next((one.inputs for one in difference.matches if name in one.inputs), [name]).remove(name)
                 accepted.append(copy)
         return accepted
+
+
+def _check_nothing_is_missing(difference: Difference, groups: Sequence[_Group]) -> None:
+    """Check that each group has all of its required records."""
+    difference.missing = [name for group in groups for name in group.required[len(group.found) :]]
+
+
+def _check_nothing_is_repeated(difference: Difference, groups: Sequence[_Group]) -> None:
+    """Check that no group has more records than in a clean run."""
+    difference.twice = [name for group in groups for name in group.required[:1] * (len(group.found) - group.most)]
+
+
+def _check_nothing_is_unexpected(difference: Difference, groups: Sequence[_Group]) -> None:
+    """Check that each record belongs to a group that a clean run has."""
+    difference.unexpected = [record for group in groups if not group.required for record in group.found]
 
 
 def _by_identifier(anchors: Records, outputs: Records, id_field: str | None) -> _Method | None:
