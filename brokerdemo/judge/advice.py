@@ -6,7 +6,7 @@ If the requests do not show the cause, no advice is given. The rules name the se
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import pairwise
+from itertools import chain, pairwise
 from math import inf
 from operator import attrgetter
 from typing import Any, NamedTuple
@@ -40,6 +40,8 @@ IDLE_SCAN_NS = 300 * NS_PER_MS
 KAFKA_SESSION_TIMEOUT_MS_MIN = 6_000
 KAFKA_TIMESTAMP_AFTER_MS_MAX = 3_600_000
 """The defaults of Apache Kafka 4."""
+_SILENT_FAULTS = ("pause", "cut")
+"""The faults that leave a broker's connections open."""
 
 Event = Mapping[str, Any]
 
@@ -216,7 +218,7 @@ def _commits(comparison: Comparison, history: ProgramHistory, *, is_explained: b
     commits = "the one early commit" if len(times_ns) == 1 else f"all {len(times_ns)} early commits"
 
     def is_last_before(changes_ns: Iterable[int], t_ns: int) -> bool:
-        """Return whether the process that made the commit at `t_ns` directly went on to change its membership."""
+        """Return whether one of these changes of membership followed the commit at `t_ns`, before any other."""
         next_ns = min((one for one in (*group.commits_ns, history.killed_ns) if one > t_ns + AT_ONCE_NS), default=inf)
         return any(t_ns <= change_ns <= min(t_ns + CAUSED_WITHIN_NS, next_ns) for change_ns in changes_ns)
 
@@ -314,55 +316,98 @@ def _dead_member(wait: Wait, history: ProgramHistory) -> Iterator[Advice]:
                 )
 
 
+class _Failover(NamedTuple):
+    """A change of leader that a client had to follow."""
+
+    fault: Event
+    """The fault of the broker that the client had been using."""
+    leader: int
+    begin_ns: int
+    """When the new leader was ready, and the client had a record to write or to read."""
+    end_ns: int
+    """When the client first asked the new leader for the partition."""
+
+
 def _late_failover(wait: Wait, history: ProgramHistory, events: Sequence[Event]) -> Iterator[Advice]:
     """Yield advice on why a client was slow to contact a partition's new leader after a failover."""
-    faults = [event for event in events if event["event"] == "fault_injected" and "broker" in event]
-    elections = [event for event in events if event["event"] == "leader_started" and event["t_ns"] < wait.end_ns]
-    elections = [event for event in elections if (event["topic"], event["partition"]) == wait.partition]
-    if not faults or not elections or elections[-1]["t_ns"] < faults[0]["t_ns"] or wait.client_id is None:
-        return
-    leader, begin_ns = elections[-1]["broker"], max(elections[-1]["t_ns"], wait.begin_ns)
     requests = [entry for entry in history.requests if entry.client_id == wait.client_id]
-    parts = attrgetter("batches" if wait.verb == "write" else "fetched")
-    for_partition = [entry for entry in requests if any(one[:2] == wait.partition for one in parts(entry))]
-    asked_ns = (entry.arrived_ns for entry in for_partition if entry.broker == leader and entry.t_ns >= begin_ns)
-    end_ns = max(begin_ns, min(next(asked_ns, wait.end_ns), wait.end_ns))
-    during = [entry for entry in requests if begin_ns < entry.arrived_ns <= end_ns]
-    used = [entry.broker for entry in for_partition if entry.t_ns < elections[-1]["t_ns"]][-1:]
-    fault = next((event for event in reversed(faults) if [event["broker"]] == used and event["t_ns"] < begin_ns), None)
-    if fault is None:
-        return  # the client was not using a broker that failed
-    is_librdkafka = history.library(wait.client_id).name == "librdkafka"
-    topic, number = wait.partition
-    late = f"{topic}/{number} had a new leader for {(end_ns - begin_ns) / NS_PER_S:.1f} s before the program asked it"
-    if fault["kind"] in ("pause", "cut"):
-        healed = (one["t_ns"] for one in events if one["event"] == "fault_healed" and one["fault"] == fault["fault"])
-        if min(next(healed, end_ns), end_ns) - begin_ns > SILENCE_NS:
-            why = f"it waited for a response from broker {fault['broker']}, which was silent"
-            yield Advice("request.timeout.ms", f"{late}: {why}")
+    if wait.client_id is None or (failover := _failover_during(wait, requests, events)) is None:
+        return
+    if failover.fault["kind"] in _SILENT_FAULTS:
+        causes = _waited_for_silent_broker(failover, events)
     elif wait.verb != "write":
         return  # a consumer may have been busy
-    elif is_librdkafka and end_ns - begin_ns > IDLE_SCAN_NS and _had_one_connection(requests, fault, begin_ns):
-        why = f"its only connection was to broker {fault['broker']}, and librdkafka looks for another once a second"
-        yield Advice("enable.sparse.connections=false", f"{late}: {why}")
-    elif end_ns - begin_ns > SILENCE_NS:
-        rejected = [entry for entry in during if any(one.error for one in entry.produced)]
-        if rejected and all(entry.api != "Metadata" or entry.t_ns > end_ns - AT_ONCE_NS for entry in during):
-            why = f"{len(rejected)} writes were rejected, and it did not ask for metadata"
-            yield Advice("metadata.max.age.ms", f"{late}: {why}")
-        connected_ns = min((entry.arrived_ns for entry in during if entry.broker == leader), default=end_ns)
-        was_down = any(event["broker"] == leader and event["kind"] not in ("pause", "cut") for event in faults)
-        if was_down and connected_ns - begin_ns > SILENCE_NS:
-            yield Advice("reconnect.backoff.max.ms", f"{late}: it had not reconnected since broker {leader} was down")
+    elif history.library(wait.client_id).name == "librdkafka" and _had_one_connection(failover, requests):
+        broker = failover.fault["broker"]
+        why = f"its only connection was to broker {broker}, and librdkafka looks for another once a second"
+        causes = iter([Advice("enable.sparse.connections=false", why)])
+    else:
+        causes = chain(_kept_stale_metadata(failover, requests), _reconnected_late(failover, requests, events))
+    (topic, number), late_s = wait.partition, (failover.end_ns - failover.begin_ns) / NS_PER_S
+    for setting, why in causes:
+        yield Advice(
+            setting, f"{topic}/{number} had a new leader for {late_s:.1f} s before the program asked it: {why}"
+        )
 
 
-def _had_one_connection(requests: Sequence[LogEntry], fault: Event, since_ns: int) -> bool:
+def _failover_during(wait: Wait, requests: Sequence[LogEntry], events: Sequence[Event]) -> _Failover | None:
+    """Return the failover that a client waited for, or None if the broker that it was using has not failed."""
+    elections = [event for event in events if event["event"] == "leader_started" and event["t_ns"] < wait.end_ns]
+    elections = [event for event in elections if (event["topic"], event["partition"]) == wait.partition]
+    faults = _broker_faults(events)
+    if not faults or not elections or elections[-1]["t_ns"] < faults[0]["t_ns"]:
+        return None
+    leader, elected_ns = elections[-1]["broker"], elections[-1]["t_ns"]
+    begin_ns = max(elected_ns, wait.begin_ns)
+    parts = attrgetter("batches" if wait.verb == "write" else "fetched")
+    for_partition = [entry for entry in requests if any(one[:2] == wait.partition for one in parts(entry))]
+    old_leader = next((entry.broker for entry in reversed(for_partition) if entry.t_ns < elected_ns), None)
+    fault = next((one for one in reversed(faults) if one["broker"] == old_leader and one["t_ns"] < begin_ns), None)
+    if fault is None:
+        return None
+    asked_ns = (entry.arrived_ns for entry in for_partition if entry.broker == leader and entry.t_ns >= begin_ns)
+    return _Failover(fault, leader, begin_ns, max(begin_ns, min(next(asked_ns, wait.end_ns), wait.end_ns)))
+
+
+def _broker_faults(events: Sequence[Event]) -> list[Event]:
+    return [event for event in events if event["event"] == "fault_injected" and "broker" in event]
+
+
+def _waited_for_silent_broker(failover: _Failover, events: Sequence[Event]) -> Iterator[Advice]:
+    """Yield advice if the old leader was paused or cut off for long, so that only a timeout could end the wait."""
+    fault, _, begin_ns, end_ns = failover
+    healed_ns = (one["t_ns"] for one in events if one["event"] == "fault_healed" and one["fault"] == fault["fault"])
+    if min(next(healed_ns, end_ns), end_ns) - begin_ns > SILENCE_NS:
+        yield Advice("request.timeout.ms", f"it waited for a response from broker {fault['broker']}, which was silent")
+
+
+def _kept_stale_metadata(failover: _Failover, requests: Sequence[LogEntry]) -> Iterator[Advice]:
+    """Yield advice if a client's writes were rejected, and it asked for metadata only just before it succeeded."""
+    _, _, begin_ns, end_ns = failover
+    during = [entry for entry in requests if begin_ns < entry.arrived_ns <= end_ns]
+    rejected = [entry for entry in during if any(one.error for one in entry.produced)]
+    has_asked = any(entry.api == "Metadata" and entry.t_ns <= end_ns - AT_ONCE_NS for entry in during)
+    if end_ns - begin_ns > SILENCE_NS and rejected and not has_asked:
+        yield Advice("metadata.max.age.ms", f"{len(rejected)} writes were rejected, and it did not ask for metadata")
+
+
+def _reconnected_late(failover: _Failover, requests: Sequence[LogEntry], events: Sequence[Event]) -> Iterator[Advice]:
+    """Yield advice if the new leader had been down itself, and the client was slow to connect to it again."""
+    _, leader, begin_ns, end_ns = failover
+    contacts_ns = (one.arrived_ns for one in requests if one.broker == leader and begin_ns < one.arrived_ns <= end_ns)
+    was_down = any(one["broker"] == leader and one["kind"] not in _SILENT_FAULTS for one in _broker_faults(events))
+    if was_down and min(contacts_ns, default=end_ns) - begin_ns > SILENCE_NS:
+        yield Advice("reconnect.backoff.max.ms", f"it had not reconnected since broker {leader} was down")
+
+
+def _had_one_connection(failover: _Failover, requests: Sequence[LogEntry]) -> bool:
     """Return whether a client used only the failed broker, and was then silent until it opened a new connection."""
+    fault, _, begin_ns, end_ns = failover
     setup = ("ApiVersions", "Metadata", "InitProducerId")
     used = {entry.broker for entry in requests if entry.t_ns < fault["t_ns"] and entry.api not in setup}
     after = next((entry for entry in requests if entry.t_ns > fault["t_ns"] and entry.broker != fault["broker"]), None)
-    has_reconnected_late = after is not None and after.api == "ApiVersions" and after.t_ns - since_ns > IDLE_SCAN_NS
-    return used == {fault["broker"]} and has_reconnected_late
+    has_reconnected_late = after is not None and after.api == "ApiVersions" and after.t_ns - begin_ns > IDLE_SCAN_NS
+    return end_ns - begin_ns > IDLE_SCAN_NS and used == {fault["broker"]} and has_reconnected_late
 
 
 def _were(batches: list[SentBatch]) -> str:
