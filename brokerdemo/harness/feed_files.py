@@ -52,7 +52,10 @@ def read_folder(path: Path, key_delimiter: str) -> Contents:
 
 
 def read_file(path: Path, key_delimiter: str) -> Contents:
-    """Return one record for each line or, if JSON spans lines, for each of its values. Raises `TextFileError`."""
+    """Return one record for each line or, if JSON spans lines, for each of its values. Raises `TextFileError`.
+
+    Invalid JSON is an error only in a file that is named `.json`. Any other file may hold malformed lines on purpose.
+    """
     text, conversion = read_records(path)
     warnings = [f"{path}: {conversion}; {HOW_BINARY}"] if conversion else []
     if "\r" in text and _is_cr_a_line_ending(text):
@@ -60,12 +63,19 @@ def read_file(path: Path, key_delimiter: str) -> Contents:
     elif "\r" in text:
         warnings.append(f"{path}: a carriage return within a line is part of its record")
     lines = {number: line for number, line in enumerate(text.split("\n"), 1) if line.strip()}
-    if _has_json_across_lines(list(lines.values()), key_delimiter, is_named_json=path.suffix.lower() == ".json"):
-        if key_delimiter:
-            raise TextFileError(path, "has JSON that spans several lines, but with -K each line is a record")
-        values = list(_json_values(text, path))
-        warnings.append(f"{path} is indented JSON, and gives {plural(len(values), 'record')}")
-        return Contents([(None, value.encode()) for value in values], warnings)
+    is_named_json = path.suffix.lower() == ".json"
+    if _has_json_across_lines(list(lines.values()), key_delimiter, is_named_json=is_named_json):
+        try:
+            if key_delimiter:
+                raise TextFileError(path, "has JSON that spans several lines, but with -K each line is a record")
+            values = list(_json_values(text, path))
+        except TextFileError as error:
+            if is_named_json:
+                raise
+            warnings.append(f"{error}; each line is fed as it is")
+        else:
+            warnings.append(f"{path} is indented JSON, and gives {plural(len(values), 'record')}")
+            return Contents([(None, value.encode()) for value in values], warnings)
     if len(lines) == 1 and not key_delimiter and text.lstrip().startswith("[") and _is_json(text):
         warnings.append(f"{path} is a JSON array on one line, which is one record; indent it to feed its elements")
     templates = {number: _split(line.encode(), key_delimiter, path, number) for number, line in lines.items()}

@@ -132,3 +132,12 @@ def test_the_files_of_a_folder_are_fed_unchanged(tmp_path):
         (tmp_path / name).write_bytes(value)
     records = Feed.read(tmp_path, "=").records("orders", 1, 2)
     assert [(record.key, record.value) for record in records] == [(b"anna", b"\x00\xff{n}\r\n"), (b"bert", b"")]
+
+
+@pytest.mark.parametrize("key_delimiter", ["", "1"])
+def test_malformed_json_is_fed_line_by_line_unless_the_file_is_named_json(tmp_path, key_delimiter):
+    lines = ['{"id": 1}', '{"id": 12', '{"id": 13}}']
+    (path := tmp_path / "orders.jsonl").write_text("\n".join(lines))
+    feed = Feed.read(path, key_delimiter)
+    assert [key_delimiter.encode().join(filter(None, record)).decode() for record in feed.templates] == lines
+    assert "each line is fed as it is" in feed.warnings[0]
