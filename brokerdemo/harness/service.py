@@ -2,6 +2,7 @@
 
 import os
 import shlex
+import signal
 import socket
 import stat
 import threading
@@ -16,7 +17,7 @@ from brokerdemo.client.admin import connected
 from brokerdemo.client.connection import Address
 from brokerdemo.durations import parse_ms
 from brokerdemo.harness.observer import ClusterObserver
-from brokerdemo.harness.program import Program, client_access
+from brokerdemo.harness.program import STOPPED, Program, client_access
 from brokerdemo.harness.waiting import run_in_real_time
 from brokerdemo.judge.history import ProgramHistory
 
@@ -43,6 +44,8 @@ class Service:
         bootstrap, environment = client_access(cluster)
         self._program = Program(self.command, bootstrap, output, directory=cwd, environment={**environment, **env})
         self._output = output
+        self._crashes: list[str] = []
+        self._is_expected_to_run = False
         self._lock = threading.RLock()  # the `explore` marker restarts a service from another thread
 
     @property
@@ -66,16 +69,33 @@ class Service:
 
     def start(self) -> None:
         """Start the service again. If it is still running, it is killed first."""
+        self._note_crash()
         self._call(self._program.start)
+        self._is_expected_to_run = True
 
     def stop(self, within: str = "30s") -> int | None:
         """Send SIGTERM, and SIGKILL if the service is still running after `within`. Return its exit code."""
+        self._note_crash()
+        self._is_expected_to_run = False
         self._call(partial(self._program.stop, parse_ms(within) / 1000))
         return self.exit_code
 
     def kill(self) -> None:
         """Send SIGKILL, and wait until the service is gone."""
+        self._note_crash()
         self._call(self._program.kill)
+
+    def _note_crash(self) -> None:
+        """Record it if the service has failed by itself. SIGKILL, SIGTERM and SIGINT are taken to be the test's."""
+        if self._is_expected_to_run and self.exit_code not in (None, -signal.SIGKILL, *STOPPED):
+            self._is_expected_to_run = False
+            self._crashes.append("\n".join(self._describe()))
+
+    def _take_crashes(self) -> list[str]:
+        """Return a description of each crash since the last call, with the service's last lines."""
+        self._note_crash()
+        crashes, self._crashes = self._crashes, []
+        return crashes
 
     def _describe(self) -> list[str]:
         """Return the lines for a failure report: the state of the service, and the end of its output."""

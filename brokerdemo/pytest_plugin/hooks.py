@@ -1,5 +1,6 @@
 """The plugin's hooks: they collect `scenarios/` as tests, skip impossible tests, and add diagnostics to failed ones."""
 
+import warnings
 from collections.abc import Generator, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -117,7 +118,7 @@ def _impossible_is_skipped(item: pytest.Item) -> Generator[None, object, object]
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add the `brokers` section to the report of a failed test, before its cluster is healed."""
+    """Add the `brokers` section to a failed test before its cluster is healed, and warn of crashes in a passed one."""
     report = yield
     # `item.funcargs` lacks the cluster if a fixture that depends on it has failed, such as one that starts a service.
     found = item.stash.get(IN_USE, None)
@@ -127,6 +128,11 @@ def pytest_runtest_makereport(
         return report
     if found is None and "session_brokers" in getattr(item, "fixturenames", ()):
         found = item.session.stash.get(IN_USE, None)
+    if found is not None and call.when == "call":
+        crashes = [crash for service in found.services for crash in service._take_crashes()]
+        if report.passed and not item.stash.get(VARIANT, ""):  # an explored fault may allow a service to exit
+            for crash in crashes:
+                _warn(item, f"a service crashed during this test: {crash}")
     if not report.failed or found is None:
         return report
     try:
@@ -138,6 +144,17 @@ def pytest_runtest_makereport(
         text += f"\n{_how_to_look_at(found.name)}"
     report.sections.append(("brokers", text))
     return report
+
+
+def _warn(item: pytest.Item, text: str) -> None:
+    """Add a warning to pytest's summary. The test has already passed, so `-W error` only shows it."""
+    try:
+        item.warn(pytest.PytestWarning(text))
+    except pytest.PytestWarning as warning:
+        message = warnings.WarningMessage(warning, type(warning), str(item.path), (item.location[1] or 0) + 1)
+        item.ihook.pytest_warning_recorded.call_historic(
+            kwargs={"warning_message": message, "when": "runtest", "nodeid": item.nodeid, "location": None}
+        )
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
