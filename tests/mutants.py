@@ -26,7 +26,7 @@ from libcst.metadata import MetadataWrapper, PositionProvider
 from mutmut.mutation.mutators import mutation_operators
 
 EXPLORE_TESTS = ["baseline", "causes", "controls", "moments", "outcomes", "points", "process_faults", "run", "states"]
-EXPLORE_TESTS += ["shapes", "waits", "zookeeper*"]
+EXPLORE_TESTS += ["long_waits", "shapes", "transcripts", "waits", "zookeeper*"]
 TESTS = ["tests/brokerdemo/judge", "tests/brokerdemo/certify/test_outcome.py"]
 TESTS += [file for name in EXPLORE_TESTS for file in sorted(glob(f"tests/brokerdemo/explore/test_{name}.py"))]
 OPTIONS = ["-xq", "--noconftest", "--assert=plain", "--tb=no", "--capture=no", "--timeout=0", "-pno:logging"]

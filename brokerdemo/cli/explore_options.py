@@ -79,6 +79,7 @@ def new_exploration(options: Options, origin: Path | None = None) -> Exploration
         subject=subject, clean=CleanRuns(subject.plan, options.id_field or None), cluster=cluster,
         directory=state_dir.home() / "runs" / f"explore-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}",
         points=points, are_chosen=bool(points), needs_crash=not points,
+        needs_destination=bool(options.destination) and not points,
         accept=tuple(map(_pattern, options.accept)), strict=options.strict,
         jobs=opt.whole_if_given(options.jobs, "--jobs", 1) or (1 if takes_turns else jobs_max),
         zookeeper_jobs=1 if options.jobs or re.search(r"\bcd ", options.command) else jobs_max,

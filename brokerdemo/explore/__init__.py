@@ -6,6 +6,7 @@ These modules do no I/O:
     points.py              the fault points to try, derived from a clean run
     run_states.py          the states of a run, and the table of its transitions
     run.py                 the state machine of one run
+    finishing.py           when a program of each kind has finished
     kafka_observations.py  what the Kafka requests show about a run; `zookeeper/` has the same for ZooKeeper
     destination.py         the points at a destination, and what the requests to it show about a run
     offers.py              which records the feed command has delivered
@@ -13,7 +14,7 @@ These modules do no I/O:
     open_transactions.py   when to abort the transactions of a killed program
     evidence.py            what a finished run has shown, for the judge
     clean_runs.py          what the clean runs have shown: the baseline, and the expected records
-    confirmation.py        when a point is run again
+    confirmation.py        when a point is run again, and when that run is a control with a long wait
     outcomes.py            the status of each point, and the verdict on all points
     description.py         what is kept of a finished point, with `failure_details.py`
     progress.py            the estimate of the time that is left

@@ -7,23 +7,25 @@ from functools import partial
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S, format_ms
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.explore.destination import DestinationObservations, DestinationPoint
-from brokerdemo.explore.kafka_observations import QUIET_NS, KafkaObservations, with_margin
-from brokerdemo.explore.plan import Baseline, Plan, instalments, probe_index
+from brokerdemo.explore.destination import DestinationObservations, DestinationPoint, Request
+from brokerdemo.explore.kafka_observations import FLUSH_NS, QUIET_NS, KafkaObservations
+from brokerdemo.explore.plan import Baseline, Kind, Linger, Plan, instalments, probe_index, with_margin
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import State
 from brokerdemo.explore.zookeeper.clean_runs import ZooKeeperCleanRuns
 from brokerdemo.judge.content import masked
-from brokerdemo.judge.matching import TopicRecord, UnknownFieldError
+from brokerdemo.judge.expectations import Comparison, Expectation, compare_commits, outputs_in
+from brokerdemo.judge.matching import Match, Matching, TopicRecord, UnknownFieldError
 from brokerdemo.judge.reference import BY_CHECK, Reference
 from brokerdemo.kafka.request_faults import Point
 from brokerdemo.observe.events import some
 
-_EMPTY_DIRECTORY = "it runs in an empty directory: name its files by path, or begin the command with 'cd . && '"
+LEASE_NS = 60 * NS_PER_S
+"""The usual lease on a row of an outbox. After a crash, the row is sent only when its lease has run out."""
 PROBE_SAMPLE = 1
 """The number of the clean run that shows which requests to the destination one record causes."""
 CHECK_CANNOT_FAIL = (
-    "the check passes although the program was never started: "
+    "the check showed nothing, because it passes although the program was never started: "
     "state survives between runs, or the check tests too little"
 )
 
@@ -39,24 +41,56 @@ class CleanRuns:
     """False if the program has crashed beside another clean run."""
     output_delay_ns: int | None = None
     """How late the last output came in a run that waited for it, or None if there was no such run."""
-    can_check_fail: bool = True
-    """False if the check has passed without the program."""
+    linger: Linger = field(default_factory=Linger)
+    """The additional wait of every run. It grows when a control shows that a run has ended too soon."""
     _runs: list[Run] = field(default_factory=list)
 
     def new_run(self, point: Point | None, sample: int | None = None, linger_ns: int = 0) -> Run:
-        """Prepare a run with a fault, or the clean run number `sample`."""
+        """Prepare a run with a fault, or the clean run number `sample`. It lingers for at least `linger_ns`."""
         plan = self.plan.with_odd_input(point)
         if point is None and self.output_delay_ns:
             linger_ns = max(linger_ns, QUIET_NS + with_margin(self.output_delay_ns))
+        linger = self.linger._replace(always_ns=max(linger_ns, self.linger.always_ns))
         destination = DestinationObservations(point if isinstance(point, DestinationPoint) else None)
         if destination.point or sample == PROBE_SAMPLE:
             destination.probe = probe_index(plan, self.baseline)
         sizes = instalments(plan, self.baseline, sample, destination.probe)
-        kafka = KafkaObservations(plan, self.baseline, point, sizes, linger_ns)
+        kafka = KafkaObservations(plan, self.baseline, point, sizes, linger)
         return Run(kafka, self.zookeeper.new_run(plan, point, sample), destination)
 
+    def long_linger(self, run: Run) -> Linger:
+        """Return the wait of a control: `--within`, and for missing records also a lease unless they were committed.
+
+        A program that has not committed its input has already had `--within` in the ordinary run.
+        """
+        within_ns, is_committing = run.kafka.pause_ns_max, self.baseline.commits and not run.kafka.ends_when_idle
+        lease_ns = 0 if is_committing else min(LEASE_NS, 4 * self.plan.within_ns)
+        return Linger(within_ns if self.plan.has_check else 0, within_ns + lease_ns)
+
+    def has_waited_long(self, run: Run) -> bool:
+        """Return whether a run that lacks output has waited as long as a control would."""
+        long, linger = self.long_linger(run), run.kafka.linger
+        if run.kafka.lacks_records or run.needed_restart:
+            return linger.for_output_ns >= long.for_output_ns
+        return run.kafka.final_idle_ns >= long.always_ns
+
+    def linger_longer(self, run: Run) -> None:
+        """Make all further runs wait longer than `run`, which has ended too soon.
+
+        The wait for records ends when they arrive. The wait for a check is spent in every run, so it grows in steps.
+        """
+        long = self.long_linger(run)
+        if run.kafka.lacks_records or run.needed_restart:
+            self.linger = self.linger._replace(for_output_ns=long.for_output_ns)
+        else:
+            doubled_ns = max(FLUSH_NS, 2 * run.kafka.final_idle_ns, self.linger.always_ns)
+            self.linger = self.linger._replace(always_ns=min(doubled_ns, long.always_ns))
+
     def learn(self, run: Run) -> bool:
-        """Update the baseline from a run. Return False if it was made in the wrong way and must be repeated."""
+        """Update the baseline from a clean run. Return False if the run must be repeated with the new baseline.
+
+        For example, a program that turns out to start at the end of its input has to be fed later.
+        """
         has_failed = bool(run.crashes) or run.is_stuck
         if not self.zookeeper.learn(run.zookeeper, has_failed=has_failed, check_failed=bool(run.check_failure)):
             return False
@@ -64,10 +98,10 @@ class CleanRuns:
             return True
         learned = run.learned(self.baseline)
         was_fed_too_early = learned.starts_at_end and not run.baseline.starts_at_end
-        was_fed_too_late = run.state is State.EXITED and not run.baseline.is_finite
+        was_fed_too_late = run.state is State.EXITED and run.baseline.kind is not Kind.BATCH_JOB
         if self.plan.inputs and (was_fed_too_early or was_fed_too_late):
             self.baseline = replace(
-                self.baseline, starts_at_end=learned.starts_at_end, is_finite=learned.is_finite,
+                self.baseline, starts_at_end=learned.starts_at_end, kind=learned.kind,
                 input_topics=learned.input_topics,
             )  # fmt: skip
             return False
@@ -87,7 +121,7 @@ class CleanRuns:
         waited = f" in {run.timeout.waited_ns // NS_PER_S} s" if run.timeout else ""
         if run.crashes:
             what = f"the program ended with exit code {run.crashes[0].code} without any fault"
-            do = _EMPTY_DIRECTORY
+            do = "correct the error that its last lines show; output.txt has all of them"
         elif run.kafka.is_offering:
             what = f"input {len(run.kafka.offers.accepted) + 1} was not accepted without any fault,{waited}"
             output = run.kafka.offers.refusal or "the feed command had not ended"
@@ -95,9 +129,7 @@ class CleanRuns:
         elif not run.kafka.history.requests and not run.zookeeper.is_used:
             what = f"the program sent no request{waited}"
             do = "give it the address with {bootstrap} or $KAFKA_BOOTSTRAP_SERVERS, {zookeeper} or $ZOOKEEPER_CONNECT"
-            if "No such file" in output:
-                do = _EMPTY_DIRECTORY
-            elif waited:
+            if waited:
                 do += ", or allow more time with --within"
         elif run.is_stuck and run.kafka.input_topics:
             what = f"the program did not read all of {min(run.kafka.input_topics)} without any fault,{waited}"
@@ -113,9 +145,15 @@ class CleanRuns:
             do = "let it connect to {destination} or $BROKERDEMO_DESTINATION, which is HOST:PORT"
         elif run.check_failure:
             what, output = "the check failed without any fault", run.check_failure
-            do = "the check runs in the program's working directory, and has to exit with 0 if all is well"
+            do = "the check has to exit with 0 if all is well"
+            if run.state is State.FINISHED and run.kafka.linger.always_ns:
+                do += (
+                    f"; the program had been idle for {run.kafka.final_idle_ns // NS_PER_S} s, and --within allows more"
+                )
         else:
             return None
+        if run.missed_file:
+            do = hint_for_missed_file(run.missed_file)
         return ClusterError(Code.SCENARIO_BROKEN, what, f"{output}\nsee {run.directory}", do)
 
     def add(self, *runs: Run) -> None:
@@ -132,7 +170,7 @@ class CleanRuns:
             return "two instances cannot run at once"
         if shared := set.intersection(*(set(run.kafka.history.exclusive_ids) for run in self._runs)):
             return f"every instance uses {min(shared)}"
-        return "it exits when it has done its work" if self.baseline.is_finite else ""
+        return "it exits when it has done its work" if self.baseline.kind is Kind.BATCH_JOB else ""
 
     def references_for(self, inputs: Sequence[TopicRecord]) -> list[Reference]:
         """Return the expected records of each output topic, for inputs that may have other offsets in some runs."""
@@ -161,9 +199,31 @@ class CleanRuns:
         run.zookeeper.reference, run.zookeeper.baseline = self.zookeeper.tree, self.zookeeper.baseline
         run.compare(self.references_of(run), run.kafka.compared_ns)
 
+    def commit_comparisons(self, run: Run) -> list[Comparison]:
+        """Compare the commits of a clean run with its outputs.
+
+        If a topic has as many records as there are inputs but they cannot be told apart, only their order is compared.
+        """
+        self.compare(run)
+        kafka, comparisons = run.kafka, list(run.kafka.findings.comparisons)
+        compared = {comparison.expectation.outputs for comparison in comparisons}
+        for topic in sorted({reference.topic for reference in self.outputs} - compared):
+            outputs, inputs = outputs_in(topic, kafka.history, kafka.logs), list(kafka.inputs)
+            if 0 < len(outputs) == len(inputs) and inputs[0].topic in kafka.history.reads.committed_topics:
+                expectation, matching = (
+                    Expectation(topic, inputs[0].topic),
+                    Matching("", [Match(inputs, list(outputs))]),
+                )
+                comparisons.append(compare_commits(expectation, matching, outputs, kafka.history, kafka.compared_ns))
+        return comparisons
+
     @property
-    def probe_requests(self) -> Sequence[int]:
-        """The numbers of the requests to the destination that get points."""
+    def runs(self) -> Sequence[Run]:
+        return self._runs
+
+    @property
+    def probe_requests(self) -> Sequence[Request]:
+        """The requests to the destination that get points."""
         return self._runs[PROBE_SAMPLE].destination.probe_requests
 
     # --- what each topic is for
@@ -178,10 +238,10 @@ class CleanRuns:
 
     @property
     def _internal_topics(self) -> set[str]:
-        """The undeclared topics that the program reads back, as Kafka Streams does with its own.
+        """The undeclared topics that the program reads back, such as the repartition topics of Kafka Streams.
 
-        They are compared if possible, but need not be. A changelog is empty at the start, so the program only asks for
-        its end offset.
+        A verdict does not depend on being able to compare them. A topic also counts if the program only asks for its
+        end offset, which is all that it does with an empty changelog.
         """
         if not self.plan.inputs:
             return set()
@@ -191,7 +251,7 @@ class CleanRuns:
 
     @property
     def _own_topics(self) -> set[str]:
-        """The topics that are no substitute for an output: the program reads them itself, or only repeats a status."""
+        """The topics that do not count as outputs, because the program reads them or only writes its status there."""
         if not self.plan.inputs:
             return set()
         status_topics = {topic for run in self._runs for topic in _status_topics(run)}
@@ -230,7 +290,7 @@ class CleanRuns:
     @property
     def may_have_late_output(self) -> bool:
         """True if a service has left an input without a record in one of its outputs, or a declared topic empty."""
-        if not self.plan.inputs or self.baseline.is_finite or not self.references:
+        if not self.plan.inputs or self.baseline.kind is Kind.BATCH_JOB or not self.references:
             return False
         if not self.outputs or self._declared_outputs - self.methods.keys():
             return True
@@ -239,7 +299,7 @@ class CleanRuns:
     @property
     def relies_on_check(self) -> bool:
         """True if only the check shows that the input was processed."""
-        if not self.plan.inputs and not self.baseline.is_source:
+        if not self.plan.inputs and self.zookeeper.tree:
             return False
         is_compared = any(reference.method not in ("", BY_CHECK) for reference in self.outputs)
         return self.plan.has_check and not is_compared
@@ -263,8 +323,10 @@ class CleanRuns:
             return f"the clean runs disagree on the records of {', '.join(unjudged)}"
         if self.plan.ordered and not any(reference.shows_order for reference in required):
             return "the order cannot be checked: no key has two outputs that can be told apart in one partition"
-        if self.plan.has_check:
-            return "" if self.can_check_fail else CHECK_CANNOT_FAIL
+        if self.plan.has_check and (self.baseline.can_check_fail or (self.zookeeper.tree and not self.plan.inputs)):
+            return ""
+        if self.relies_on_check or any(reference.method == BY_CHECK for reference in required):
+            return CHECK_CANNOT_FAIL
         declared = self._declared_outputs
         if declared & self.plan.expected_outputs and declared.isdisjoint(self.methods):
             return f"no clean run wrote to {', '.join(sorted(declared))}; name each output with --topic"
@@ -281,7 +343,7 @@ class CleanRuns:
     @property
     def notes(self) -> list[str]:
         notes = []
-        if self.baseline.is_source:
+        if self.baseline.kind is Kind.SOURCE:
             notes.append("the program has no input and does not exit, so a run ends when it is idle")
         if self.baseline.input_topics and not self.baseline.commits_everything:
             notes.append("the program does not commit all of its input, so a run ends when it is idle")
@@ -293,7 +355,7 @@ class CleanRuns:
             notes.append(f"some outputs come {self.output_delay_ns / NS_PER_S:.1f} s late, so the runs wait for them")
         elif self.output_delay_ns is not None:
             notes.append(f"no further output came in {format_ms(self.plan.within_ns / NS_PER_MS)} (--within)")
-        if not self.can_check_fail:
+        if not self.baseline.can_check_fail:
             notes.append(f"warning: {CHECK_CANNOT_FAIL}")
         if files := sorted({file for run in self._runs for file in run.outside_files}):
             notes.append(
@@ -303,8 +365,15 @@ class CleanRuns:
         return notes + self.zookeeper.notes
 
 
+def hint_for_missed_file(name: str) -> str:
+    return f"{name} is in your project, but runs have an empty directory: name it by path, or begin with 'cd . && '"
+
+
 def _status_topics(run: Run) -> set[str]:
-    """Return the topics in which the program only repeats what it wrote before it had read any input."""
+    """Return the topics that hold only status records, such as "started" or heartbeats.
+
+    Such a topic has no more distinct contents than the program had written to it before it read any input.
+    """
     history, early = run.kafka.history, Counter[str]()
     reads_ns = (entry.t_ns for entry in history.requests if any(one.next_offset for one in entry.fetched))
     first_read_ns = next(reads_ns, 0)

@@ -2,14 +2,23 @@
 
 There is one rule: a point is run until its result is established, or until it has had the runs that this result allows.
 
-| the result so far               | is established by            | runs allowed                                   |
-|---------------------------------|------------------------------|------------------------------------------------|
-| void: the run shows nothing     | any other result             | `VOID_RUNS_MAX`                                |
-| failed                          | a second run with a symptom  | `CHANCES` more, or `RACING_RUNS` after a loss  |
+| the result so far               | is established by            | runs allowed                                      |
+|---------------------------------|------------------------------|---------------------------------------------------|
+| void: the run shows nothing     | any other result             | `VOID_RUNS_MAX`                                   |
+| failed                          | a second run with a symptom  | `CHANCES` more, or `RACING_RUNS` after a loss     |
 | survived, at a point of `--at`  | nothing: a race may hide it  | `RACING_RUNS` if it races; more if they are cheap |
-| anything else                   | the first run                | 1                                              |
+| anything else                   | the first run                | 1                                                 |
 
 A run that is to confirm a timeout is made while no other run is active.
+
+If a quiet program has failed only for missing output, its run may have ended too soon. The failure is then confirmed by
+a *control*: a run of the same point with a long wait. A control that passes proves nothing by itself, because a real
+loss need not happen in every run. The failure is excused only if the wait is shown to make the difference:
+
+* missing records arrive in a control after the moment at which an ordinary run would have ended; or
+* the check, which shows no such moment, fails in `SHORT_FAILURES` ordinary runs and in none of the controls between.
+
+All further runs then wait longer, and the point is tried anew.
 """
 
 from collections.abc import Sequence
@@ -26,6 +35,8 @@ RACING_RUNS = 5
 """Five runs find a failure that shows in half of them with a probability of 97%."""
 SPARE_RUNS = 10
 """Ten runs find a failure that shows in a quarter of them with a probability of 94%."""
+SHORT_FAILURES = 3
+"""As many controls must pass. A loss that does not depend on the wait shows this pattern less than once in ten."""
 SHORT_RUN_S = 10
 """`RACING_RUNS` runs of this length take under a minute."""
 
@@ -46,13 +57,15 @@ def runs_allowed(point: Point, evidence: Evidence, seconds: float, *, is_named: 
 
 
 def point_to_confirm(failed: Point, evidence: Evidence, repeats: Sequence[Point], *, is_named: bool) -> Point | None:
-    """Return where to try next to reproduce a failure after these unsuccessful `repeats`, or None to give up.
+    """Return the point at which to try to reproduce a failure, or None to give up. `repeats` have been tried in vain.
 
-    The first request of its type is tried first, because it gives the shortest reproducer.
+    The first request of the failed point's type is tried first, because it gives the shortest reproducer.
     """
     if not repeats and not is_named and not _is_periodic(failed):
         return replace(failed, nth=1)
-    chances = RACING_RUNS if evidence.lost else CHANCES
+    chances = RACING_RUNS if evidence.shows_loss else CHANCES
+    if is_named and evidence.lost:
+        chances = SPARE_RUNS
     return failed if repeats.count(failed) < chances else None
 
 
@@ -63,8 +76,8 @@ def is_same_failure(first: Evidence, second: Evidence) -> bool:
 def _races_with_program(point: Point, seconds: float) -> bool:
     """Return whether what the program has done at the fault depends on timing.
 
-    What it has done when a signal arrives depends on how its records were batched. That race is rarely decisive, so it
-    counts only if a run takes few `seconds`.
+    That is so at periodic requests, at late requests and for quick kills. Any other signal also races with the way in
+    which the records were batched. This rarely changes the result, so it counts only if a run takes few `seconds`.
     """
     if _is_periodic(point) or point.nth > 2 or 0 < point.ms < KILL_CLIENT_AFTER_MS:
         return True

@@ -7,6 +7,7 @@
 | the program is a service, so an exit is a bug  | a clean run that leaves it idle                   |
 | a difference in the output is due to the fault | further clean runs                                |
 | the setup gives each run its own state         | two clean runs at once, and the check beside them |
+| the program fails its check without a fault    | a clean run with a long wait                      |
 | the program is broken                          | a clean run alone, or without $ZOOKEEPER_CONNECT  |
 """
 
@@ -21,10 +22,12 @@ import trio
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.clean_runs import CleanRuns
-from brokerdemo.explore.confirmation import VOID_RUNS_MAX
+from brokerdemo.explore.confirmation import SHORT_FAILURES, VOID_RUNS_MAX
 from brokerdemo.explore.evidence import is_void, may_depend_on_timing
 from brokerdemo.explore.execution import SetupError
+from brokerdemo.explore.plan import Kind
 from brokerdemo.explore.run import Run
+from brokerdemo.explore.run_states import State
 from brokerdemo.explore.runner_pool import Runner, RunnerPool, cpu_seconds
 from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLE
 
@@ -57,13 +60,15 @@ class Controls:
         self.cores_per_run = (cpu_seconds() - began_cpu_s) / self._run_seconds
         if self._may_need_its_own_zookeeper(runs):
             runs = await self._without_zookeeper_variable(runs)
+        while await self._has_ended_too_soon(runs):
+            runs = await self._two_clean_runs()
         self._add(runs)
         if clean.may_have_late_output and await self._has_late_output():
             clean.forget_runs()
             self._add(runs := await self._two_clean_runs())
-        if clean.relies_on_check:
+        if clean.plan.has_check:
             await self._pool.check_without_program(self._pool.runners[0], control := clean.new_run(None, 0))
-            clean.can_check_fail = bool(control.check_failure)
+            clean.baseline = replace(clean.baseline, can_check_fail=bool(control.check_failure))
         if not any(clean.methods.values()) and not clean.plan.has_check and not clean.zookeeper.tree:
             do = "judge its effects with --check COMMAND"
             if not clean.plan.inputs:
@@ -119,8 +124,31 @@ class Controls:
                 break
         return run
 
+    async def _has_ended_too_soon(self, runs: Sequence[Run]) -> bool:
+        """Return whether a clean run has failed its check for lack of time, and make further runs wait longer if so.
+
+        The check has to pass after a long wait, and to fail again without it. Raises ClusterError if it fails even so.
+        """
+        clean, runner = self._clean, self._pool.runners[0]
+        failed = next((run for run in runs if clean.problem(run)), None)
+        if failed is None or not failed.check_failure or failed.state is not State.FINISHED or failed.zookeeper.is_used:
+            return False
+        long_ns, sample = clean.long_linger(failed).always_ns, runs.index(failed)
+        if failed.missed_file or failed.kafka.final_idle_ns >= long_ns:
+            return False
+        if problem := clean.problem(await self._valid_run(runner, sample, long_ns)):
+            raise problem
+        for _ in range(SHORT_FAILURES):
+            if (await self._valid_run(runner, sample)).check_failure:
+                clean.linger_longer(failed)
+                return True
+        return False
+
     def _may_need_its_own_zookeeper(self, runs: Sequence[Run]) -> bool:
-        """Return whether the program has found our empty tree only through the variable, and has not worked with it."""
+        """Return whether the program has failed, or done nothing, with the empty tree that $ZOOKEEPER_CONNECT named.
+
+        It may expect its settings in a ZooKeeper of its own, which it uses if that variable is not set.
+        """
         if self._pool.subject.asks_for_zookeeper or os.environ.get(CONNECT_VARIABLE):
             return False
         if not any(run.zookeeper.is_used for run in runs):
@@ -149,7 +177,7 @@ class Controls:
         return failed
 
     async def _has_late_output(self) -> bool:
-        """Let a clean run go on until nothing has come for `--within`, and learn the delay of what has come."""
+        """Return whether more output comes if a clean run waits for `--within`, and record how late it comes."""
         run = await self._valid_run(self._pool.runners[0], 0, self._clean.plan.within_ns)
         self._clean.output_delay_ns = run.kafka.output_delay_ns
         return bool(run.kafka.output_delay_ns)
@@ -195,9 +223,10 @@ class Controls:
     async def _overlap(self, runs: Sequence[Run], control: Run) -> None:
         """Overlap two clean runs in the order in which shared state is certain to show.
 
-        All setups come first, so that none hides the work of another run. The second program starts when the first has
-        finished, and finds a shared input consumed or a port in use. While both are still up, the check of `control`
-        sees any shared results, and one more setup destroys them. Only then are the two runs checked.
+        1. All setups run first, so that no setup erases the work of another run before it can be noticed.
+        2. The second program starts when the first has finished. It fails if they share their input or a port.
+        3. The check of `control`, which has no program, runs. It passes if it sees the results of the other two.
+        4. One more setup runs, and then the two runs are checked. They fail if that setup has erased their results.
         """
         pool, references = self._pool, self._clean.references
         async with (
@@ -239,7 +268,7 @@ class Controls:
                 linger_ns = min(round(run.seconds * NS_PER_S), run.kafka.pause_ns_max)
                 self._clean.learn(await self._valid_run(runner, 0, linger_ns))
                 self._clean.add()
-        return self._clean.baseline.is_finite
+        return self._clean.baseline.kind is Kind.BATCH_JOB
 
     async def compare_with_more_samples(self, runner: Runner, run: Run) -> None:
         """Compare a run anew, after further clean runs if the earlier ones may have agreed by accident."""

@@ -4,6 +4,8 @@ The protocol is unknown. A *request* is whatever the program sends on a connecti
 back, which is the *reply*. One write may take several requests, such as BEGIN, INSERT and COMMIT, and their number
 depends on how the input is batched. So a service first gets half of its input, and then a single record, the *probe*.
 Requests are counted from the probe on, which gives each step of a write the same number in every run.
+
+A server such as syslog never replies. What the program sends to it for one instalment of input is then one request.
 """
 
 import re
@@ -95,20 +97,23 @@ class DestinationObservations:
     ended_ns: int = 0
     """When the fault was over."""
     recovered_ns: int = 0
-    """When the program got its first reply after the fault."""
-    _instalment: int = 0
+    """When the program got its first reply after the fault, or sent its first request if the server never replies."""
+    instalment: int = 0
+    """The index of the first record of the latest instalment of input."""
     _counted: int = 0
 
     def feeding(self, index: int) -> None:
         """Record that the instalment which begins with this record is about to be fed."""
-        self._instalment = index
+        self.instalment = index
 
     def requested(self, now_ns: int) -> Request:
         """Record the first bytes of a request, before they are forwarded. The request may trigger the fault."""
-        if self._instalment >= self.probe:
+        if self.instalment >= self.probe:
             self._counted += 1
-        request = Request(now_ns, self._counted, self._instalment)
+        request = Request(now_ns, self._counted, self.instalment)
         self.requests.append(request)
+        if self.ended_ns and not self.recovered_ns and not any(one.replied_ns for one in self.requests):
+            self.recovered_ns = now_ns
         if self.point and not self.point.after and request.number == self.point.nth:
             self.struck, self.struck_ns = request, now_ns
         return request
@@ -133,9 +138,14 @@ class DestinationObservations:
         return self.struck is not None and not self.ended_ns
 
     @property
-    def probe_requests(self) -> Sequence[int]:
-        """The numbers of the requests that the probe has caused and the destination has answered."""
-        return [one.number for one in self.requests if one.instalment == self.probe and one.replied_ns]
+    def last_request_ns(self) -> int:
+        return self.requests[-1].sent_ns if self.requests else 0
+
+    @property
+    def probe_requests(self) -> Sequence[Request]:
+        """The requests that the probe has caused. If some of them got a reply, the others are left out."""
+        requests = [request for request in self.requests if request.instalment == self.probe]
+        return [request for request in requests if request.replied_ns] or requests
 
     @property
     def replied_before_fault_ns(self) -> int:

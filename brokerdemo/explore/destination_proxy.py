@@ -101,7 +101,8 @@ class DestinationProxy:
     async def _forward_requests(self, connection: _Connection) -> None:
         try:
             async for data in connection.client:
-                connection.request = connection.request or self._observations.requested(self._clock())
+                if connection.request is None or connection.request.instalment != self._observations.instalment:
+                    connection.request = self._observations.requested(self._clock())
                 if self._observations.is_injecting:
                     await self._withhold(connection)
                 await connection.server.send_all(data)

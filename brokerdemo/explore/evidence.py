@@ -1,6 +1,6 @@
 """Turns a finished run into evidence for the judge: which of its differences from the clean runs count."""
 
-from brokerdemo.explore.plan import FIRST
+from brokerdemo.explore.plan import FIRST, Kind
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import State
 from brokerdemo.judge.known_bugs import hangs_by_chance
@@ -34,7 +34,7 @@ def has_wrong_records(run: Run) -> bool:
 
 
 def is_void(run: Run) -> bool:
-    """Return whether a run says nothing about the program, for a reason that another run may not have."""
+    """Return whether a run should be repeated because, by chance, it missed its point or met a client's own hang."""
     if run.is_stuck and hangs_by_chance(run.kafka.history):
         return True
     return run.zookeeper.has_missed_point and not evidence_of(run, is_compared=True).failures
@@ -48,11 +48,30 @@ def rests_on_timeout(run: Run, evidence: Evidence) -> bool:
         return True
     if evidence.has_crashed:
         return not evidence.is_triggered  # one of its own timeouts may have ended it
-    return run.state is State.FINISHED and not run.kafka.is_all_committed  # we took its silence for the end
+    return run.state is State.FINISHED and run.zookeeper.is_used and not run.kafka.is_all_committed
+
+
+def may_have_ended_too_soon(run: Run, evidence: Evidence) -> bool:
+    """Return whether all that is wrong with a run is missing output, which its quiet program might yet have written.
+
+    A program that uses ZooKeeper needs no such excuse, because it is checked repeatedly while it runs.
+    """
+    if run.state is not State.FINISHED or run.zookeeper.is_used:
+        return False
+    is_beyond_repair = bool(run.kafka.findings.lost or run.kafka.findings.skipped or twice(run) or run.kafka.reordered)
+    lacks_output = run.kafka.lacks_records or run.needed_restart or evidence.check_failed
+    return lacks_output and not is_beyond_repair and not evidence.has_crashed
+
+
+def has_crashed_after_early_commit(run: Run) -> bool:
+    """Return whether the program was killed between the commit of an input and the acknowledgement of its output."""
+    killed_ns = run.kafka.history.killed_ns
+    violations = (one for comparison in run.kafka.findings.comparisons for one in comparison.at_risk)
+    return any(one.output and one.committed_ns < killed_ns < one.output.safe_ns for one in violations)
 
 
 def may_depend_on_timing(run: Run) -> bool:
-    """Return whether another clean run could show that this run differs for another reason than the fault."""
+    """Return whether a run's differences may stem from timing, such as batching, which more clean runs would show."""
     if run.is_stuck or run.gave_up:
         return False
     return any(one.may_depend_on_timing for one in run.kafka.findings.differences) or bool(
@@ -61,7 +80,8 @@ def may_depend_on_timing(run: Run) -> bool:
 
 
 def doubts(run: Run) -> list[str]:
-    if run.plan.has_check:
+    """Return the reasons why a loss could have gone unnoticed in a run."""
+    if run.plan.has_check and run.baseline.can_check_fail:
         return []
     return [one.doubt for one in run.kafka.findings.differences if one.doubt]
 
@@ -85,7 +105,7 @@ def _must_not_repeat(run: Run) -> bool:
     action = run.point and run.point.action
     if action is Action.ABORTED_TRANSACTION:
         return True  # any additional output stems from the aborted record
-    if run.plan.inputs or run.baseline.is_source or run.zookeeper.point:
+    if run.plan.inputs or run.baseline.kind is Kind.SOURCE or run.zookeeper.point:
         return run.plan.once
     # A finite program without input starts from scratch after a restart.
     was_killed = len(run.instances[FIRST].starts_ns) > 1 or action is Action.KILL_CLIENT

@@ -16,6 +16,7 @@ from brokerdemo.client.connection import Address
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.explore.clean_runs import hint_for_missed_file
 from brokerdemo.explore.destination_proxy import DestinationProxy
 from brokerdemo.explore.evidence import has_wrong_records
 from brokerdemo.explore.feed_command import FeedCommand
@@ -23,7 +24,7 @@ from brokerdemo.explore.kafka_driver import KafkaDriver
 from brokerdemo.explore.kafka_observations import QUIET_NS
 from brokerdemo.explore.open_transactions import left_open
 from brokerdemo.explore.plan import FIRST, Plan
-from brokerdemo.explore.project_files import PrivateCopies, environment_for, with_absolute_paths
+from brokerdemo.explore.project_files import PrivateCopies, environment_for, missed_file, with_absolute_paths
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import Step
 from brokerdemo.explore.run_variables import DESTINATION_VARIABLE, RunVariables
@@ -122,6 +123,8 @@ class Execution:
         if failure := await self._run_to_end(copies.command, "setup"):
             why = f"{failure}\nsee {self._run.directory}"
             do = "--setup runs before each run; it must exit with 0, and leave nothing running"
+            if name := missed_file(failure, self._subject.origin, self._run.directory / "work"):
+                do = hint_for_missed_file(name)
             raise SetupError(Code.SCENARIO_BROKEN, "the setup failed", why, do)
         await trio.to_thread.run_sync(copies.move_changes)
         self._kafka.begin_history()
@@ -148,6 +151,10 @@ class Execution:
         has_failed_in_zookeeper = run.zookeeper.is_used and (run.is_stuck or run.gave_up)
         if not self._is_checked and not has_failed_in_zookeeper:
             run.check_failure = await self._check()
+        if run.point is None:
+            output = run.kafka.offers.refusal if run.kafka.is_offering else run.check_failure
+            output = run.last_output if run.crashes or not output else output
+            run.missed_file = missed_file(output, self._subject.origin, run.directory / "work")
 
     async def check_without_program(self) -> None:
         """Feed all input and run the check, without ever starting the program."""
@@ -327,7 +334,7 @@ class Execution:
             self._proxy.end_fault()
 
     async def _evict(self) -> None:
-        """Empty the groups after an instance has died or was paused. We cannot tell which members are its own."""
+        """Remove all members from the groups after an instance has died, because we cannot tell which are its own."""
         self._kafka.read_requests()
         await self._remove_members()
         if self._run.kafka.history.strike:
@@ -384,8 +391,8 @@ class Execution:
     async def _end(self) -> None:
         """Read the results, and stop the instances that are still running.
 
-        A graceful stop may add missing records, and flush what the check needs. If the records were right before our
-        signal, whatever the program does to them afterwards does not count.
+        A program may flush its buffers at SIGTERM, so missing records and the check get that chance. But if its records
+        were already right, they are not read again: a duplicate that our own signal causes is no failure.
         """
         run, kafka = self._run, self._run.kafka
         culprit = run.crashes[-1].instance if run.gave_up else FIRST

@@ -15,10 +15,18 @@ from brokerdemo.errors import cause
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.controls import Controls
 from brokerdemo.explore.description import Description, described
-from brokerdemo.explore.evidence import doubts, evidence_of, is_void, rests_on_timeout
+from brokerdemo.explore.evidence import (
+    doubts,
+    evidence_of,
+    has_crashed_after_early_commit,
+    is_void,
+    may_have_ended_too_soon,
+    rests_on_timeout,
+)
 from brokerdemo.explore.execution import Subject
-from brokerdemo.explore.outcomes import Outcome, Results, Status
-from brokerdemo.explore.points import destination_points, points_of
+from brokerdemo.explore.outcomes import Outcome, Results, Status, ended_too_soon, is_control_due
+from brokerdemo.explore.plan import Kind
+from brokerdemo.explore.points import destination_points, early_commit_points, points_of
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.runner_pool import Runner, RunnerPool, affordable_jobs
 from brokerdemo.explore.zookeeper.causes import classic_cause, may_be_harmless
@@ -94,6 +102,8 @@ class _Explorer:
         self._remaining: deque[Point] = deque()
         self._methods: dict[str, str] = {}
         """The methods of comparison that `notify` was last called for."""
+        self._early_commits: list[Point] = []
+        """The crashes that aim at a write whose input the clean runs had already committed."""
         self._confirming = 0
         """With `first`, the number of failures that are being reproduced. No new point competes with them."""
 
@@ -110,9 +120,11 @@ class _Explorer:
                 nursery.start_soon(pool.add_runner)
         clean_run = await self._controls.establish_baseline()
         pool.uses_kafka, pool.uses_zookeeper = self._clean.uses_kafka, self._clean.zookeeper.tree is not None
-        exploration.points = exploration.points or self._points(clean_run)
+        exploration.derived = self._points(clean_run)
         if exploration.only_lists:
+            exploration.points = exploration.points or [one for one in exploration.derived if await self._applies(one)]
             return
+        exploration.points = exploration.points or list(exploration.derived)
         self._remaining.extend(exploration.remaining)
         exploration.jobs = jobs = await self._choose_jobs()
         self._methods = self._clean.methods
@@ -150,18 +162,29 @@ class _Explorer:
 
     def _points(self, clean_run: Run) -> list[Point]:
         baseline, kafka = self._clean.baseline, clean_run.kafka
-        self._clean.compare(clean_run)
+        for run in self._clean.runs:
+            self._early_commits += early_commit_points(run.kafka.history, self._clean.commit_comparisons(run))
         points: list[Point] = []
         if self._clean.plan.has_destination:
             points += destination_points(self._clean.probe_requests, baseline.pause_ns)
         points += zookeeper_points(self._clean.zookeeper.runs)
+        points += self._early_commits
         points += points_of(
-            kafka.history, until_ns=kafka.first_part_done_ns, comparisons=kafka.findings.comparisons,
-            is_service=not baseline.is_finite, may_run_twice=not baseline.runs_alone, pause_ns=baseline.pause_ns,
+            kafka.history, until_ns=kafka.first_part_done_ns, is_service=baseline.kind is not Kind.BATCH_JOB,
+            may_run_twice=not baseline.runs_alone, pause_ns=baseline.pause_ns,
         )  # fmt: skip
         if self._exploration.odd_input:
             points += [Point(INPUT, action) for action in ODD_INPUTS]
-        return points
+        return list(dict.fromkeys(points))
+
+    async def _applies(self, point: Point) -> bool:
+        """Return False for a point that this program can never reach, so that no CI job is given only that point.
+
+        FENCED_LEADER_EPOCH needs a client that sends leader epochs. The request log does not show that, but a run does.
+        """
+        if point.error != "FENCED_LEADER_EPOCH":
+            return True
+        return (await self._attempt(self.pool.runners[0], point)).evidence.is_triggered
 
     async def _work(self, runner: Runner, everything: trio.CancelScope) -> None:
         exploration = self._exploration
@@ -177,33 +200,54 @@ class _Explorer:
 
     async def _try_point(self, runner: Runner, point: Point) -> Outcome[Run]:
         """Run a fault point until its result is established."""
-        exploration = self._exploration
-        outcomes = [await self._attempt(runner, point, alone=False)]
+        exploration, linger = self._exploration, self._clean.linger
+        outcomes = [await self._attempt(runner, point)]
         is_confirming = exploration.first and outcomes[0].status is Status.FAILED
         self._confirming += is_confirming
         while (again := exploration.next_point(outcomes)) is not None:
-            alone = any(outcome.rests_on_timeout for outcome in outcomes)
-            outcomes.append(await self._attempt(runner, again, alone=alone))
+            is_control = is_control_due(outcomes)
+            if is_control and self._clean.linger != linger:
+                break  # another point has shown that runs were ending too soon
+            alone = not is_control and any(outcome.rests_on_timeout for outcome in outcomes)
+            outcomes.append(await self._attempt(runner, again, alone=alone, is_control=is_control))
         self._confirming -= is_confirming
-        return exploration.result(outcomes)
+        result = exploration.result(outcomes)
+        if ended_too_soon(outcomes):
+            self._clean.linger_longer(result.run)
+        if result.needs_control and self._clean.linger != linger:
+            return await self._try_point(runner, point)
+        return result
 
-    async def _attempt(self, runner: Runner, point: Point, *, alone: bool) -> Outcome[Run]:
+    async def _attempt(
+        self, runner: Runner, point: Point, *, alone: bool = False, is_control: bool = False
+    ) -> Outcome[Run]:
         """Run a fault point once, and judge the run."""
         clean, run = self._clean, self._clean.new_run(point)
+        if is_control:
+            run.kafka.linger = clean.long_linger(run)
         await self.pool.execute(runner, run, clean.references_of(run), alone=alone)
         await self._controls.compare_with_more_samples(runner, run)
-        if clean.methods != self._methods:
+        if clean.methods != self._methods and not self._exploration.only_lists:
             self._methods = clean.methods
             self._notify(None)
         evidence = evidence_of(run, is_compared=not clean.doubt)
         is_invalid = is_void(run) or (evidence.has_crashed and await self._controls.is_batch_job(runner, run))
+        is_aimed = point in self._early_commits and not self._exploration.are_chosen  # a named point is repeated anyway
+        if is_aimed and not evidence.failures and not has_crashed_after_early_commit(run):
+            is_invalid = True  # the records came in another order, so the crash has hit another write
         if not evidence.failures and not doubts(run):
             shutil.rmtree(run.directory, ignore_errors=True)
         bug = known_bug(run.kafka.history, evidence.failures, run.last_output)
         outcome = self._exploration.outcome(point, evidence, run, bug)
-        outcome = replace(outcome, seconds=run.seconds, is_void=is_invalid, was_alone=run.was_alone)
+        outcome = replace(
+            outcome, seconds=run.seconds, is_void=is_invalid, was_alone=run.was_alone, was_late=run.kafka.was_late
+        )
         if outcome.status is not Status.FAILED:
             return outcome
         if may_be_harmless(point, run.zookeeper, evidence):
             return replace(outcome, status=Status.TREE_DIFFERS)
-        return replace(outcome, cause=classic_cause(run, evidence), rests_on_timeout=rests_on_timeout(run, evidence))
+        needs_control = may_have_ended_too_soon(run, evidence) and not is_control and not clean.has_waited_long(run)
+        return replace(
+            outcome, cause=classic_cause(run, evidence), rests_on_timeout=rests_on_timeout(run, evidence),
+            needs_control=needs_control,
+        )  # fmt: skip

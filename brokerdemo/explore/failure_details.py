@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.explore.evidence import doubts, surplus, twice
+from brokerdemo.explore.evidence import doubts, may_have_ended_too_soon, surplus, twice
 from brokerdemo.explore.outcomes import Outcome, Status
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.run import Run
@@ -104,6 +104,9 @@ def _on_process(outcome: Outcome[Run]) -> Lines:
     if "check" in failures:
         for line in run.check_failure.splitlines():
             yield "check", line
+    if may_have_ended_too_soon(run, outcome.evidence):
+        idle_s = run.kafka.final_idle_ns / NS_PER_S
+        yield "waited", f"{idle_s:.{int(idle_s < 10)}f} s after the program's last progress; --within allows more time"
     if "crashed" in failures or "stuck" in failures:
         for line in run.last_output.splitlines():
             yield "output", line
@@ -176,7 +179,7 @@ def _on_cause(outcome: Outcome[Run]) -> Lines:
 
 def _on_reproduction(outcome: Outcome[Run]) -> Lines:
     if outcome.status is Status.NOT_REPEATED:
-        yield "warning", f"it did not fail again; the run that failed is in {outcome.run.directory}"
+        yield "warning", f"it could not be reproduced; the run that failed is in {outcome.run.directory}"
     elif outcome.status is Status.TREE_DIFFERS:
         yield "warning", f"this may be harmless; decide with --check and --at {shlex.quote(str(outcome.point))}"
     else:

@@ -1,20 +1,17 @@
-"""What a program's Kafka requests show about one run: whether it wants more input, has finished, or is overdue.
+"""What a program's Kafka requests show about one run: its progress, whether it wants more input, and its outputs.
 
 Every run gets the same input, in instalments. The last one is written when the fault is over, so that the program has
 to show that it still works. How long to wait for anything is learned from the clean (fault-free) runs, as `Baseline`.
-
-A program that reads its input from a topic shows its progress by fetching and committing. A source, or a service that
-gets its input from `--feed-command` by another way, only writes. It has finished when it has fallen idle.
 """
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from math import ceil
+from math import ceil, inf
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.explore.offers import Offers
-from brokerdemo.explore.open_transactions import has_had_its_chance, is_locked_out, left_open
-from brokerdemo.explore.plan import Baseline, Plan
+from brokerdemo.explore.open_transactions import is_time_to_abort, left_open
+from brokerdemo.explore.plan import Baseline, Kind, Linger, Plan, with_margin
 from brokerdemo.judge.content import exact
 from brokerdemo.judge.findings import Findings, Judge
 from brokerdemo.judge.history import ProgramHistory
@@ -39,11 +36,6 @@ LINGER_PERIODS = 3
 """A lingering program that still writes after this many periods is taken to write forever. Two retries fit in."""
 
 
-def with_margin(usual_ns: int) -> int:
-    """Return how long to wait for something that took `usual_ns` in the clean runs."""
-    return usual_ns * 3 // 2
-
-
 @dataclass(slots=True, eq=False)
 class KafkaObservations:
     """The Kafka side of a run. `point` is None in a clean run.
@@ -55,8 +47,7 @@ class KafkaObservations:
     baseline: Baseline
     point: Point | None
     instalments: list[int]
-    linger_ns: int = 0
-    """How long to leave the program idle after it has finished, to see whether it writes more or exits."""
+    linger: Linger = field(default_factory=Linger)
     history: ProgramHistory = field(default_factory=lambda: ProgramHistory(0))
     logs: Mapping[TopicPartition, Log] = field(default_factory=dict)
     compared_ns: int = 0
@@ -65,6 +56,8 @@ class KafkaObservations:
     reordered: list[tuple[TopicRecord, TopicRecord]] = field(default_factory=list)
     has_outputs: bool = False
     """True if the latest comparison found every record of the clean runs."""
+    awaits_destination: bool = False
+    """True from a fault of the destination until the program has reached the destination again."""
     records_fed: int = 0
     """The number of records that have been written to the input topic, or handed to the feed command."""
     offers: Offers = field(default_factory=Offers)
@@ -74,13 +67,18 @@ class KafkaObservations:
     """How the program has behaved in this run."""
     output_delay_ns: int = 0
     """How long a lingering program went on writing after it had seemed finished."""
+    was_late: bool = False
+    """True if records of the clean runs were missing when the program seemed finished, and came while it lingered."""
+    final_idle_ns: int = 0
+    """How long the program had been idle when its run ended."""
+    seemed_finished_ns: int = 0
+    """The time of the last progress before the program first seemed finished, or 0."""
     aborted: set[str] = field(default_factory=set)
     """The transactional ids whose transactions we have aborted."""
     _feeds_ns: list[int] = field(default_factory=list)
     _started_ns: int = 0
     _active_ns: int = 0
-    _seemed_finished_ns: int = 0
-    """The time of the last progress before a clean run first seemed finished."""
+    _lacked_records: bool = False
 
     # --- events
 
@@ -89,6 +87,7 @@ class KafkaObservations:
             self.observed = replace(self.observed, feed_needs_program=True)
         self.history.started(now_ns)
         self._started_ns = self._active_ns = now_ns
+        self.seemed_finished_ns = 0
 
     def fed(self, indexes: range, now_ns: int) -> None:
         if len(self._feeds_ns) == 1:
@@ -120,24 +119,29 @@ class KafkaObservations:
             self.observed = replace(self.observed, startup_ns=pause_ns)
         self._active_ns, self.has_outputs = progress_ns, False
 
+    def begin_lingering(self) -> None:
+        """Record that the program has finished by the rule of its kind."""
+        self.seemed_finished_ns, self._lacked_records = self._active_ns, self.lacks_records
+
     def finished(self, now_ns: int) -> Baseline:
         """Return how the program has behaved until it finished. What it does later, at SIGTERM, is left out."""
+        self.was_late, self.final_idle_ns = self._lacked_records and not self.lacks_records, self.idle_ns(now_ns)
         for topic in {topic for topic, _ in self.history.writes.partitions}:
             last_ns = max(batch.sent_ns[0] for batch in self.history.writes.batches if batch.partition[0] == topic)
-            is_periodic = last_ns > now_ns - self.linger_ns
-            if self._seemed_finished_ns and not is_periodic:
-                self.output_delay_ns = max(self.output_delay_ns, last_ns - self._seemed_finished_ns)
+            is_periodic = last_ns > now_ns - self.linger.always_ns
+            if self.seemed_finished_ns and not is_periodic:
+                self.output_delay_ns = max(self.output_delay_ns, last_ns - self.seemed_finished_ns)
         read_back = frozenset(self._fetched_topics & {topic for topic, _ in self.history.writes.partitions})
         return replace(
             self.observed, commits=bool(self.history.reads.committed_topics),
-            commits_everything=self.is_all_committed, late_write_ns=self._late_write_ns, input_topics=self.input_topics,
+            commits_everything=self.is_all_committed, late_write_ns=self.late_write_ns, input_topics=self.input_topics,
             followed_topics=read_back - self._unread_topics,
         )  # fmt: skip
 
     # --- progress
 
     def is_starting(self, now_ns: int) -> bool:
-        """Return whether the process has not begun to work, and has not had twice its usual time for that."""
+        """Return whether the process has yet to begin its work. It gets twice its usual start-up time for that."""
         history = self.history
         has_begun = history.positions or max(history.writes.last_sent_ns, history.struck_ns) > self._started_ns
         return not has_begun and now_ns < self._started_ns + 2 * self.baseline.startup_ns
@@ -153,8 +157,31 @@ class KafkaObservations:
             return struck_ns + point.duration_ms * NS_PER_MS
         return struck_ns
 
+    def has_late_request(self, now_ns: int) -> bool:
+        """Return whether a request that the fault delays has yet to take effect, or has only just done so.
+
+        A client that has timed out and retried may look finished, and still has to cope with that effect.
+        """
+        is_delayed = self.point is not None and self.point.action is Action.DELAY and not self.point.after
+        return is_delayed and now_ns < self._fault_end_ns + QUIET_NS
+
+    @property
+    def is_restarting(self) -> bool:
+        """True if the program has neither read nor written a record since its last start. It may have none left."""
+        return self.history.progress_ns < self._started_ns
+
+    @property
+    def last_feed_ns(self) -> int:
+        return max(self._feeds_ns, default=0)
+
+    @property
+    def works_rarely(self) -> bool:
+        """True if the program's usual pause, such as a commit interval of 30 s, is too long to wait for in each run."""
+        return self.baseline.pause_ns > self.plan.within_ns and bool(self.input_topics and self.findings.differences)
+
     @property
     def pause_ns_max(self) -> int:
+        """How long a program may make no progress: `--within`, plus what it needs in the clean runs."""
         return self.plan.within_ns + with_margin(max(self.baseline.startup_ns, self.baseline.pause_ns))
 
     @property
@@ -163,20 +190,32 @@ class KafkaObservations:
         return QUIET_NS + with_margin(self.baseline.pause_ns)
 
     @property
+    def retry_wait_ns(self) -> int:
+        """`settling_ns`, plus the time for one retry."""
+        return RETRY_NS + self.settling_ns
+
+    @property
     def _fetched_topics(self) -> set[str]:
         return self.history.reads.topics | {topic for topic, _ in self.history.positions}
 
     @property
     def input_topics(self) -> frozenset[str]:
-        """The topics that hold the input. Those to which the feed command writes count if the program reads them."""
+        """The topics that hold the input. With a feed command, these are written by it and read by the program."""
         if not self.plan.has_feed_command:
             return frozenset(record.topic for record in self.plan.inputs[:1])
         return self.baseline.input_topics | ({topic for topic, _ in self.history.fed_ends} & self._fetched_topics)
 
     @property
+    def kind_by_input(self) -> Kind:
+        """The kind of the program unless it is a batch job, which only its exit shows."""
+        if self.input_topics:
+            return Kind.SERVICE
+        return Kind.FED_SERVICE if self.plan.inputs else Kind.SOURCE
+
+    @property
     def ends_when_idle(self) -> bool:
         """True if no commit shows that the program has done its work, because it has no input topic."""
-        return self.baseline.is_source or (self.plan.has_feed_command and not self.input_topics)
+        return self.baseline.kind is Kind.SOURCE or self.kind_by_input is Kind.FED_SERVICE
 
     @property
     def inputs(self) -> Sequence[TopicRecord]:
@@ -247,18 +286,10 @@ class KafkaObservations:
         return left_open(self.history, self.history.killed_ns) - self.aborted
 
     def is_blocked_by_transactions(self, now_ns: int) -> bool:
-        """Return whether the restarted program is idle beside open transactions that it has not finished.
-
-        Unless they have locked its offsets, it may have its own reason to be idle, so it gets much more time.
-        """
-        history, wait_ns = self.history, self.pause_ns_max // 2
-        if not self.open_transactions:
-            return False
-        if is_locked_out(history, history.killed_ns):
-            wait_ns = min(wait_ns, max(RETRY_NS, self.settling_ns))
-        if self.idle_ns(now_ns) >= wait_ns and has_had_its_chance(history, history.killed_ns, now_ns - wait_ns):
-            return True
-        return self.is_overdue(now_ns)
+        """Return whether the transactions that a killed instance has left open should be aborted now."""
+        return bool(self.open_transactions) and is_time_to_abort(
+            self.history, self.history.killed_ns, now_ns, self.idle_ns(now_ns), self.pause_ns_max, self.settling_ns
+        )
 
     # --- input
 
@@ -282,13 +313,13 @@ class KafkaObservations:
         if self.point and self.point.request.endswith("Heartbeat"):
             return idle_ns > self.pause_ns_max // 2  # wait for the heartbeat
         if not self.input_topics:
-            return self._has_fallen_idle(now_ns, QUIET_NS)
+            return idle_ns > self.reaction_wait_ns(QUIET_NS)
         if self.is_committed:
             return True
         expects_commit = self.baseline.commits_each_instalment
         if (self.point and expects_commit) or not self.has_read_everything:
             return False
-        if idle_ns <= self._patience_ns(expects_commit=expects_commit):
+        if idle_ns <= (self.settling_ns if self.point else self.commit_wait_ns(expects_commit)):
             return False
         self.observed = replace(self.observed, commits_each_instalment=False)
         return True
@@ -299,18 +330,18 @@ class KafkaObservations:
             return bool(self._input_positions) and self.idle_ns(now_ns) > FETCHING_NS
         return len(self._input_positions) >= self.plan.partitions
 
-    def _has_fallen_idle(self, now_ns: int, quiet_ns: int) -> bool:
-        """Return whether a program without an input topic has worked on the latest input, and then been quiet.
+    def reaction_wait_ns(self, usual_ns: int) -> float:
+        """Return how long a program without an input topic must be idle to be done with the latest input.
 
-        It gets as much time as a stuck program if it shows no reaction, as a filter may, or if it may yet begin to read
-        a topic that the feed command has written.
+        That is `usual_ns` if the program has reacted to the input. If it has not, as a filter may not, or if it may yet
+        begin to read a topic that the feed command has written, it gets as much time as a stuck program.
         """
-        history, idle_ns = self.history, self.idle_ns(now_ns)
+        history = self.history
         may_read_topic = self.plan.has_feed_command and bool(history.fed_ends) and self.point is None
-        if history.progress_ns > max(self._feeds_ns, default=0) and not may_read_topic:
-            return idle_ns > quiet_ns
+        if history.progress_ns > self.last_feed_ns and not may_read_topic:
+            return usual_ns
         has_started = bool(history.requests or self.observed.startup_ns)
-        return has_started and idle_ns > self.pause_ns_max - QUIET_NS
+        return self.pause_ns_max - QUIET_NS if has_started else inf
 
     def _wants_input_after_fault(self, now_ns: int) -> bool:
         point, strike, idle_ns = self.point, self.history.strike, self.idle_ns(now_ns)
@@ -323,10 +354,8 @@ class KafkaObservations:
             return idle_ns > QUIET_NS
         return idle_ns > self.pause_ns_max // 2
 
-    def _patience_ns(self, *, expects_commit: bool) -> int:
-        """Return `settling_ns`, or the longer time that a clean run needs to establish the baseline."""
-        if self.point is not None:
-            return self.settling_ns
+    def commit_wait_ns(self, expects_commit: bool) -> int:
+        """Return how long a clean run waits for a service that has read its input and not committed it."""
         # A program that has not asked for its committed offsets stores them elsewhere.
         if expects_commit and any(group.cursors for group in self.history.reads.groups.values()):
             return max(COMMIT_NS, self.plan.within_ns)
@@ -345,85 +374,33 @@ class KafkaObservations:
             return True
         return idle_ns > self.pause_ns_max
 
-    def has_finished(self, now_ns: int) -> bool:
-        """Return whether the program has processed all of its input."""
-        if not self.is_all_fed:
-            return False
-        if not self.plan.inputs and not self._may_be_source:
-            return False
-        if self.point is not None:
-            return self._has_finished_after_fault(self.point, now_ns)
-        if not self._seemed_finished_ns and self._seems_finished_without_fault(now_ns):
-            self._seemed_finished_ns = self._active_ns
-        if not self._seemed_finished_ns:
-            return False
-        writes_forever = now_ns >= self._seemed_finished_ns + LINGER_PERIODS * self.linger_ns
-        return writes_forever or self.idle_ns(now_ns) >= self.linger_ns
+    def has_lingered(self, now_ns: int) -> bool:
+        """Return whether a program that has seemed finished has since been given the time of `linger`."""
+        wait_ns = max(self.linger) if self.lacks_records else self.linger.always_ns
+        writes_forever = now_ns >= self.seemed_finished_ns + LINGER_PERIODS * wait_ns
+        return writes_forever or self.idle_ns(now_ns) >= wait_ns
 
     @property
-    def _may_be_source(self) -> bool:
-        """True if a program without input has begun its work, and neither exits nor waits for a topic to be fed."""
-        if self.point is not None or self.baseline.is_finite:
-            return self.baseline.is_source
+    def lacks_records(self) -> bool:
+        """True if the latest comparison found a record of the clean runs missing, or a value that may be outdated."""
+        return any(difference.missing or difference.changed for difference in self.findings.differences)
+
+    @property
+    def lacks_output(self) -> bool:
+        """True if the program may have something left to write, to Kafka or to its destination."""
+        return not self.has_outputs or self.awaits_destination
+
+    @property
+    def works_without_input(self) -> bool:
+        """True if the program has written or read a record, and is not waiting for a topic that nobody feeds."""
         history = self.history
         awaited = self._fetched_topics - {topic for topic, _ in history.writes.partitions}
         return bool(history.progress_ns) and bool(history.reads.topics or not awaited)
 
     @property
-    def _final_quiet_ns(self) -> int:
-        """How long a program without an input topic must be idle in a clean run before it counts as finished."""
-        if self.baseline.startup_ns:
-            return RETRY_NS + self.settling_ns
-        if self.plan.inputs:
-            return FLUSH_NS
-        if self.plan.has_setup:
-            return self.plan.within_ns
-        # Released commands explore programs that pause for up to this long, then write more, and exit.
-        return max(self.plan.within_ns, STARTUP_NS)
-
-    def _seems_finished_without_fault(self, now_ns: int) -> bool:
-        if not self.input_topics:
-            return self._has_fallen_idle(now_ns, self._final_quiet_ns)
-        idle_ns = self.idle_ns(now_ns)
-        if not self.is_committed:
-            expects_commit = self.baseline.commits_everything and self.observed.commits_each_instalment
-            return self.has_read_everything and idle_ns > self._patience_ns(expects_commit=expects_commit)
-        if self._is_long_after_commit(now_ns):
-            return True
-        if self._has_written or self.plan.has_check:
-            return idle_ns > max(QUIET_NS, 2 * self._late_write_ns)
-        return idle_ns > COMMIT_NS
-
-    def _has_finished_after_fault(self, point: Point, now_ns: int) -> bool:
-        baseline, history, idle_ns = self.baseline, self.history, self.idle_ns(now_ns)
-        if point.action is Action.DELAY and not point.after and now_ns < self._fault_end_ns + QUIET_NS:
-            return False  # a client that has timed out and retried still has to meet the effect of its late request
-        if not self.input_topics:
-            return self._has_finished_without_input_topic(now_ns)
-        if self.is_committed:
-            return self._has_finished_after_commit(now_ns)
-        if not self.has_read_everything:
-            return False
-        has_settled = self.has_outputs and idle_ns > RETRY_NS + self.settling_ns
-        if not baseline.commits:
-            return has_settled or idle_ns > self.pause_ns_max - QUIET_NS
-        if not baseline.commits_everything:
-            return has_settled
-        has_spared_commits = history.strike is not None and not history.strike.group
-        if baseline.pause_ns > self.plan.within_ns and self.findings.differences and has_spared_commits:
-            return self.has_outputs and idle_ns > RETRY_NS  # every output is there, and the commit is far off
-        # A program may ignore a failed commit, provided that it goes on to commit newer input.
-        return has_settled and max(history.reads.committed_ns, history.struck_ns) > self._feeds_ns[-1]
-
-    def _has_finished_without_input_topic(self, now_ns: int) -> bool:
-        if self.baseline.followed_topics & self._unread_topics:
-            return False
-        idle_ns, quiet_ns = self.idle_ns(now_ns), RETRY_NS + self.settling_ns
-        if self.history.progress_ns < self._started_ns:
-            quiet_ns += with_margin(self.baseline.startup_ns)  # after a restart, it may have nothing left to write
-        if self.has_outputs and idle_ns > quiet_ns:
-            return True
-        return idle_ns > self.pause_ns_max - QUIET_NS
+    def has_backlog(self) -> bool:
+        """True if, in a run with a fault, the program has yet to read a record that it has queued for itself."""
+        return self.point is not None and bool(self.baseline.followed_topics & self._unread_topics)
 
     @property
     def _unread_topics(self) -> set[str]:
@@ -435,21 +412,8 @@ class KafkaObservations:
                 topics.add(batch.partition[0])
         return topics
 
-    def _has_finished_after_commit(self, now_ns: int) -> bool:
-        if self._is_long_after_commit(now_ns):
-            return True
-        if self.plan.has_check and now_ns - self.history.reads.committed_ns < QUIET_NS:
-            return False  # the clean runs had this time too, so our SIGTERM must not cut off a write that we cannot see
-        # Wait for missing records for as long as the program keeps trying.
-        quiet_ns = min(self.idle_ns(now_ns), now_ns - self.history.writes.last_sent_ns)
-        return self.has_outputs or quiet_ns > RETRY_NS + 2 * self.baseline.late_write_ns
-
-    def _is_long_after_commit(self, now_ns: int) -> bool:
-        """Return whether the last commit is so old that a program which still writes will never stop."""
-        return now_ns - self.history.reads.committed_ns > max(COMMIT_NS, self.pause_ns_max)
-
     @property
-    def _has_written(self) -> bool:
+    def has_written(self) -> bool:
         """True if the program has written to one of its declared outputs, or to any topic if there are none."""
         written = {topic for topic, _ in self.history.writes.partitions}
         declared = set(self.plan.topics) - {topic for topic, _ in self.history.positions}
@@ -458,7 +422,8 @@ class KafkaObservations:
         return bool(written)
 
     @property
-    def _late_write_ns(self) -> int:
+    def late_write_ns(self) -> int:
+        """The time from the commit of all input to the last write, or 0."""
         if not self.is_committed:
             return 0
         return max(0, self.history.writes.last_sent_ns - self.history.reads.committed_ns)
@@ -466,10 +431,10 @@ class KafkaObservations:
     # --- the comparison
 
     def needs_comparison(self, now_ns: int) -> bool:
-        """Return whether `has_finished` is waiting for `compare` to find all outputs."""
+        """Return whether the end of the run depends on `compare`, because an output has not been found yet."""
         if self.point is None or not self.is_all_fed or self.has_outputs:
             return False
-        if not self.plan.inputs and not self.baseline.is_source:
+        if not self.plan.inputs and self.baseline.kind is not Kind.SOURCE:
             return False
         return self.is_committed or self.idle_ns(now_ns) > QUIET_NS
 

@@ -6,6 +6,7 @@ minutes. So we abort a transaction only when the restarted program has left it a
 """
 
 from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.judge.records import RETRY_NS
 
 _OPEN_A_TRANSACTION = ("AddPartitionsToTxn", "AddOffsetsToTxn", "Produce", "TxnOffsetCommit")
 
@@ -22,20 +23,27 @@ def left_open(history: ProgramHistory, killed_ns: int) -> set[str]:
     return open_ids
 
 
-def is_locked_out(history: ProgramHistory, killed_ns: int) -> bool:
-    """Return whether an open transaction has kept the restarted program from reading its offsets."""
-    return any(entry.locked_groups and entry.arrived_ns > killed_ns for entry in history.requests)
+def is_time_to_abort(
+    history: ProgramHistory, killed_ns: int, now_ns: int, idle_ns: int, within_ns: int, settling_ns: int = 0
+) -> bool:
+    """Return whether the restarted program has had its chance to finish the transactions that were open at its death.
 
+    A program is past its recovery when it has started a transactional producer, or has asked for its offsets and found
+    them locked. If they are locked it can do nothing else, so it only gets the time for a retry. Otherwise it may have
+    its own reason to be idle, and gets half of `within_ns`. A program that shows neither sign gets all of `within_ns`.
 
-def has_had_its_chance(history: ProgramHistory, killed_ns: int, idle_since_ns: int) -> bool:
-    """Return whether the restarted program had got past its recovery by `idle_since_ns`, and has been idle since.
-
-    It has got that far if it has started a transactional producer, or has asked for offsets that are locked.
+    Args:
+        history: The program's requests.
+        killed_ns: When the program was killed.
+        now_ns: The current time.
+        idle_ns: How long the program has made no progress.
+        within_ns: How long it may make no progress before it counts as stuck.
+        settling_ns: How long it is usually idle before it acts on what it has read.
     """
-    if history.advanced_ns > idle_since_ns:
-        return False
-    for entry in history.requests:
-        has_new_producer = entry.api == "InitProducerId" and entry.transactional_id
-        if (has_new_producer or entry.locked_groups) and killed_ns < entry.arrived_ns <= idle_since_ns:
-            return True
-    return False
+    requests = [entry for entry in history.requests if entry.arrived_ns > killed_ns]
+    wait_ns = within_ns // 2
+    if any(entry.locked_groups for entry in requests):
+        wait_ns = min(wait_ns, max(RETRY_NS, settling_ns))
+    signs = (one for one in requests if one.locked_groups or (one.api == "InitProducerId" and one.transactional_id))
+    has_recovered = any(sign.arrived_ns <= now_ns - wait_ns for sign in signs)
+    return bool(requests) and (idle_ns > within_ns or (has_recovered and idle_ns >= wait_ns))

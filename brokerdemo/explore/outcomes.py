@@ -11,7 +11,14 @@ from fnmatch import fnmatchcase
 from itertools import dropwhile
 from typing import Generic, TypeVar
 
-from brokerdemo.explore.confirmation import VOID_RUNS_MAX, is_same_failure, point_to_confirm, runs_allowed
+from brokerdemo.explore.confirmation import (
+    SHORT_FAILURES,
+    VOID_RUNS_MAX,
+    is_same_failure,
+    point_to_confirm,
+    runs_allowed,
+)
+from brokerdemo.explore.destination import DESTINATION
 from brokerdemo.judge.verdict import Evidence, Verdict
 from brokerdemo.kafka.request_faults import Action, Point
 from brokerdemo.plurals import plural
@@ -36,6 +43,8 @@ class Status(StrEnum):
 
 
 WARNINGS = (Status.KNOWN_BUG, Status.NOT_REPEATED, Status.TREE_DIFFERS)
+NTH_SLACK = 3
+"""By how much the number of a derived point may differ between explorations, for example through idle fetches."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,11 +63,15 @@ class Outcome(Generic[R]):
     """The point of an earlier failure with the same cause."""
     seconds: float = 0
     is_void: bool = False
-    """True if the run says nothing about the program, for a reason that another run may not have."""
+    """True if the run should be repeated because, by chance, it has shown nothing about its point."""
     rests_on_timeout: bool = False
     """True if the failure might go away if the program had more time."""
     was_alone: bool = True
     """False if another run was active at the same time."""
+    needs_control: bool = False
+    """True if the run has failed only for missing output, and did not have the long wait of a control."""
+    was_late: bool = False
+    """True if records arrived after an ordinary run would have ended."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -68,8 +81,12 @@ class Results(Generic[R]):
     points: list[Point] = field(default_factory=list)
     outcomes: list[Outcome[R]] = field(default_factory=list)
     are_chosen: bool = False
-    """True if the user named the points, so that each of them must be reached."""
+    """True if the user named the points."""
+    derived: Sequence[Point] = ()
+    """The points of a whole exploration, which `--list` prints. Other named points must be reached."""
     needs_crash: bool = False
+    needs_destination: bool = False
+    """True if the exploration passes only if a fault of the destination was injected."""
     accept: Sequence[str] = ()
     strict: bool = False
     """True if known client bugs, failures that cannot be reproduced and differing trees fail the exploration."""
@@ -96,7 +113,7 @@ class Results(Generic[R]):
         if last.is_void and sum(one.is_void for one in outcomes) < VOID_RUNS_MAX:
             return last.point
         if failure := _since_failure(outcomes):
-            return None if self._counts_at_once(failure[0]) else self.to_repeat(failure)
+            return None if self._counts_at_once(failure[0]) or ended_too_soon(outcomes) else self.to_repeat(failure)
         if last.is_void:
             return None
         return last.point if self.needs_another_run(last.point, last.evidence, len(outcomes), last.seconds) else None
@@ -109,8 +126,8 @@ class Results(Generic[R]):
         return failure[0] if self._counts_at_once(failure[0]) else self.confirmed(failure)
 
     def _counts_at_once(self, failure: Outcome[A]) -> bool:
-        """Return whether a failure needs no second run: the user expects it, and other runs cannot have caused it."""
-        return self.are_chosen and (failure.was_alone or not failure.rests_on_timeout)
+        """Return whether a failure needs no second run: the user has named its point, and it is not due to timing."""
+        return self.are_chosen and not failure.needs_control and (failure.was_alone or not failure.rests_on_timeout)
 
     def needs_another_run(self, point: Point, evidence: Evidence, runs: int, seconds: float) -> bool:
         """Return whether a point is run again although none of its `runs` has failed. The last took `seconds`."""
@@ -123,6 +140,10 @@ class Results(Generic[R]):
         first, *repeats = outcomes
         if self.confirmed(outcomes).status is not Status.NOT_REPEATED:
             return None
+        if _alternates(first):
+            if not is_control_due(outcomes):
+                return first.point
+            repeats = repeats[::2]  # the controls
         return point_to_confirm(first.point, first.evidence, [one.point for one in repeats], is_named=self.are_chosen)
 
     def confirmed(self, outcomes: Sequence[Outcome[A]]) -> Outcome[A]:
@@ -135,7 +156,10 @@ class Results(Generic[R]):
             return first
         if earlier := next((one for one in self.failures if first.cause and one.cause == first.cause), None):
             return replace(first, repeats=earlier.point)
-        if len(outcomes) > 1 and last.status is Status.FAILED and is_same_failure(first.evidence, last.evidence):
+        is_repeated = (
+            len(outcomes) > 1 and last.status is Status.FAILED and is_same_failure(first.evidence, last.evidence)
+        )
+        if is_repeated and not (first.needs_control and last.needs_control):
             return replace(last, point=first.point)
         return replace(first, status=Status.NOT_REPEATED)
 
@@ -161,15 +185,27 @@ class Results(Generic[R]):
         reached = [outcome.point for outcome in self.outcomes if outcome.evidence.is_triggered]
         if len(self.outcomes) < len(self.points):
             return "not all points were tried"
-        if not reached or (self.are_chosen and len(reached) < len(self.points)):
+        required = [point for point in self.points if self.are_chosen and not self._is_derived(point)]
+        if not reached or any(point not in reached for point in required):
             return "the program never sent a request to which the fault applies"
         if unjudged := self.with_status(Status.NOT_JUDGED):
             return f"a loss could have gone unnoticed at {plural(len(unjudged), 'point')}"
-        if once := [one.point for one in self.outcomes if one.status is Status.NOT_REPEATED and one.evidence.lost]:
-            return f"records were lost at {once[0]}, but only in one run"
+        for one in self.outcomes:
+            if one.status is Status.NOT_REPEATED and (
+                one.evidence.shows_loss or (self.are_chosen and one.needs_control)
+            ):
+                what = "records were lost" if one.evidence.lost else "the check failed"
+                return f"{what if one.evidence.shows_loss else 'a run failed'} at {one.point}, but not reproducibly"
+        if self.needs_destination and all(point.request != DESTINATION for point in reached):
+            return "no fault of the destination was injected"
         if self.needs_crash and all(point.action is not Action.KILL_CLIENT for point in reached):
             return "no crash was among the points that were reached"
         return ""
+
+    def _is_derived(self, point: Point) -> bool:
+        """Return whether `--list` could have printed a point. Its numbers vary a little with the clean runs' timing."""
+        fault = _without_numbers(str(point))
+        return any(_without_numbers(str(one)) == fault and point.nth <= one.nth + NTH_SLACK for one in self.derived)
 
     @property
     def verdict(self) -> Verdict:
@@ -183,8 +219,32 @@ class Results(Generic[R]):
         return f"{outcome.point!s:<{width}}", "FAILED" if self.is_failure(outcome) else outcome.status.value
 
 
+def is_control_due(outcomes: Sequence[Outcome[R]]) -> bool:
+    """Return whether the next run of a point with these outcomes is a control, which has a long wait."""
+    failure = _since_failure(outcomes)
+    return bool(failure) and failure[0].needs_control and not (_alternates(failure[0]) and len(failure) % 2 == 0)
+
+
+def ended_too_soon(outcomes: Sequence[Outcome[R]]) -> bool:
+    """Return whether the runs of a point show that it fails only because an ordinary run does not wait long enough."""
+    failure = _since_failure(outcomes)
+    if not failure or not failure[0].needs_control or failure[-1].status is not Status.SURVIVED:
+        return False
+    if not _alternates(failure[0]):
+        return failure[-1].was_late
+    ordinary, controls = failure[::2], failure[1::2]
+    failures = sum(one.needs_control for one in ordinary)
+    passes = sum(one.point == failure[0].point and one.status is Status.SURVIVED for one in controls)
+    return min(failures, passes) >= SHORT_FAILURES and not any(one.evidence.failures for one in controls)
+
+
+def _alternates(failure: Outcome[R]) -> bool:
+    """Return whether controls alternate with ordinary runs after this failure, because only the check has shown it."""
+    return failure.needs_control and failure.evidence.failures == ["check"]
+
+
 def _since_failure(outcomes: Sequence[Outcome[R]]) -> list[Outcome[R]]:
-    """Return the first failure and the outcomes after it, without the void runs that were repeated."""
+    """Return the outcomes from the first failure on. Void runs are left out, except the last one that is allowed."""
     repeated = [index for index, outcome in enumerate(outcomes) if outcome.is_void][: VOID_RUNS_MAX - 1]
     valid = [outcome for index, outcome in enumerate(outcomes) if index not in repeated]
     return list(dropwhile(lambda outcome: not outcome.evidence.failures, valid))

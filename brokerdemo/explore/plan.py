@@ -3,6 +3,8 @@
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import NamedTuple
 
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.kafka.request_faults import INPUT, Action, Point
@@ -15,6 +17,30 @@ _MAY_STAY_EMPTY = re.compile(
     "(?i:dl[qt]|dead|error|fail|invalid|park|poison|quarantin|reject|retry)|changelog|repartition"
 )
 """The usual names of dead-letter and internal topics. They count only for a topic that the program never uses."""
+
+
+class Kind(StrEnum):
+    """The kinds of program. `finishing.py` has the rule by which each of them finishes."""
+
+    SERVICE = "a service that reads a topic"
+    FED_SERVICE = "a service that is fed by a command"
+    SOURCE = "a source"
+    """It is given no input, and keeps running when it has done its work."""
+    BATCH_JOB = "a batch job"
+    """It exits when it has done its work, so it gets all input before it starts."""
+
+
+class Linger(NamedTuple):
+    """How long a program must be idle before its run ends, even if it has finished by the rule of its kind."""
+
+    always_ns: int = 0
+    for_output_ns: int = 0
+    """The time that applies while records of the clean runs are missing."""
+
+
+def with_margin(usual_ns: int) -> int:
+    """Return how long to wait for something that took `usual_ns` in the clean runs."""
+    return usual_ns * 3 // 2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,14 +72,17 @@ class Plan:
     def expected_outputs(self) -> set[str]:
         """The declared topics of which a clean run must write to at least one.
 
-        No request shows whether an unused topic is for errors, or is the output of a program that rejects its input.
-        Released commands pass with an unused dead-letter topic beside an undeclared output, so here the name decides.
+        A topic such as `orders-dlq` may rightly stay empty, while an empty `invoices` means that the program has not
+        done its work. No request tells these two apart, so the name decides.
         """
         return {topic for topic in self.topics if not _MAY_STAY_EMPTY.search(topic)}
 
     @property
     def half(self) -> int:
-        """The size of the first instalment: about half of the input, but so that some key occurs on both sides."""
+        """The size of the first instalment: about half of the input.
+
+        If possible, some key occurs both before and after the split, so that state that is lost at the fault shows.
+        """
         keys, middle = [record.key for record in self.inputs], len(self.inputs) // 2
         sizes = sorted(range(1, len(keys)), key=lambda size: abs(size - middle))[:SPLITS_TRIED]
         for size in sizes:
@@ -77,12 +106,10 @@ class Plan:
 class Baseline:
     """How the program behaves without a fault. The defaults hold until a clean run shows otherwise."""
 
+    kind: Kind | None = None
+    """None before the first clean run, and for a service that gets its work from ZooKeeper."""
     starts_at_end: bool = False
     """True if the program skips existing input, so that it is fed only while it is fetching."""
-    is_finite: bool = False
-    """True if the program exits when it has done its work, so that it gets all input before it starts."""
-    is_source: bool = False
-    """True if the program is given no input, and falls idle when it has done its work."""
     feed_needs_program: bool = False
     """True if the feed command does not succeed before the program has started."""
     input_topics: frozenset[str] = frozenset()
@@ -93,6 +120,10 @@ class Baseline:
     """The instances that exit when they have done their work."""
     runs_alone: str = ""
     """Why there can be no second instance of the program, if there is a reason."""
+    can_check_fail: bool = True
+    """False if the check has passed without the program, so that it is no evidence."""
+    writes_after_commit: bool = False
+    """True if the program still sends requests to its destination after it has committed its input."""
     commits: bool = True
     commits_each_instalment: bool = True
     commits_everything: bool = True
@@ -105,11 +136,11 @@ class Baseline:
 
 
 def probe_index(plan: Plan, baseline: Baseline) -> int:
-    """Return the index of the record that is fed alone to number the requests to a destination, or 0 if there is none.
+    """Return the index of the probe record (see `destination.py`), or 0 if the run has none.
 
-    At least one record comes before it, and one after it.
+    At least one record comes before the probe, and one after it.
     """
-    if not plan.has_destination or baseline.is_finite:
+    if not plan.has_destination or baseline.kind is Kind.BATCH_JOB:
         return 0
     return max(0, min(plan.half, len(plan.inputs) - 2))
 
@@ -123,7 +154,7 @@ def instalments(plan: Plan, baseline: Baseline, sample: int | None, probe: int =
     """
     records = len(plan.inputs)
     splits = [plan.half, records - 1, records, 1]
-    if baseline.is_finite:
+    if baseline.kind is Kind.BATCH_JOB:
         sizes = {records}
     elif probe and sample is None:
         sizes = {probe, probe + 1, records - 1, records}

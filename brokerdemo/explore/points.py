@@ -7,7 +7,7 @@ from functools import cache
 from typing import Final
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.explore.destination import DESTINATION, REFUSED, DestinationPoint
+from brokerdemo.explore.destination import DESTINATION, REFUSED, DestinationPoint, Request
 from brokerdemo.judge.expectations import Comparison
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.kafka.api.produce import ACKS_ALL
@@ -42,21 +42,25 @@ MID_BATCH_MS: Final = 50
 """How soon after a fetch to kill a program, so that it is still processing the records: one poll of ours."""
 KILL_CLIENT_AFTER_MS_MAX: Final = 10_000
 """The longest hold of a write. It covers two automatic commits, and stays below the request timeouts of clients."""
+EARLY_COMMITS_MAX: Final = 4
+"""How many writes of a clean run to one topic get a crash of their own because their input was committed first."""
 DESTINATION_REQUESTS_MAX: Final = 12
 """How many requests to a destination get points. A new connection with TLS, a login and a transaction take nine."""
 
 
-def destination_points(requests: Sequence[int], pause_ns: int) -> list[Point]:
+def destination_points(requests: Sequence[Request], pause_ns: int) -> list[Point]:
     """Return the points at a destination.
 
     Args:
-        requests: The numbers of the requests with which a clean run wrote one record. Any of them may be the one that
-            makes the write take effect.
+        requests: The requests with which a clean run wrote one record. Any of them may make the write take effect.
         pause_ns: The longest time for which the program made no progress, such as its commit interval.
     """
-    numbers, hold_ms = requests[:DESTINATION_REQUESTS_MAX] or [1], _ms_until_idle(pause_ns)
+    requests, hold_ms = requests[:DESTINATION_REQUESTS_MAX], _ms_until_idle(pause_ns)
+    numbers = [request.number for request in requests] or [1]
     points: list[Point] = [DestinationPoint(DESTINATION, Action.KILL_CLIENT, nth=nth, ms=hold_ms) for nth in numbers]
-    points += [DestinationPoint(DESTINATION, Action.DROP, after=True, nth=nth) for nth in numbers]
+    points += [
+        DestinationPoint(DESTINATION, Action.DROP, after=True, nth=one.number) for one in requests if one.replied_ns
+    ]
     points.append(DestinationPoint(DESTINATION, Action.ERROR, error=REFUSED, ms=OUTAGE_MS))
     if hold_ms < LONG_HOLD_MS:
         points.append(DestinationPoint(DESTINATION, Action.KILL_CLIENT, ms=LONG_HOLD_MS))
@@ -76,7 +80,6 @@ def points_of(
     is_service: bool = False,
     may_run_twice: bool = False,
     pause_ns: int = 0,
-    comparisons: Sequence[Comparison] = (),
 ) -> list[Point]:
     """Return a point for each fault and each request type of a clean run, except combinations impossible in Kafka.
 
@@ -88,11 +91,30 @@ def points_of(
         is_service: Include SIGTERM, and the faults that wait for a heartbeat or an idle connection.
         may_run_twice: Include the faults with a second instance.
         pause_ns: The longest time for which the program made no progress.
-        comparisons: The comparisons of its commits with its outputs.
     """
     points = _Points(history, until_ns, by_topic, is_service, may_run_twice and is_service, pause_ns)
-    every = dict.fromkeys([*points.at_latest_output(comparisons), *points.all()])
+    every = dict.fromkeys(points.all())
     return [point for point in every if points.is_possible(point)]
+
+
+def early_commit_points(history: ProgramHistory, comparisons: Sequence[Comparison]) -> list[Point]:
+    """Return a crash at the writes of a clean run that were acknowledged only after their input had been committed.
+
+    If that is true of every write to a topic, one crash is enough: at the write that came longest after its commit.
+    Otherwise only a branch of the program commits early, and each of its writes gets a crash, the latest first.
+    """
+    points, has_several_topics = [], len({topic for topic, _ in history.writes.partitions}) > 1
+    for comparison in comparisons:
+        topic, delays_ns = comparison.expectation.outputs, {}
+        writes = [one for one in history.sent("Produce") if any(batch.topic == topic for batch in one.batches)]
+        for violation in comparison.at_risk:
+            if violation.output and (batch := violation.output.batch):
+                nth = sum(write.t_ns <= batch.sent_ns[0] for write in writes)
+                delays_ns[nth] = batch.sent_ns[0] - violation.committed_ns
+        latest_first = sorted(delays_ns, key=delays_ns.__getitem__, reverse=True)
+        crash = Point("Produce", Action.KILL_CLIENT, topic=topic if has_several_topics else "")
+        points += [replace(crash, nth=nth) for nth in latest_first[: EARLY_COMMITS_MAX if comparison.safe else 1]]
+    return points
 
 
 @dataclass
@@ -122,19 +144,6 @@ class _Points:
             is_member = point.request != "TxnOffsetCommit" or any(one.member for one in requests)
             is_allowed = point.error not in REBALANCE_ERRORS or (is_member and bool(self._sent("JoinGroup")))
         return is_allowed and any(not unmet_condition(point, one) for one in facts)
-
-    def at_latest_output(self, comparisons: Sequence[Comparison]) -> Iterator[Point]:
-        """Yield a crash at the write that came longest after the commit of its input, as from a slow worker thread."""
-        delays_ns = {}
-        for comparison in comparisons:
-            for violation in comparison.at_risk:
-                if violation.output and violation.output.batch:
-                    delays_ns[violation.output.batch] = violation.output.batch.sent_ns[0] - violation.committed_ns
-        if max(delays_ns.values(), default=0) > MID_BATCH_MS * NS_PER_MS:
-            batch = max(delays_ns, key=delays_ns.__getitem__)
-            topic = batch.partition[0] if batch.partition[0] in self._topics else ""
-            nth = sum(one.t_ns <= batch.sent_ns[0] for one in self._sent_to("Produce", topic))
-            yield Point("Produce", Action.KILL_CLIENT, nth=nth, topic=topic)
 
     def all(self) -> Iterator[Point]:
         yield from self._productive()
@@ -217,7 +226,7 @@ class _Points:
             yield Point("Fetch", action, nth=sum(one.arrived_ns < delivered_ns for one in fetches) + 1, ms=ms)
 
     def _early(self, requests: list[LogEntry]) -> list[LogEntry]:
-        """Return the requests that more input, or else at least one more such request, followed."""
+        """Return the requests before the last instalment of input or, if there is only one, all but the last."""
         return requests[:-1] if self._until_ns is None else [one for one in requests if one.arrived_ns < self._until_ns]
 
     def _at(
@@ -225,8 +234,8 @@ class _Points:
     ) -> Iterator[Point]:
         """Yield the point for a request type, or one point per topic if the program writes to several topics.
 
-        The fault targets the second request if that has a successor, so that it has a predecessor too. For Fetch it
-        always targets the first, which may return the entire input.
+        If possible the fault hits the second request, so that the program has work both before and after it. For Fetch
+        it always hits the first, which may return the entire input.
         """
         topics = self._topics if request == "Produce" else [""]
         for topic in topics:

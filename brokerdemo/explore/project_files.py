@@ -26,6 +26,9 @@ _BEFORE_CODE = re.compile(
     re.VERBOSE,
 )
 """Matches the text before a path that is only executed, so that it needs no copy."""
+_NOT_FOUND = re.compile(
+    r"no such file|not ?found|ENOENT|no module named|(not|n't) (find|open|import|load|exist)", re.IGNORECASE
+)
 _BEFORE_OUTPUT = re.compile(r">[|&]?\s*\Z")
 
 
@@ -65,6 +68,17 @@ def _with_paths(command: str, origin: Path, locate: Callable[[str, str], str]) -
 
 def _exists(path: str, origin: Path) -> bool:
     return bool(path) and not os.path.isabs(path) and os.path.exists(origin / path.removesuffix("*"))
+
+
+def missed_file(output: str, origin: Path, working_directory: Path) -> str:
+    """Return a file or a Python module that a command's output reports as missing although it is in `origin`, or ""."""
+    for line in filter(_NOT_FOUND.search, output.splitlines()):
+        for word in reversed(re.findall(r"[\w./-]*\w", line.replace(f"{working_directory}/", ""))):
+            is_name = re.search("[./]", word) or re.search(f"{word}['\":]", line)  # not a word of the message itself
+            for name in (word, f"{word}.py") if is_name else ():
+                if _exists(name, origin) and not _exists(name, working_directory):
+                    return name
+    return ""
 
 
 def environment_for(command: str, origin: Path) -> dict[str, str]:

@@ -8,10 +8,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from brokerdemo.durations import NS_PER_S, format_ms
+from brokerdemo.explore.clean_runs import CHECK_CANNOT_FAIL
 from brokerdemo.explore.description import Description
 from brokerdemo.explore.exploration import Exploration
 from brokerdemo.explore.failure_details import RECORDS_NAMED
 from brokerdemo.explore.outcomes import WARNINGS, Outcome, Status
+from brokerdemo.explore.plan import Kind
+from brokerdemo.explore.points import OUTAGE_MS
 from brokerdemo.judge.verdict import Verdict
 from brokerdemo.kafka.request_faults import INPUT
 from brokerdemo.observe import sequence_diagram
@@ -90,13 +94,20 @@ def conclusion(exploration: Exploration, paint: Paint = _plain) -> list[str]:
         lines.append(f"clean run  {counts}")
     compared = [f"{topic}: {method or 'not judged'}" for topic, method in exploration.clean.methods.items()]
     compared += _tree_comparison(exploration)
-    if exploration.subject.check and exploration.clean.can_check_fail:
+    if exploration.subject.check and exploration.clean.baseline.can_check_fail:
         compared.append("the effects that --check verifies")
     lines += [f"compared   {visible_line(text)}" for text in compared]
+    if (linger := exploration.clean.linger).for_output_ns:
+        lines.append(f"waited     up to {linger.for_output_ns / NS_PER_S:.0f} s for missing records, as some came late")
+    if linger.always_ns:
+        lines.append(f"waited     {linger.always_ns / NS_PER_S:.0f} s before the check, as it failed after less")
+    if not exploration.clean.baseline.can_check_fail:
+        lines.append(f"warning    {CHECK_CANNOT_FAIL}")
     lines.append(f"not tried  {', '.join(_not_tried(exploration))}")
     label = "FAILED" if exploration.failures else exploration.verdict.value
     verdict = f"verdict    {paint(label, _ROLES.get(label, 'warn'))}"
     warnings = sum(one.status in WARNINGS for one in exploration.outcomes)
+    warnings += not exploration.clean.baseline.can_check_fail
     if doubt := _doubt(exploration):
         verdict += f": {doubt}"
     elif exploration.verdict is Verdict.PASSED and warnings:
@@ -116,7 +127,11 @@ def _not_tried(exploration: Exploration) -> list[str]:
     items += [f"{point} (not reached)" for point in exploration.with_status(Status.NOT_REACHED)]
     items += [f"{topic} (no clean run wrote to it)" for topic in clean.unused_topics]
     items += _options_not_applied(exploration)
-    if clean.relies_on_check and not plan.has_destination:
+    if not clean.baseline.can_check_fail:
+        items.append("effects outside Kafka (the check showed nothing)")
+    if plan.has_destination:
+        items += ["error replies of the destination", f"outages of the destination beyond {format_ms(OUTAGE_MS)}"]
+    elif clean.relies_on_check:
         items.append("a slow or failing destination (--destination)")
     if _tree_comparison(exploration):
         items.append("effects outside ZooKeeper and Kafka (--check)")
@@ -135,7 +150,7 @@ def _options_not_applied(exploration: Exploration) -> Iterator[str]:
             yield f"--once for {', '.join(uncounted)} (its duplicates cannot be recognised)"
         if not clean.outputs:
             yield "--once (there is no output topic)"
-        elif not plan.inputs and not clean.baseline.is_source:
+        elif not plan.inputs and clean.baseline.kind is not Kind.SOURCE:
             yield "--once after a restart (a program without input starts from scratch)"
     elif clean.uses_kafka:
         yield "duplicates (--once)"

@@ -12,8 +12,9 @@ from typing import NamedTuple
 
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore.destination import DestinationObservations
-from brokerdemo.explore.kafka_observations import STARTUP_NS, KafkaObservations
-from brokerdemo.explore.plan import FIRST, Baseline, Plan
+from brokerdemo.explore.finishing import seems_finished
+from brokerdemo.explore.kafka_observations import LINGER_PERIODS, STARTUP_NS, KafkaObservations
+from brokerdemo.explore.plan import FIRST, Baseline, Kind, Plan
 from brokerdemo.explore.process_faults import ProcessFault
 from brokerdemo.explore.run_states import TRANSITIONS, Event, State, Step
 from brokerdemo.explore.zookeeper.observations import ZooKeeperObservations
@@ -90,6 +91,8 @@ class Run:
     """The lines of the program's output that best explain its last crash, or else its state at the end of the run."""
     notes: list[tuple[int, str]] = field(default_factory=list)
     """Our own actions, and the exits of the program, each with its time in ns."""
+    missed_file: str = ""
+    """A file of the project that the program or the check has reported as missing in its working directory."""
     outside_files: list[str] = field(default_factory=list)
     """The files outside its working directory that the program had open for writing in a clean run."""
     seconds: float = 0
@@ -136,10 +139,11 @@ class Run:
     def _apply(self, event: Event, now_ns: int) -> None:
         self.state, self._entered_ns = TRANSITIONS[self.state][event], now_ns
         if self.state in (State.FINISHED, State.EXITED):
-            self._observed = self.kafka.finished(now_ns)
+            writes_after_commit = 0 < self.kafka.history.reads.committed_ns < self.destination.last_request_ns
+            self._observed = replace(self.kafka.finished(now_ns), writes_after_commit=writes_after_commit)
 
     def _share_progress(self, now_ns: int) -> None:
-        """Keep each protocol from counting as idle time what the program spends on the other."""
+        """Keep the time that the program spends on ZooKeeper, on Kafka or on its destination from counting as idle."""
         kafka, zookeeper = self.kafka, self.zookeeper
         if zookeeper.is_used:
             is_held_up = self.state in (State.AWAITING_TAKEOVER, State.RECOVERING) or zookeeper.is_injecting
@@ -148,6 +152,10 @@ class Run:
             if kafka.history.advanced_ns > zookeeper.progress_ns.get("record", 0):
                 zookeeper.progressed("record", kafka.history.advanced_ns)
         kafka.note_progress()
+        was_awaiting = kafka.awaits_destination
+        kafka.awaits_destination = self.destination.struck is not None and not self.destination.recovered_ns
+        if was_awaiting and not kafka.awaits_destination:
+            kafka.disturbed(now_ns)
 
     def _decide(self, now_ns: int) -> Event | Step:
         if self.state not in TRANSITIONS:
@@ -157,7 +165,8 @@ class Run:
         if self.to_start:
             return Step.START
         running_ns = now_ns - self.instances[FIRST].starts_ns[0]
-        if running_ns > 2 * STARTUP_NS + PAUSES_MAX * self.kafka.pause_ns_max:
+        limit_ns = 2 * STARTUP_NS + PAUSES_MAX * self.kafka.pause_ns_max + LINGER_PERIODS * max(self.kafka.linger)
+        if running_ns > limit_ns:
             return self._time_out("it kept working, and had not finished", running_ns)
         if self.state is State.BEFORE_FAULT and self._has_struck:
             return Event.FAULT_TRIGGERED
@@ -196,17 +205,16 @@ class Run:
         kafka, zookeeper = self.kafka, self.zookeeper
         if self.point is None and kafka.skips_input:
             return Event.WORK_DONE  # the run is repeated, with the input fed later
-        is_kafka_done = kafka.has_finished(now_ns) or (zookeeper.is_used and not self.plan.inputs)
-        if self.point and self.state is State.BEFORE_FAULT and self.baseline.is_finite and not zookeeper.is_used:
-            is_kafka_done = False  # a batch job may still send the request before it exits
-        if is_kafka_done and self._may_still_write_to_destination(now_ns):
-            return Step.WAIT
-        if not is_kafka_done:
+        awaits_fault = self.point is not None and self.state is State.BEFORE_FAULT and not zookeeper.is_used
+        has_kafka_work = bool(self.plan.inputs) or not zookeeper.is_used
+        if has_kafka_work and not kafka.seemed_finished_ns and seems_finished(kafka, now_ns, awaits_fault=awaits_fault):
+            kafka.begin_lingering()
+        if has_kafka_work and not (kafka.seemed_finished_ns and kafka.has_lingered(now_ns)):
             zookeeper.disturbed(now_ns)
             if kafka.is_blocked_by_transactions(now_ns):
                 return Step.ABORT
             step = self._feed_or_wait(now_ns)
-            if step is Step.WAIT and kafka.is_overdue(now_ns):
+            if step is Step.WAIT and not kafka.seemed_finished_ns and kafka.is_overdue(now_ns):
                 return self._time_out("it kept running, and had made no more progress", kafka.idle_ns(now_ns))
             return step
         if not zookeeper.is_used:
@@ -216,17 +224,21 @@ class Run:
             return Step.INSPECT
         return Step.WAIT
 
-    def _may_still_write_to_destination(self, now_ns: int) -> bool:
-        """Return whether a program that seems idle may be backing off after a fault of its destination."""
-        destination = self.destination
-        if not destination.struck or self.kafka.is_all_committed:
-            return False
-        if destination.recovered_ns:
-            return now_ns < destination.recovered_ns + RETRY_NS + self.kafka.settling_ns
-        return now_ns < destination.ended_ns + self.kafka.pause_ns_max
-
     def _feed_or_wait(self, now_ns: int) -> Step:
-        return Step.FEED if self.kafka.wants_input(now_ns, is_triggered=self.is_triggered) else Step.WAIT
+        wants_input = self.kafka.wants_input(now_ns, is_triggered=self.is_triggered)
+        return Step.FEED if wants_input and not self._is_too_early_for_probe(now_ns) else Step.WAIT
+
+    def _is_too_early_for_probe(self, now_ns: int) -> bool:
+        """Return whether the probe is the next input, while the program is still writing the committed input before it.
+
+        The requests of that write would be counted as those of the probe. A program that polls its destination is never
+        silent, so the wait has a limit.
+        """
+        destination, committed_ns = self.destination, self.kafka.history.reads.committed_ns
+        if not self.baseline.writes_after_commit or not 0 < destination.probe == self.kafka.records_fed:
+            return False
+        is_silent = committed_ns < destination.last_request_ns < now_ns - RETRY_NS // 2
+        return not is_silent and self.kafka.idle_ns(now_ns) < self.kafka.retry_wait_ns
 
     def _time_out(self, what: str, waited_ns: int) -> Event:
         self.timeout = Timeout(what, waited_ns)
@@ -273,15 +285,16 @@ class Run:
 
     @property
     def _is_about_to_kill_one_of_several(self) -> bool:
-        """True while the request that leads to a kill is held. It may be another instance's, so instance 1 may finish.
+        """True while one of several instances has a request held, after which instance 1 is to be killed.
 
-        Its exit then counts as the kill, which could have come an instant earlier with the same effect.
+        If the request is that of another instance, instance 1 can finish and exit before we kill it. That exit counts
+        as the kill, because a kill an instant earlier would have had the same effect.
         """
         is_kill = self.point is not None and self.point.action is Action.KILL_CLIENT
         return is_kill and self.plan.instances > 1 and self.state is State.IN_FAULT and not self.zookeeper.point
 
     def _may_finish(self, name: str) -> bool:
-        if self.point is None or self.baseline.is_finite or name in self.baseline.exiting:
+        if self.point is None or self.baseline.kind is Kind.BATCH_JOB or name in self.baseline.exiting:
             return True
         return self.kafka.is_all_committed and not self.zookeeper.is_used
 
@@ -385,8 +398,11 @@ class Run:
 
     @property
     def may_be_batch_job(self) -> bool:
-        """True if a presumed service has exited with 0, which a batch job does if a fault makes it wait for input."""
-        is_service = bool(self.plan.inputs) and not self.baseline.is_finite
+        """True if a program that we took for a service has exited with 0 during a fault.
+
+        It may be a batch job that exits after some seconds without input, a pause that the clean runs never had.
+        """
+        is_service = bool(self.plan.inputs) and self.baseline.kind is not Kind.BATCH_JOB
         return is_service and any(crash.code == 0 for crash in self.crashes)
 
     @property
@@ -407,7 +423,7 @@ class Run:
 
     @property
     def wrong_znodes(self) -> list[str]:
-        """The misuses of ephemeral znodes and, unless a check or another failure decides, the tree's differences."""
+        """What is wrong in ZooKeeper: misused ephemeral znodes and, if there is no check, differences in the tree."""
         if self.is_stuck or self.gave_up:
             return []
         if self.plan.has_check:
@@ -418,12 +434,12 @@ class Run:
     def learned(self, known: Baseline) -> Baseline:
         """Return the known baseline, updated with what this clean run has shown."""
         observed = self._observed
-        is_source = self.state is State.FINISHED and not self.plan.inputs and not self.zookeeper.is_used
+        kind = self.kafka.kind_by_input if self.plan.inputs or not self.zookeeper.is_used else None
         return replace(
             known,
             starts_at_end=known.starts_at_end or self.kafka.skips_input,
-            is_finite=known.is_finite or self.state is State.EXITED,
-            is_source=known.is_source or is_source,
+            kind=Kind.BATCH_JOB if known.kind is Kind.BATCH_JOB or self.state is State.EXITED else kind,
+            writes_after_commit=known.writes_after_commit or observed.writes_after_commit,
             feed_needs_program=known.feed_needs_program or observed.feed_needs_program,
             input_topics=known.input_topics | observed.input_topics,
             followed_topics=known.followed_topics | observed.followed_topics,

@@ -63,6 +63,11 @@ class Evidence:
         return next((rule.verdict for rule in RULES if rule.applies(self)), Verdict.PASSED)
 
     @property
+    def shows_loss(self) -> bool:
+        """True if records are lost or the check has failed, which is how a loss outside Kafka shows."""
+        return bool(self.lost) or self.check_failed
+
+    @property
     def failures(self) -> list[str]:
         """The symptoms of a failed run, most serious first."""
         return [rule.symptom for rule in RULES if rule.verdict is Verdict.FAILED and rule.applies(self)]

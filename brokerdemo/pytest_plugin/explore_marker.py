@@ -50,9 +50,9 @@ class _Options:
     first: bool = False
     """Stop at the first failure."""
     strict: bool = False
-    """Also fail on known client library bugs, and on failures that do not recur in a second run."""
+    """Also fail on known client library bugs, and count a failure without reproducing it."""
     setup: str = ""
-    """A command that runs before the fixtures of each run, with that run's `$BROKERDEMO_RUN`."""
+    """A command that runs in the current directory before the fixtures of each run, with its `$BROKERDEMO_RUN`."""
     destination: str = ""
     """The `HOST:PORT` of a server that also gets faults. A service reaches it at `$BROKERDEMO_DESTINATION`."""
 
@@ -136,9 +136,11 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
     return True
 
 
-@pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Give this run its variables, its setup and its destination, before any fixture of the test."""
+    """Give this run its variables, its setup and its destination.
+
+    Pytest calls this hook after it has evaluated the skip markers, and before it sets up the test's fixtures.
+    """
     if (run := item.stash.get(_RUN, None)) is not None:
         from brokerdemo.pytest_plugin.explored_environment import explored_environment
 
@@ -208,8 +210,9 @@ def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestR
         call.outcome, call.longrepr = "failed", mistake or f"nothing to explore: {whose} sent a request in this test"
     elif points:
         results = Results[_Run](
-            points=points, are_chosen=is_chosen, accept=_texts(options.accept), strict=options.strict
-        )
+            points=points, are_chosen=is_chosen, accept=_texts(options.accept), strict=options.strict,
+            needs_destination=bool(options.destination) and not is_chosen,
+        )  # fmt: skip
         try:
             _try_points(item, results, options, call)
         except KeyboardInterrupt:

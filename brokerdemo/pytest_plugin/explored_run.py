@@ -9,9 +9,9 @@ from dataclasses import replace
 
 from brokerdemo.client import real_time as time
 from brokerdemo.cluster import state_dir
-from brokerdemo.durations import NS_PER_MS
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.explore.destination import DESTINATION
-from brokerdemo.explore.open_transactions import has_had_its_chance, left_open
+from brokerdemo.explore.open_transactions import is_time_to_abort, left_open
 from brokerdemo.explore.points import destination_points, points_of
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.program import STOPPED
@@ -21,12 +21,13 @@ from brokerdemo.harness.service import Service, forget_dead_clients
 from brokerdemo.harness.synchronous_cluster import Brokers
 from brokerdemo.harness.waiting import run_in_real_time
 from brokerdemo.judge.history import ProgramHistory
-from brokerdemo.judge.records import RETRY_NS
 from brokerdemo.kafka.request_faults import HOLDS, INPUT, Action, Point, Rule
 from brokerdemo.kafka.request_log_entry import LogEntry
 from brokerdemo.pytest_plugin.explored_environment import ProxiedDestination
 
 POLL_S = 0.02
+WITHIN_NS = 15 * NS_PER_S
+"""The default of `brokerdemo explore --within`, for which the marker has no argument."""
 _ENDS_SERVICE = (Action.KILL_CLIENT, Action.STOP_CLIENT)
 
 
@@ -124,7 +125,8 @@ def explored_run(
         for service in services:
             service.start()
         while (open_ids := left_open(history, killed_ns)) and not has_ended.wait(POLL_S):
-            if has_had_its_chance(history, killed_ns, time.monotonic_ns() - RETRY_NS):
+            now_ns = time.monotonic_ns()
+            if is_time_to_abort(history, killed_ns, now_ns, now_ns - max(killed_ns, history.advanced_ns), WITHIN_NS):
                 break
             record_requests()
         forget_dead_clients_of(lambda entry: entry.transactional_id in open_ids and not entry.member)

@@ -8,8 +8,7 @@ resume after the fault, but does not keep the run going.
 from dataclasses import dataclass, field, replace
 
 from brokerdemo.durations import NS_PER_S
-from brokerdemo.explore.kafka_observations import with_margin
-from brokerdemo.explore.plan import FIRST, Plan
+from brokerdemo.explore.plan import FIRST, Plan, with_margin
 from brokerdemo.explore.zookeeper.ownership import Ownership, UsualOwnership
 from brokerdemo.explore.zookeeper.tree import Differences, TreeReference, Znode, parent_pattern, pattern
 from brokerdemo.harness.zookeeper_history import Call, History

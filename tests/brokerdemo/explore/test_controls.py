@@ -31,7 +31,7 @@ class SimulatedPool:
         service.join()
         self._work(service)
         service.compare()
-        self.lingered.append(round(run.kafka.linger_ns / NS_PER_S))
+        self.lingered.append(round(run.kafka.linger.always_ns / NS_PER_S))
 
     async def check_without_program(self, runner, run):
         self.controls += 1
@@ -86,13 +86,35 @@ def sink(service):
     service.work(skip=range(12))
 
 
-@pytest.mark.parametrize(
-    ("work", "control_fails", "controls", "doubt"),
-    [(sink, False, 1, CHECK_CANNOT_FAIL), (sink, True, 1, ""), (Service.work, False, 0, "")],
-)
-async def test_a_check_that_is_the_only_evidence_must_fail_without_the_program(work, control_fails, controls, doubt):
+@pytest.mark.parametrize("control_fails", [False, True])
+@pytest.mark.parametrize("work", [sink, Service.work])
+async def test_a_check_is_evidence_only_if_it_fails_without_the_program(work, control_fails):
     exploration, pool = await calibrated(work, control_fails=control_fails, has_check=True)
-    assert (pool.controls, exploration.clean.doubt) == (controls, doubt)
+    conclusion = "\n".join(report.conclusion(exploration))
+    assert (pool.controls, exploration.clean.doubt) == (1, CHECK_CANNOT_FAIL * (work is sink and not control_fails))
+    assert ("--check verifies" in conclusion, "showed nothing" in conclusion) == (control_fails, not control_fails)
+
+
+def stores_after(seconds):
+    def work(service):
+        sink(service)
+        service.run.check_failure = "no rows" * (service.waited_s < seconds)
+
+    return work
+
+
+async def test_a_clean_run_whose_check_fails_is_repeated_with_a_long_wait():
+    exploration, pool = await calibrated(stores_after(3), has_check=True)
+    assert pool.lingered == [0, 15, 0, 6, 6]
+    assert "waited     6 s before the check, as it failed after less" in report.conclusion(exploration)
+    with pytest.raises(ClusterError, match="idle for 15 s, and --within allows more"):
+        await calibrated(stores_after(99), has_check=True)
+
+
+async def test_a_check_that_fails_in_one_clean_run_by_chance_is_not_excused():
+    delays_s = iter([99])
+    with pytest.raises(ClusterError, match="the check failed without any fault"):
+        await calibrated(lambda service: stores_after(next(delays_s, 0))(service), has_check=True)
 
 
 @pytest.mark.parametrize(("work", "is_listed"), [(sink, True), (Service.work, False)])

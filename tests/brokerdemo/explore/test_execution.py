@@ -13,7 +13,7 @@ from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.evidence import evidence_of
 from brokerdemo.explore.execution import Execution, Subject
-from brokerdemo.explore.plan import FIRST, Baseline, Plan
+from brokerdemo.explore.plan import FIRST, Baseline, Kind, Plan
 from brokerdemo.explore.run_states import State
 from brokerdemo.explore.zookeeper import interference
 from brokerdemo.explore.zookeeper.observations import ZooKeeperBaseline
@@ -104,7 +104,7 @@ def zookeeper_program(tmp_path, monkeypatch):
     monkeypatch.delenv("ZOOKEEPER_CONNECT", raising=False)
     monkeypatch.setattr(interference, "TAKEOVER_NS", 0)
     (tmp_path / "program.py").write_text(PROGRAM)
-    clean = CleanRuns(Plan(within_ns=60 * NS_PER_S, has_check=True), baseline=Baseline(is_finite=True))
+    clean = CleanRuns(Plan(within_ns=60 * NS_PER_S, has_check=True), baseline=Baseline(kind=Kind.BATCH_JOB))
     clean.zookeeper.baseline = ZooKeeperBaseline(is_known=True, exits=1)
     return clean, f"{sys.executable} {tmp_path / 'program.py'}"
 

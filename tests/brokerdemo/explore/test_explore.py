@@ -16,7 +16,7 @@ BILLING = (Path(__file__).parents[3] / "examples/explore/billing.py").read_text(
 FIXED = BILLING.replace("commit()\n        producer.flush()", "producer.flush()\n        commit()")
 COMMAND = [
     sys.executable, "-m", "brokerdemo", "explore", f"{sys.executable} billing.py {{bootstrap}}",
-    "--topic", "orders:2", "--topic", "invoices:2", "--feed", "12", "--jobs", "1", "--within", "60s",
+    "--topic", "orders:2", "--topic", "invoices:2", "--feed", "12", "--jobs", "1", "--within", "10s",
     "--junit", "new/junit.xml",
 ]  # fmt: skip
 # The long delay lets the commit overtake the held request on a busy machine, too.
@@ -33,8 +33,9 @@ def _project(tmp_path, monkeypatch):
 
 def test_the_bug_of_the_manual_is_found_and_drawn(monkeypatch):
     monkeypatch.setenv("COLUMNS", "100")  # at 80, the fault's line wraps if the diagram has all three brokers
-    Path("billing.py").write_text(f"print('billing ' + 'has started', flush=True)\n{BILLING}")
-    options = ["--at", POINT, "--json"]
+    Path("billing.py").write_text(f"print(open('greeting').read(), flush=True)\n{BILLING}")
+    Path("greeting.txt").write_text("billing has started")
+    options = ["--at", POINT, "--setup", "mv greeting.txt greeting", "--json"]
     done = subprocess.run([*COMMAND, *options], capture_output=True, text=True, check=False)
     result = json.loads(done.stdout)
     (point,) = result["points"]
@@ -50,6 +51,7 @@ def test_the_bug_of_the_manual_is_found_and_drawn(monkeypatch):
         "1000",
     )
     assert "explore empties the group" in done.stderr
+    assert f"the program runs as: {sys.executable} {Path.cwd()}/billing.py" in done.stderr
 
 
 def test_the_fix_of_the_manual_survives_and_ctrl_c_saves_the_result_and_leaves_nothing_running():
@@ -104,6 +106,31 @@ def test_an_explored_test_fails_once_and_names_the_point(tmp_path, context):
     (page,) = tmp_path.glob("brokers-report/*drop*/report.html")
     assert "data:image/svg+xml" in page.read_text()
     assert "assert [1] == [0]" in page.read_text()
+
+
+SKIPS_AND_CRASHES = """
+import pytest
+
+pytestmark = pytest.mark.brokers(n=1, session_timeout="8s", topics={})
+
+@pytest.mark.skipif(True, reason="no database")
+@pytest.mark.explore(setup="touch witness")
+def test_skipped(brokers):
+    pass
+
+def test_services(brokers):
+    brokers.service("sleep 600").kill()
+    crashing = brokers.service("echo no $((1 + 1))nd order; exit 3")
+    brokers.until(lambda: crashing.exit_code)
+"""
+
+
+def test_a_skipped_test_has_no_setup_and_a_crashed_service_is_a_warning_even_if_warnings_are_errors(tmp_path):
+    Path("pytest.ini").write_text("[pytest]\nfilterwarnings = error::pytest.PytestWarning")
+    Path("test_shop.py").write_text(SKIPS_AND_CRASHES)
+    code, out = run(tmp_path, *PLAIN)
+    assert (code, "1 passed, 1 skipped, 1 warning" in out, Path("witness").exists()) == (0, True, False), out
+    assert ("had ended with exit code 3" in out, "| no 2nd order" in out) == (True, True)
 
 
 PROCESS_POINTS = [

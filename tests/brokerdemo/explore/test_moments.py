@@ -2,10 +2,10 @@
 
 import pytest
 
-from brokerdemo.explore.points import points_of
+from brokerdemo.explore.points import early_commit_points
 from brokerdemo.explore.run_states import Step
 from brokerdemo.judge.known_bugs import hangs_by_chance
-from tests.brokerdemo.explore.test_run import Service, faulty, healthy
+from tests.brokerdemo.explore.test_run import Service, clean_runs, faulty, healthy
 from tests.brokerdemo.judge.clients import Clients
 
 
@@ -28,10 +28,8 @@ def test_a_sink_with_its_own_offsets_is_not_awaited_to_commit_and_its_points_pre
     assert service.run.kafka.first_part_done_ns == done_ns + 1
 
 
-@pytest.mark.parametrize(
-    ("late_ms", "first"), [(300, "Produce#4:before:kill_client"), (10, "Produce#2:before:kill_client")]
-)
-def test_the_first_point_is_the_write_that_came_longest_after_its_commit(late_ms, first):
+@pytest.mark.parametrize("late_ms", [300, 1])
+def test_the_first_point_is_the_write_that_came_longest_after_its_commit(late_ms):
     service = Service(healthy(), sample=0)
     service.join()
     service.bill(0, skip=(1, 2, 3), commits=False)
@@ -41,7 +39,23 @@ def test_the_first_point_is_the_write_that_came_longest_after_its_commit(late_ms
         service.now_ms += late_ms
         service.write("invoices", f"invoice {order}", key=None)
     service.compare()
-    assert str(points_of(service.history, comparisons=service.run.kafka.findings.comparisons)[0]) == first
+    crashes = early_commit_points(service.history, service.clean.commit_comparisons(service.run))
+    assert list(map(str, crashes)) == ["Produce#4:before:kill_client", "Produce#3:before:kill_client"]
+
+
+def test_an_early_commit_gets_a_crash_even_if_the_outputs_do_not_name_their_inputs():
+    def work(service):
+        service.feed_next()
+        service.read(0, 12)
+        for offset in range(12):
+            service.commit(offset + (offset == 7))
+            service.write("invoices", "done", key=None)
+            service.commit(offset + 1)
+        service.wait()
+
+    clean = clean_runs(work)
+    crashes = early_commit_points(clean.runs[0].kafka.history, clean.commit_comparisons(clean.runs[0]))
+    assert list(map(str, crashes)) == ["Produce#8:before:kill_client"]
 
 
 @pytest.mark.parametrize(

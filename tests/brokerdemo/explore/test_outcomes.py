@@ -16,6 +16,7 @@ RUNS = {
     "missed": {"is_triggered": False},
     "blind": {"is_compared": False},
     "bug": {"lost": 1},
+    "check": {"check_failed": True},
 }
 
 
@@ -35,6 +36,7 @@ def outcome(results, point, run):
         ("lost ok lost", [1, 2], "failed"),
         ("lost ok ok lost", [1, 2, 2], "failed"),
         ("lost ok ok ok ok ok ok", [1, 2, 2, 2, 2, 2], "not repeated"),
+        ("check ok ok ok ok ok check", [1, 2, 2, 2, 2, 2], "failed"),
         ("stuck lost lost lost", [1, 2, 2], "not repeated"),
         ("lost bug lost", [1, 2], "failed"),
         ("stuck bug bug bug", [1, 2, 2], "not repeated"),
@@ -113,6 +115,11 @@ def test_an_accepted_point_matches_at_any_request_number(pattern, status):
         ("missed ok", {}, "passed"),
         ("ok ok", {"are_chosen": True}, "passed"),
         ("ok missed", {"are_chosen": True}, "not judged"),
+        ("ok missed", {"are_chosen": True, "derived": [CRASH, DROP]}, "passed"),
+        ("missed ok", {"are_chosen": True, "derived": [replace(CRASH, nth=1, ms=1000)]}, "passed"),
+        ("ok missed", {"are_chosen": True, "derived": [CRASH]}, "not judged"),
+        ("missed missed", {"are_chosen": True, "derived": [CRASH, DROP]}, "not judged"),
+        ("ok ok", {"needs_destination": True}, "not judged"),
         ("missed missed", {}, "not judged"),
         ("ok blind", {}, "not judged"),
         ("ok", {}, "not judged"),
@@ -136,7 +143,7 @@ def test_a_failure_with_the_cause_of_a_confirmed_one_needs_no_repetition(cause, 
     assert (confirmed.status, confirmed.repeats) == ("failed" if repeats else "not repeated", repeats)
 
 
-@pytest.mark.parametrize(("run", "verdict"), [("lost", "not judged"), ("stuck", "passed")])
+@pytest.mark.parametrize(("run", "verdict"), [("lost", "not judged"), ("check", "not judged"), ("stuck", "passed")])
 def test_a_loss_that_cannot_be_reproduced_is_no_pass(run, verdict):
     results = Results(points=[CRASH])
     results.outcomes = [results.confirmed([outcome(results, CRASH, run)])]

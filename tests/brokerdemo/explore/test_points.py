@@ -3,7 +3,7 @@
 import pytest
 
 from brokerdemo.durations import NS_PER_S
-from brokerdemo.explore.points import points_of
+from brokerdemo.explore.points import early_commit_points, points_of
 from tests.brokerdemo.judge.clients import Clients
 
 
@@ -142,18 +142,22 @@ def test_a_crash_and_a_lost_response_are_tried_first_and_heartbeats_need_not_hav
 
 
 @pytest.mark.parametrize(
-    ("by_topic", "first"), [(True, "Produce#2:before:kill_client@invoices"), (False, "Produce#3:before:kill_client")]
+    ("early_ms", "numbers"),
+    [((60, 90, 60), [2]), ((None, 0, None), [2]), ((0, None, 5), [3, 1]), ((None, None, None), [])],
 )
-def test_the_crash_at_the_latest_output_counts_the_requests_of_its_topic(clients, by_topic, first):
+def test_a_write_after_its_commit_gets_a_crash_that_counts_the_requests_of_its_topic(clients, early_ms, numbers):
     clients.expect()
     clients.feed(100, 101, 102)
     clients.join()
     clients.read(0, 3)
     clients.write("audit", "a")
-    for number, late_ms in enumerate((60, 90, 60)):
-        clients.commit(number + 1, took_ms=late_ms)
+    for number, gap_ms in enumerate(early_ms):
+        if gap_ms is not None:
+            clients.commit(number + 1, took_ms=gap_ms)
         clients.write("invoices", f"invoice {100 + number}")
-    assert points(clients, by_topic=by_topic, comparisons=clients.findings().comparisons)[0] == first
+        clients.commit(number + 1)
+    crashes = early_commit_points(clients.history, clients.findings().comparisons)
+    assert list(map(str, crashes)) == [f"Produce#{number}:before:kill_client@invoices" for number in numbers]
 
 
 def test_each_topic_counts_its_own_requests_and_commits_have_no_topic(clients):

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from brokerdemo.durations import NS_PER_S
-from brokerdemo.explore.plan import Baseline
+from brokerdemo.explore.plan import Baseline, Kind
 from brokerdemo.explore.run_states import Step
 from brokerdemo.judge.matching import TopicRecord
 from tests.brokerdemo.explore.test_run import KILLED, Service, clean_runs, faulty, healthy, restart, with_baseline
@@ -231,7 +231,7 @@ def test_a_rejected_write_stops_a_program_that_commits_less_often_than_every_ten
 
 def with_two_instances(point):
     service = Service(
-        replace(healthy(), plan=replace(healthy().plan, instances=2), baseline=Baseline(is_finite=True)), point
+        replace(healthy(), plan=replace(healthy().plan, instances=2), baseline=Baseline(kind=Kind.BATCH_JOB)), point
     )
     service.join()
     return service

@@ -3,10 +3,11 @@
 import shlex
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
-from brokerdemo.explore.project_files import PrivateCopies, with_absolute_paths
+from brokerdemo.explore.project_files import PrivateCopies, missed_file, with_absolute_paths
 
 FILES = {
     "app.cfg": "config",
@@ -107,3 +108,21 @@ def test_each_call_of_a_feed_command_writes_to_the_same_file(origin, run):
 def test_a_command_that_begins_with_cd_runs_in_the_project(origin, run):
     assert run("cd . && rm shop.db") == {}
     assert not (origin / "shop.db").exists()
+
+
+@pytest.mark.parametrize(
+    ("output", "name"),
+    [
+        ("FileNotFoundError: [Errno 2] No such file or directory: 'app.cfg'", "app.cfg"),
+        ("python: can't open file '/run/work/tools/seed.py': [Errno 2] No such file or directory", "tools/seed.py"),
+        ("ModuleNotFoundError: No module named 'tools'", "tools"),
+        ("java.io.FileNotFoundException: data/notes.txt (No such file or directory)", "data/notes.txt"),
+        ("open data: no such file or directory", "data"),
+        ("FileNotFoundError: [Errno 2] No such file or directory: 'typo.cfg'", ""),
+        ("ModuleNotFoundError: No module named 'psycopg'", ""),
+        ("the data was not found", ""),
+        ("KeyError: 'app.cfg'", ""),
+    ],
+)
+def test_the_empty_directory_is_blamed_only_for_a_missing_file_that_the_project_has(origin, output, name):
+    assert missed_file(output, origin, Path("/run/work")) == name

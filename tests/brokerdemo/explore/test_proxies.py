@@ -9,6 +9,7 @@ from brokerdemo.errors import Code, cause
 from brokerdemo.explore.destination import DestinationObservations, parse_destination, parse_point
 from brokerdemo.explore.destination_proxy import DestinationProxy
 from brokerdemo.explore.feed_proxy import start_feed_proxy
+from brokerdemo.explore.points import destination_points
 from brokerdemo.explore.run_variables import free_port
 from brokerdemo.kafka.frames import REQUEST_HEADER, SIZE
 
@@ -48,6 +49,25 @@ async def test_a_lost_reply_closes_the_connection_after_the_write(proxied):
     async with await connect(proxy.address) as first, await connect(proxy.address) as other:
         replies = [await ask(first, b"1"), await ask(first, b"2"), await ask(other, b"3")]
     assert (replies, stored) == ([b"ok", b"", b"ok"], [b"1", b"2", b"3"])
+
+
+async def test_a_server_that_never_replies_gets_a_request_for_each_instalment(nursery):
+    stored, has_stored = trio.open_memory_channel(9)
+
+    async def store(stream):
+        async for data in stream:
+            await stored.send(data)
+
+    observations = DestinationObservations(probe=6)
+    proxy = DestinationProxy(await serve(nursery, store), observations, nursery)
+    async with await connect(proxy.address) as stream:
+        for first_record in (0, 0, 6, 6, 7):
+            observations.feeding(first_record)
+            await stream.send_all(b"line")
+            await has_stored.receive()
+    points = [str(point).removeprefix("Destination#1:") for point in destination_points(observations.probe_requests, 0)]
+    assert [request.number for request in observations.requests] == [0, 1, 2]
+    assert points == ["before:kill_client=1s", "before:CONNECTION_REFUSED=4s", "before:kill_client=6s"]
 
 
 async def test_held_data_of_every_connection_never_arrives(proxied):

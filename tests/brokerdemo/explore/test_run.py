@@ -9,7 +9,7 @@ from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.evidence import evidence_of, may_depend_on_timing, surplus, twice
-from brokerdemo.explore.plan import FIRST, Baseline, Plan, instalments
+from brokerdemo.explore.plan import FIRST, Baseline, Kind, Linger, Plan, instalments
 from brokerdemo.explore.run_states import Step
 from brokerdemo.harness.zookeeper_points import parse_point
 from brokerdemo.judge.findings import Findings
@@ -145,7 +145,7 @@ def test_every_run_gets_the_same_input_and_each_clean_run_another_split():
         return instalments(Plan(inputs=inputs, within_ns=0), Baseline(**baseline), sample)
 
     assert [sizes(ORDERS, sample) for sample in (0, 1, 2, 3, None)] == [[6, 12], [11, 12], [12], [1, 12], [6, 11, 12]]
-    assert (sizes(ORDERS, is_finite=True), sizes(ORDERS[:1], 0), sizes([])) == ([12], [1], [])
+    assert (sizes(ORDERS, kind=Kind.BATCH_JOB), sizes(ORDERS[:1], 0), sizes([])) == ([12], [1], [])
     sorted_by_key = [order._replace(key=b"%d" % (order.offset // 3)) for order in ORDERS]
     assert sizes([order._replace(key=b"%d" % max(1, order.offset)) for order in ORDERS[:6]])[0] == 1
     assert sizes(sorted_by_key)[0] == 5, "a key must occur in both instalments"
@@ -188,9 +188,11 @@ def test_a_batch_job_is_run_again_with_all_input_at_once():
     assert "exits" in clean.baseline.runs_alone
 
 
-@pytest.mark.parametrize(("code", "is_finite", "is_possible"), [(0, False, True), (1, False, False), (0, True, False)])
-def test_a_service_that_exits_with_0_at_a_fault_may_be_a_batch_job(code, is_finite, is_possible):
-    service = with_baseline(DROPPED, is_finite=is_finite)
+@pytest.mark.parametrize(
+    ("code", "kind", "is_possible"), [(0, Kind.SERVICE, True), (1, Kind.SERVICE, False), (0, Kind.BATCH_JOB, False)]
+)
+def test_a_service_that_exits_with_0_at_a_fault_may_be_a_batch_job(code, kind, is_possible):
+    service = with_baseline(DROPPED, kind=kind)
     service.exit(code)
     assert service.run.may_be_batch_job is is_possible
 
@@ -203,14 +205,14 @@ def test_a_program_without_input_is_not_taken_for_a_batch_job():
 
 def test_a_clean_run_may_linger_to_see_whether_the_program_exits():
     service = Service(healthy(), sample=2)
-    service.run.kafka.linger_ns = 3 * NS_PER_S
+    service.run.kafka.linger = Linger(3 * NS_PER_S)
     service.work()
     assert service.waited_ms == 3000
 
 
 @pytest.mark.parametrize(("committed", "step"), [(12, Step.END), (6, Step.START)])
 def test_a_batch_job_that_leaves_input_after_a_fault_gets_a_second_run(committed, step):
-    service = with_baseline(DROPPED, is_finite=True)
+    service = with_baseline(DROPPED, kind=Kind.BATCH_JOB)
     service.bill(0, committed)
     assert (service.exit(0), service.run.crashes) == (step, [])
     if step is Step.START:
@@ -421,7 +423,7 @@ def test_a_service_may_exit_only_at_a_fault_that_retries_do_not_overcome(point, 
 
 
 def test_a_program_that_exits_before_its_fault_is_killed_after_the_restart():
-    service = with_baseline(KILLED, strikes=False, is_finite=True)
+    service = with_baseline(KILLED, strikes=False, kind=Kind.BATCH_JOB)
     assert service.exit(0) is Step.START
     restart(service, 0)
     service.strike(KILLED)
@@ -574,7 +576,7 @@ def test_an_id_field_must_fit_one_of_the_output_topics():
 @pytest.mark.parametrize(
     ("inputs", "events", "what", "advice"),
     [
-        (ORDERS, "join exit", "the program ended with exit code 3", "empty directory"),
+        (ORDERS, "join exit", "the program ended with exit code 3", "last lines"),
         (ORDERS, "wait", "the program sent no request", "{bootstrap}"),
         (ORDERS, "wait misses", "the program sent no request", "empty directory"),
         (ORDERS[:1], "join wait", "the program did not read all of orders", "--topic"),
@@ -587,7 +589,7 @@ def test_a_clean_run_that_fails_is_an_error_that_says_what_to_do(inputs, events,
     service = Service(clean, sample=0)
     for event in events.split():
         if event == "misses":
-            service.run.last_output = "python: can't open file 'app.py': [Errno 2] No such file or directory"
+            service.run.missed_file = "app.py"
         elif event == "check":
             assert clean.problem(service.run) is None
             service.run.check_failure = "one is missing"

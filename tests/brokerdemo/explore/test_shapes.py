@@ -9,7 +9,7 @@ from brokerdemo.explore.destination import parse_point
 from brokerdemo.explore.evidence import evidence_of
 from brokerdemo.explore.offers import offered_records
 from brokerdemo.explore.outcomes import Results
-from brokerdemo.explore.plan import Plan
+from brokerdemo.explore.plan import Kind, Plan
 from brokerdemo.explore.points import destination_points
 from brokerdemo.explore.run_states import State, Step
 from tests.brokerdemo.explore.test_run import DROPPED, KILLED, ORDERS, Service, clean_runs
@@ -50,7 +50,7 @@ def ship(service, numbers=NUMBERS):
 def test_a_source_has_finished_when_it_is_idle_and_only_its_first_run_waits_long(has_setup, first_wait_s):
     clean, services = learned(Service, ship, has_setup=has_setup)
     assert [clean.problem(service.run) for service in services] == [None, None]
-    assert ([service.waited_s for service in services], clean.baseline.is_source) == ([first_wait_s, 2], True)
+    assert ([service.waited_s for service in services], clean.baseline.kind) == ([first_wait_s, 2], Kind.SOURCE)
 
 
 def test_a_program_that_pauses_and_then_exits_is_no_source():
@@ -61,8 +61,7 @@ def test_a_program_that_pauses_and_then_exits_is_no_source():
         service.write("lines", *NUMBERS[6:])
         service.exit(0)
 
-    baseline = learned(Service, work)[0].baseline
-    assert (baseline.is_source, baseline.is_finite) == (False, True)
+    assert learned(Service, work)[0].baseline.kind is Kind.BATCH_JOB
 
 
 def test_a_consumer_that_was_given_no_input_is_no_source_although_it_has_written():
@@ -291,6 +290,16 @@ def test_a_sink_that_never_commits_gets_time_to_reconnect():
         sink.feed_next()
     sink.read(sink.done, 12)
     assert (sink.wait(), sink.waited_s >= 14) == (Step.END, True)
+
+
+def test_the_probe_is_not_fed_while_a_sink_that_commits_first_has_yet_to_write():
+    sink = Sink(sink_runs(commits_first=True, commits=False), "Destination#1:before:kill_client=1s")
+    sink.read(0, 6)
+    sink.commit(6)
+    sink.now_ms += 1500  # the machine is busy
+    assert sink.run.next_step(sink.now_ns) is Step.WAIT
+    assert all(sink.request() for _ in range(8))
+    assert (sink.wait(), sink.run.next_instalment, sink.run.destination.struck) == (Step.FEED, range(6, 7), None)
 
 
 def test_a_program_that_bypasses_the_proxy_is_not_judged():

@@ -6,7 +6,7 @@ import pytest
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.explore.clean_runs import CleanRuns
-from brokerdemo.explore.plan import Baseline, Plan
+from brokerdemo.explore.plan import Baseline, Kind, Plan
 from brokerdemo.explore.run_states import Step
 from tests.brokerdemo.explore.test_run import DROPPED, KILLED, ORDERS, REJECTED, Service, faulty, with_baseline
 
@@ -75,7 +75,7 @@ def test_the_wait_before_more_input(point, baseline, events, seconds):
         (None, {}, "", 60, True),
         (DROPPED, {}, "write", 15, True),
         (DROPPED, {}, "feed", 15, True),
-        (DROPPED, {"is_finite": True}, "write commit", 15, True),
+        (DROPPED, {"kind": Kind.BATCH_JOB}, "write commit", 15, True),
         (DROPPED, {"startup_ns": 4 * NS_PER_S}, "strike feed", 21, True),
         ("Produce:before:NOT_ENOUGH_REPLICAS=4s", {}, "strike feed", 15, True),
         ("Produce:before:delay=3s", {}, "strike feed write commit", 3.4, False),
@@ -175,7 +175,7 @@ def test_a_clean_run_shows_the_baseline_of_the_program(events, baseline):
     learned = service.run.learned(Baseline())
     for name in Baseline.__slots__:
         found = getattr(learned, name)
-        expected = baseline.get(name, getattr(Baseline(input_topics=frozenset({"orders"})), name))
+        expected = baseline.get(name, getattr(Baseline(kind=Kind.SERVICE, input_topics=frozenset({"orders"})), name))
         assert found / NS_PER_MS == pytest.approx(expected, abs=20) if name.endswith("_ns") else found == expected
 
 
@@ -189,7 +189,7 @@ def test_a_clean_run_waits_only_once_for_a_commit_that_does_not_come():
 
 
 def test_what_one_clean_run_has_shown_is_not_forgotten():
-    known = Baseline(runs_alone="a port", commits_each_instalment=False, commits_everything=False)
+    known = Baseline(kind=Kind.SERVICE, runs_alone="a port", commits_each_instalment=False, commits_everything=False)
     service = after("feed write commit")
     service.wait()
     assert replace(service.run.learned(known), startup_ns=0, input_topics=frozenset()) == known
