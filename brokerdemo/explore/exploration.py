@@ -102,8 +102,8 @@ class _Explorer:
         self._remaining: deque[Point] = deque()
         self._methods: dict[str, str] = {}
         """The methods of comparison that `notify` was last called for."""
-        self._early_commits: list[Point] = []
-        """The crashes that aim at a write whose input the clean runs had already committed."""
+        self._early_commits: dict[Point, list[int]] = {}
+        """The crashes that aim at a write after its commit, each with the instalments of the clean run that had it."""
         self._confirming = 0
         """With `first`, the number of failures that are being reproduced. No new point competes with them."""
 
@@ -163,7 +163,8 @@ class _Explorer:
     def _points(self, clean_run: Run) -> list[Point]:
         baseline, kafka = self._clean.baseline, clean_run.kafka
         for run in self._clean.runs:
-            self._early_commits += early_commit_points(run.kafka.history, self._clean.commit_comparisons(run))
+            for point in early_commit_points(run.kafka.history, self._clean.commit_comparisons(run)):
+                self._early_commits.setdefault(point, run.kafka.instalments)
         points: list[Point] = []
         if self._clean.plan.has_destination:
             points += destination_points(self._clean.probe_requests, baseline.pause_ns)
@@ -223,6 +224,7 @@ class _Explorer:
     ) -> Outcome[Run]:
         """Run a fault point once, and judge the run."""
         clean, run = self._clean, self._clean.new_run(point)
+        run.kafka.instalments = self._early_commits.get(point, run.kafka.instalments)
         if is_control:
             run.kafka.linger = clean.long_linger(run)
         await self.pool.execute(runner, run, clean.references_of(run), alone=alone)
