@@ -147,7 +147,10 @@ def cpu_seconds() -> float:
 
 
 def affordable_jobs(cores_per_run: float, cores: int, load_per_core: float) -> int:
-    """Return how many runs fit on our share of the cores, if each keeps `cores_per_run` of them busy."""
+    """Return how many runs can be active at once, if each keeps `cores_per_run` cores busy.
+
+    The number is lower if `load_per_core` shows that other processes use the machine too.
+    """
     if load_per_core > USUAL_LOAD_PER_CORE:
         # Others leave us only a part of each core. They have also stretched the runs in which we measured.
         cores_per_run *= (load_per_core / USUAL_LOAD_PER_CORE) ** 2

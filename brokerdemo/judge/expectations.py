@@ -252,7 +252,10 @@ def _compare_group(
 
 
 def _left_out(matching: Matching, outputs: Mapping[TopicRecord, Output], until_ns: float) -> list[TopicRecord]:
-    """Return the inputs without an output that lie between inputs processed at least `RETRY_NS` ago."""
+    """Return the inputs that have no output although an earlier and a later input of their partition have one.
+
+    Only outputs that are older than `RETRY_NS` count, so that a retry of the missing output has had its time.
+    """
     done: dict[int, tuple[int, int]] = {}  # the first and the last offset in each partition
     for inputs, its_outputs in matching.matches:
         if len(inputs) == 1 and any(outputs[one].safe_ns < until_ns - RETRY_NS for one in its_outputs):

@@ -119,9 +119,10 @@ def _rejoin_is_never_finished(point: Point, strike: LogEntry, history: ProgramHi
 
 
 def hangs_by_chance(history: ProgramHistory) -> bool:
-    """Return whether kafka-python 3.0 has stopped in a rejoin that new metadata had caused, and not a fault.
+    """Return whether a program is stuck in a bug of kafka-python 3.0 that has nothing to do with our fault.
 
-    It never completes that rejoin if `poll()` times out during it, so the run says nothing about the program.
+    New metadata makes that client rejoin its group, and it never completes the rejoin if `poll()` times out during it.
+    Such a run says nothing about the program.
     """
     if len(syncs := history.sent("SyncGroup")) < 2 or history.library(syncs[-1].client_id) != ("kafka-python", (3, 0)):
         return False
@@ -209,7 +210,7 @@ def known_bug(history: ProgramHistory, symptoms: Sequence[str], output: str) -> 
 
 
 def _has_hung(client_id: str, strike: LogEntry, history: ProgramHistory) -> bool:
-    """Return whether a test has waited for a client that was at work, as a group member or in a transaction."""
+    """Return whether an explored test ended while its client, a group member or a transactional producer, hung."""
     requests = [entry for entry in history.requests if entry.client_id == client_id]
     is_at_work = any(entry.member or entry.transactional_id for entry in requests)
     return is_at_work and history.observed_until_ns > strike.t_ns + HANG_NS

@@ -142,8 +142,9 @@ class Matcher:
     def reconsider(self) -> bool:
         """Make the next `match` choose the identifier again from all records. Return False if that is unnecessary.
 
-        Call this before reporting a missing output: a counter can agree with the real identifier until the service
-        restarts. The choice is reconsidered only once, and only if it had been kept.
+        Call this before reporting a missing output. The first choice may have been a running number that equals the
+        real identifier only until the service restarts. The choice is reconsidered at most once, and only if it was
+        settled.
         """
         if self._is_reconsidered or not self._is_settled:
             return False

@@ -212,7 +212,11 @@ class Reads:
             cursor.commits.append(Commit(position.offset, entry.asked_ns))
 
     def fetched(self, entry: LogEntry, fetched: PartitionResult) -> tuple[int, int, int]:
-        """Record a fetch response. Return its number of records and of repeats, and since when the first one waited."""
+        """Record a fetch response for one partition.
+
+        Return the number of its records, how many of them had been fetched before, and the time since which the first
+        one had been waiting to be read.
+        """
         partition, offset, t_ns = fetched.key, fetched.offset, entry.t_ns
         end, markers = fetched.next_offset or offset, fetched.markers
         cursor = self._cursor(entry, partition, offset)

@@ -323,9 +323,10 @@ class Writes:
                 yield replace(batch, indexes=indexes)
 
     def _rewritten(self, failed: SentBatch) -> set[int]:
-        """Return the content hashes of a failed batch that the application itself later wrote successfully.
+        """Return the content hashes of those records of a failed batch that the program itself has written again.
 
-        Content that it had also written before the failure is excluded, because a repeat of it proves nothing.
+        A content that the program had also written before the failure, such as a heartbeat, is left out: a later record
+        with that content need not be a retry.
         """
         before, after = set[int](), set[int]()
         for content in set(failed.fields.contents):

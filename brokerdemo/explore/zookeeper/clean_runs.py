@@ -23,7 +23,10 @@ class ZooKeeperCleanRuns:
     """True if the program failed without a fault when instance 2 got ahead."""
 
     def new_run(self, plan: Plan, point: Point | None, sample: int | None) -> ZooKeeperObservations:
-        """Prepare a run with a fault, or the clean run number `sample`. The instances take turns as the winner."""
+        """Prepare a run with a fault, or the clean run number `sample`.
+
+        The clean runs differ in which instance wins a contested znode, so that the requests of both roles are seen.
+        """
         run = ZooKeeperObservations(plan, self.baseline, self.tree)
         if isinstance(point, ZooKeeperPoint):
             run.point, run.winner = point, winner_for(point, self.runs)
@@ -45,7 +48,11 @@ class ZooKeeperCleanRuns:
         return has_contended and not self.baseline.periodic
 
     def _has_another_way_to_run(self, failed: ZooKeeperObservations, *, check_failed: bool) -> bool:
-        """Choose how to repeat one of the first clean runs after it has failed, and return whether there is a way."""
+        """Return whether a clean run that has failed should be repeated in another way, and choose that way.
+
+        If instance 2 was ahead, instance 1 leads from now on. If the check of a service has failed while the service
+        was running, it runs after SIGTERM from now on.
+        """
         if self.runs:
             return False
         if failed.winner != FIRST:

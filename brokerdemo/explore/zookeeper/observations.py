@@ -165,7 +165,10 @@ class ZooKeeperObservations:
             self.ended_by_us.update(self.history.sessions_of(FIRST))
 
     def note_ephemerals(self, now_ns: int) -> None:
-        """Record what instance 1 owns when the fault takes effect, which for a pause may be after its request."""
+        """Record the ephemeral znodes that instance 1 owns at the moment when the fault takes effect.
+
+        A pause such as `pause_client=50ms` takes effect later than the request that triggers it.
+        """
         self.ephemerals = sorted(create.path for create in self.history.ephemerals_of(FIRST))
         self.fault_ns = now_ns
 
@@ -199,7 +202,10 @@ class ZooKeeperObservations:
     # --- the end of the run
 
     def is_starting(self, now_ns: int) -> bool:
-        """Return whether an instance is yet to send its first request. Some never do, so this has a time limit."""
+        """Return whether an instance has yet to send its first request.
+
+        Some instances never send one, so an instance counts as starting only for a limited time.
+        """
         limit_ns = self.plan.within_ns
         if self.baseline.is_known:
             limit_ns = 3 * self.baseline.startup_ns + self._patience_ns  # parallel runs slow a start down
@@ -207,7 +213,7 @@ class ZooKeeperObservations:
 
     @property
     def _patience_ns(self) -> int:
-        """How long to wait for something that a correct program need not do. It is 5 s by default."""
+        """How long to wait for something optional, such as a retry after a reconnection. It is 5 s by default."""
         return self.plan.within_ns if self.baseline.is_checked_late else self.plan.within_ns // 3
 
     @property
@@ -264,7 +270,10 @@ class ZooKeeperObservations:
         return not self.baseline.is_checked_late and (self._is_serving or not self.baseline.is_known)
 
     def has_finished(self, now_ns: int, *, is_complete: bool) -> bool:
-        """Return whether a settled service is done, given its current `tree`. If not `is_complete`, it gets time."""
+        """Return whether a service that has become quiet has finished, judging by its current `tree`.
+
+        If its results are not complete yet, it is given `_patience_ns` to complete them before its run ends.
+        """
         if not self.baseline.is_known:
             return True
         if not self._is_serving:

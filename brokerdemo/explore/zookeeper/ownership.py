@@ -100,10 +100,11 @@ class Ownership:
         )
 
     def awaited(self, running: Collection[str], usual: UsualOwnership) -> list[str]:
-        """Return the znodes that instance 1 created last, and that one of the `running` instances should take over.
+        """Return the ephemeral znodes of instance 1, such as `/master`, that a `running` instance must take over.
 
-        A znode that the clean runs release is a lock or a claim, which a waiter may no longer need. The next owner
-        of a sequential znode is decided by their order, so a restarted instance cannot stand in for it.
+        Two kinds need no takeover. A znode that the clean runs delete again is a lock, which the waiting instance may
+        no longer need. Among sequential znodes the order decides who is next, so a restart of instance 1 cannot hide a
+        standby that fails to act.
         """
         paths = []
         for path, owner in self._owners.items():
@@ -124,9 +125,10 @@ class Ownership:
         return False
 
     def misuses(self, usual: UsualOwnership, ended_by_us: Collection[int]) -> Iterator[str]:
-        """Describe each deletion of another session's znode and each surplus of znodes that no clean run has.
+        """Describe how the instances have misused ephemeral znodes in ways that no clean run shows.
 
-        The sessions in `ended_by_us` have had no time to remove a surplus.
+        A session must not delete the znode of another session, or keep more znodes than in the clean runs. The sessions
+        in `ended_by_us` may keep more, because our fault left them no time to clean up.
         """
         for instance, path, owner_name in self._evictions:
             if parent_pattern(path) not in usual.evictions:

@@ -35,7 +35,11 @@ NTH_MAX: Final = 3
 
 
 def zookeeper_points(runs: Sequence[ZooKeeperObservations]) -> list[ZooKeeperPoint]:
-    """Return the points at the first request of each kind: by name, path pattern, flags and success of a write."""
+    """Return the points at the first request of each kind that the clean runs have sent.
+
+    Two requests are of one kind if they have the same name, path pattern and flags and, for writes, if both succeed or
+    both fail.
+    """
     found: dict[object, ZooKeeperPoint] = {}
     for run in sorted(runs, key=lambda run: run.winner):
         for kind, point in _points(run):
@@ -66,7 +70,10 @@ def _points(run: ZooKeeperObservations) -> Iterator[tuple[object, ZooKeeperPoint
 
 
 def _further_siblings(calls: Sequence[Call]) -> set[str]:
-    """Return the paths to skip because the program treats enough of their siblings alike, as with named tasks."""
+    """Return the paths that get no points because the program uses other znodes of their parent in the same way.
+
+    For example, of `/jobs/a` to `/jobs/z` only the first `SIBLINGS_MAX` get points.
+    """
     requests, siblings = defaultdict[str, set[str]](set), defaultdict[object, list[str]](list)
     for name, path in map(name_and_path, calls):
         requests[pattern(path)].add(name)
@@ -85,5 +92,8 @@ def _count(point: ZooKeeperPoint, calls: Sequence[Call]) -> int:
 
 
 def winner_for(point: ZooKeeperPoint, runs: Sequence[ZooKeeperObservations]) -> str:
-    """Return the instance that must win for instance 1 to send the request, which may be one of a waiter."""
+    """Return the instance that must win the contested znodes so that instance 1 sends the request of a point.
+
+    For example, instance 1 only watches `/master` if instance 2 has created it.
+    """
     return min((run.winner for run in runs if _count(point, run.history.calls[FIRST]) >= point.nth), default=FIRST)
