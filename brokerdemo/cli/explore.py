@@ -149,9 +149,12 @@ def _show_rewritten_commands(exploration: "Exploration") -> None:
         if (rewritten := with_absolute_paths(command, subject.origin)) != command:
             screen.say(f"{name} runs as: " + _SECRET.sub(r"\1***", rewritten))
     for name, command in (("the setup", subject.setup), ("the feed command", subject.feed_command)):
-        if originals := PrivateCopies(command, subject.origin, unused, unused).originals:
-            names = ", ".join(sorted(os.path.relpath(original, subject.origin) for original in originals))
-            screen.say(f"{name} gets a copy of {names}; for a new file of that name, write $PWD/NAME")
+        for original in sorted(PrivateCopies(command, subject.origin, unused, unused).originals):
+            text = f"{name} gets a private copy of {os.path.relpath(original, subject.origin)}"
+            if os.fspath(original) in with_absolute_paths(subject.command, subject.origin).replace("/./", "/"):
+                screen.warn(f"{text}, but the program gets the original; write $PWD/NAME for a file of the run")
+            else:
+                screen.say(text)
 
 
 def _list(exploration: "Exploration", *, as_json: bool) -> None:

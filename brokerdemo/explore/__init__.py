@@ -15,6 +15,7 @@ These modules do no I/O:
     evidence.py            what a finished run has shown, for the judge
     clean_runs.py          what the clean runs have shown: the baseline, and the expected records
     confirmation.py        when a point is run again, and when that run is a control with a long wait
+    long_waits.py          how long such a control waits
     outcomes.py            the status of each point, and the verdict on all points
     description.py         what is kept of a finished point, with `failure_details.py`
     progress.py            the estimate of the time that is left

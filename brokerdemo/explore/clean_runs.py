@@ -8,7 +8,7 @@ from functools import partial
 from brokerdemo.durations import NS_PER_MS, NS_PER_S, format_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.destination import DestinationObservations, DestinationPoint, Request
-from brokerdemo.explore.kafka_observations import FLUSH_NS, QUIET_NS, KafkaObservations
+from brokerdemo.explore.kafka_observations import QUIET_NS, KafkaObservations
 from brokerdemo.explore.plan import Baseline, Kind, Linger, Plan, instalments, probe_index, with_margin
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import State
@@ -16,12 +16,10 @@ from brokerdemo.explore.zookeeper.clean_runs import ZooKeeperCleanRuns
 from brokerdemo.judge.content import masked
 from brokerdemo.judge.expectations import Comparison, Expectation, compare_commits, outputs_in
 from brokerdemo.judge.matching import Match, Matching, TopicRecord, UnknownFieldError
-from brokerdemo.judge.reference import BY_CHECK, Reference
+from brokerdemo.judge.reference import BY_CHECK, BY_COUNTING, Reference
 from brokerdemo.kafka.request_faults import Point
 from brokerdemo.observe.events import some
 
-LEASE_NS = 60 * NS_PER_S
-"""The usual lease on a row of an outbox. After a crash, the row is sent only when its lease has run out."""
 PROBE_SAMPLE = 1
 """The number of the clean run that shows which requests to the destination one record causes."""
 CHECK_CANNOT_FAIL = (
@@ -57,34 +55,6 @@ class CleanRuns:
         sizes = instalments(plan, self.baseline, sample, destination.probe)
         kafka = KafkaObservations(plan, self.baseline, point, sizes, linger)
         return Run(kafka, self.zookeeper.new_run(plan, point, sample), destination)
-
-    def long_linger(self, run: Run) -> Linger:
-        """Return the wait of a control: `--within`, and for missing records also a lease unless they were committed.
-
-        A program that has not committed its input has already had `--within` in the ordinary run.
-        """
-        within_ns, is_committing = run.kafka.pause_ns_max, self.baseline.commits and not run.kafka.ends_when_idle
-        lease_ns = 0 if is_committing else min(LEASE_NS, 4 * self.plan.within_ns)
-        return Linger(within_ns if self.plan.has_check else 0, within_ns + lease_ns)
-
-    def has_waited_long(self, run: Run) -> bool:
-        """Return whether a run that lacks output has waited as long as a control would."""
-        long, linger = self.long_linger(run), run.kafka.linger
-        if run.kafka.lacks_records or run.needed_restart:
-            return linger.for_output_ns >= long.for_output_ns
-        return run.kafka.final_idle_ns >= long.always_ns
-
-    def linger_longer(self, run: Run) -> None:
-        """Make all further runs wait longer than `run`, which has ended too soon.
-
-        The wait for records ends when they arrive. The wait for a check is spent in every run, so it grows in steps.
-        """
-        long = self.long_linger(run)
-        if run.kafka.lacks_records or run.needed_restart:
-            self.linger = self.linger._replace(for_output_ns=long.for_output_ns)
-        else:
-            doubled_ns = max(FLUSH_NS, 2 * run.kafka.final_idle_ns, self.linger.always_ns)
-            self.linger = self.linger._replace(always_ns=min(doubled_ns, long.always_ns))
 
     def learn(self, run: Run) -> bool:
         """Update the baseline from a clean run. Return False if the run must be repeated with the new baseline.
@@ -147,9 +117,8 @@ class CleanRuns:
             what, output = "the check failed without any fault", run.check_failure
             do = "the check has to exit with 0 if all is well"
             if run.state is State.FINISHED and run.kafka.linger.always_ns:
-                do += (
-                    f"; the program had been idle for {run.kafka.final_idle_ns // NS_PER_S} s, and --within allows more"
-                )
+                idle_s = run.kafka.final_idle_ns // NS_PER_S
+                do += f"; the program had been idle for {idle_s} s, and --within allows more"
         else:
             return None
         if run.missed_file:
@@ -210,10 +179,8 @@ class CleanRuns:
         for topic in sorted({reference.topic for reference in self.outputs} - compared):
             outputs, inputs = outputs_in(topic, kafka.history, kafka.logs), list(kafka.inputs)
             if 0 < len(outputs) == len(inputs) and inputs[0].topic in kafka.history.reads.committed_topics:
-                expectation, matching = (
-                    Expectation(topic, inputs[0].topic),
-                    Matching("", [Match(inputs, list(outputs))]),
-                )
+                expectation = Expectation(topic, inputs[0].topic)
+                matching = Matching(BY_COUNTING, [Match(inputs, list(outputs))])
                 comparisons.append(compare_commits(expectation, matching, outputs, kafka.history, kafka.compared_ns))
         return comparisons
 

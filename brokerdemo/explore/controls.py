@@ -25,6 +25,7 @@ from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.confirmation import SHORT_FAILURES, VOID_RUNS_MAX
 from brokerdemo.explore.evidence import is_void, may_depend_on_timing
 from brokerdemo.explore.execution import SetupError
+from brokerdemo.explore.long_waits import control_linger, longer_linger
 from brokerdemo.explore.plan import Kind
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import State
@@ -133,14 +134,14 @@ class Controls:
         failed = next((run for run in runs if clean.problem(run)), None)
         if failed is None or not failed.check_failure or failed.state is not State.FINISHED or failed.zookeeper.is_used:
             return False
-        long_ns, sample = clean.long_linger(failed).always_ns, runs.index(failed)
+        long_ns, sample = control_linger(failed).always_ns, runs.index(failed)
         if failed.missed_file or failed.kafka.final_idle_ns >= long_ns:
             return False
         if problem := clean.problem(await self._valid_run(runner, sample, long_ns)):
             raise problem
         for _ in range(SHORT_FAILURES):
             if (await self._valid_run(runner, sample)).check_failure:
-                clean.linger_longer(failed)
+                clean.linger = longer_linger(clean.linger, failed)
                 return True
         return False
 

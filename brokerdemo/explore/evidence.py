@@ -51,18 +51,6 @@ def rests_on_timeout(run: Run, evidence: Evidence) -> bool:
     return run.state is State.FINISHED and run.zookeeper.is_used and not run.kafka.is_all_committed
 
 
-def may_have_ended_too_soon(run: Run, evidence: Evidence) -> bool:
-    """Return whether all that is wrong with a run is missing output, which its quiet program might yet have written.
-
-    A program that uses ZooKeeper needs no such excuse, because it is checked repeatedly while it runs.
-    """
-    if run.state is not State.FINISHED or run.zookeeper.is_used:
-        return False
-    is_beyond_repair = bool(run.kafka.findings.lost or run.kafka.findings.skipped or twice(run) or run.kafka.reordered)
-    lacks_output = run.kafka.lacks_records or run.needed_restart or evidence.check_failed
-    return lacks_output and not is_beyond_repair and not evidence.has_crashed
-
-
 def has_crashed_after_early_commit(run: Run) -> bool:
     """Return whether the program was killed between the commit of an input and the acknowledgement of its output."""
     killed_ns = run.kafka.history.killed_ns

@@ -15,18 +15,17 @@ from brokerdemo.errors import cause
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.controls import Controls
 from brokerdemo.explore.description import Description, described
-from brokerdemo.explore.evidence import (
-    doubts,
-    evidence_of,
-    has_crashed_after_early_commit,
-    is_void,
-    may_have_ended_too_soon,
-    rests_on_timeout,
-)
+from brokerdemo.explore.evidence import doubts, evidence_of, has_crashed_after_early_commit, is_void, rests_on_timeout
 from brokerdemo.explore.execution import Subject
+from brokerdemo.explore.long_waits import control_linger, has_waited_long, longer_linger, may_have_ended_too_soon
 from brokerdemo.explore.outcomes import Outcome, Results, Status, ended_too_soon, is_control_due
 from brokerdemo.explore.plan import Kind
-from brokerdemo.explore.points import destination_points, early_commit_points, points_of
+from brokerdemo.explore.points import (
+    destination_points,
+    early_commit_points,
+    early_commit_points_at_destination,
+    points_of,
+)
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.runner_pool import Runner, RunnerPool, affordable_jobs
 from brokerdemo.explore.zookeeper.causes import classic_cause, may_be_harmless
@@ -163,7 +162,9 @@ class _Explorer:
     def _points(self, clean_run: Run) -> list[Point]:
         baseline, kafka = self._clean.baseline, clean_run.kafka
         for run in self._clean.runs:
-            for point in early_commit_points(run.kafka.history, self._clean.commit_comparisons(run)):
+            crashes = early_commit_points(run.kafka.history, self._clean.commit_comparisons(run))
+            crashes += early_commit_points_at_destination(run.kafka.history, run.destination, baseline.pause_ns)
+            for point in crashes:
                 self._early_commits.setdefault(point, run.kafka.instalments)
         points: list[Point] = []
         if self._clean.plan.has_destination:
@@ -214,7 +215,7 @@ class _Explorer:
         self._confirming -= is_confirming
         result = exploration.result(outcomes)
         if ended_too_soon(outcomes):
-            self._clean.linger_longer(result.run)
+            self._clean.linger = longer_linger(self._clean.linger, result.run)
         if result.needs_control and self._clean.linger != linger:
             return await self._try_point(runner, point)
         return result
@@ -226,7 +227,7 @@ class _Explorer:
         clean, run = self._clean, self._clean.new_run(point)
         run.kafka.instalments = self._early_commits.get(point, run.kafka.instalments)
         if is_control:
-            run.kafka.linger = clean.long_linger(run)
+            run.kafka.linger = control_linger(run)
         await self.pool.execute(runner, run, clean.references_of(run), alone=alone)
         await self._controls.compare_with_more_samples(runner, run)
         if clean.methods != self._methods and not self._exploration.only_lists:
@@ -234,7 +235,7 @@ class _Explorer:
             self._notify(None)
         evidence = evidence_of(run, is_compared=not clean.doubt)
         is_invalid = is_void(run) or (evidence.has_crashed and await self._controls.is_batch_job(runner, run))
-        is_aimed = point in self._early_commits and not self._exploration.are_chosen  # a named point is repeated anyway
+        is_aimed = point in self._early_commits and point.request == "Produce" and not self._exploration.are_chosen
         if is_aimed and not evidence.failures and not has_crashed_after_early_commit(run):
             is_invalid = True  # the records came in another order, so the crash has hit another write
         if not evidence.failures and not doubts(run):
@@ -248,7 +249,7 @@ class _Explorer:
             return outcome
         if may_be_harmless(point, run.zookeeper, evidence):
             return replace(outcome, status=Status.TREE_DIFFERS)
-        needs_control = may_have_ended_too_soon(run, evidence) and not is_control and not clean.has_waited_long(run)
+        needs_control = may_have_ended_too_soon(run, evidence) and not is_control and not has_waited_long(run)
         return replace(
             outcome, cause=classic_cause(run, evidence), rests_on_timeout=rests_on_timeout(run, evidence),
             needs_control=needs_control,

@@ -6,7 +6,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.explore.evidence import doubts, may_have_ended_too_soon, surplus, twice
+from brokerdemo.explore.evidence import doubts, surplus, twice
+from brokerdemo.explore.long_waits import may_have_ended_too_soon
 from brokerdemo.explore.outcomes import Outcome, Status
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.run import Run
@@ -126,11 +127,13 @@ def committed_in_outage(run: Run) -> list[TopicRecord]:
     destination, kafka = run.destination, run.kafka
     if not destination.struck or not destination.point or destination.point.after:
         return []
-    first = destination.struck.instalment
+    first, written_ns = destination.struck.instalment, destination.replied_before_fault_ns
+    if len(commits_ns := kafka.history.commits_between(written_ns, destination.struck_ns)) > 1:
+        written_ns = commits_ns[0]  # this commit belongs to the write that the destination had just confirmed
     records = []
     for index, record in enumerate(kafka.inputs[first:], first):
         # The fault is within the write of the probe. Any other input may have been written before the fault.
-        since_ns = 0 if 0 < index == destination.probe else destination.replied_before_fault_ns
+        since_ns = 0 if 0 < index == destination.probe else written_ns
         if since_ns < kafka.confirmed_ns(index) <= destination.ended_ns:
             records.append(record)
     return records

@@ -156,12 +156,11 @@ class Results(Generic[R]):
             return first
         if earlier := next((one for one in self.failures if first.cause and one.cause == first.cause), None):
             return replace(first, repeats=earlier.point)
-        is_repeated = (
-            len(outcomes) > 1 and last.status is Status.FAILED and is_same_failure(first.evidence, last.evidence)
-        )
-        if is_repeated and not (first.needs_control and last.needs_control):
+        failed = [one for one in outcomes if one.status is Status.FAILED]
+        if last.status is Status.FAILED and any(_confirms(last, earlier) for earlier in failed[:-1]):
             return replace(last, point=first.point)
-        return replace(first, status=Status.NOT_REPEATED)
+        worst = next((one for one in failed if one.evidence.shows_loss), first)
+        return replace(worst, point=first.point, status=Status.NOT_REPEATED)
 
     def is_failure(self, outcome: Outcome[R]) -> bool:
         return outcome.status is Status.FAILED or (self.strict and outcome.status in WARNINGS)
@@ -190,12 +189,10 @@ class Results(Generic[R]):
             return "the program never sent a request to which the fault applies"
         if unjudged := self.with_status(Status.NOT_JUDGED):
             return f"a loss could have gone unnoticed at {plural(len(unjudged), 'point')}"
-        for one in self.outcomes:
-            if one.status is Status.NOT_REPEATED and (
-                one.evidence.shows_loss or (self.are_chosen and one.needs_control)
-            ):
-                what = "records were lost" if one.evidence.lost else "the check failed"
-                return f"{what if one.evidence.shows_loss else 'a run failed'} at {one.point}, but not reproducibly"
+        unconfirmed = (one for one in self.outcomes if one.status is Status.NOT_REPEATED)
+        if once := [one for one in unconfirmed if one.evidence.shows_loss or (self.are_chosen and one.needs_control)]:
+            what = "records were lost" if once[0].evidence.lost else "a run failed"
+            return f"{what} at {once[0].point}, but not reproducibly"
         if self.needs_destination and all(point.request != DESTINATION for point in reached):
             return "no fault of the destination was injected"
         if self.needs_crash and all(point.action is not Action.KILL_CLIENT for point in reached):
@@ -236,6 +233,11 @@ def ended_too_soon(outcomes: Sequence[Outcome[R]]) -> bool:
     failures = sum(one.needs_control for one in ordinary)
     passes = sum(one.point == failure[0].point and one.status is Status.SURVIVED for one in controls)
     return min(failures, passes) >= SHORT_FAILURES and not any(one.evidence.failures for one in controls)
+
+
+def _confirms(later: Outcome[R], earlier: Outcome[R]) -> bool:
+    """Return whether two failed runs share a symptom, and cannot both have ended too soon."""
+    return is_same_failure(earlier.evidence, later.evidence) and not (earlier.needs_control and later.needs_control)
 
 
 def _alternates(failure: Outcome[R]) -> bool:

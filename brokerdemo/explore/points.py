@@ -4,10 +4,11 @@ import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
+from itertools import pairwise
 from typing import Final
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.explore.destination import DESTINATION, REFUSED, DestinationPoint, Request
+from brokerdemo.explore.destination import DESTINATION, REFUSED, DestinationObservations, DestinationPoint, Request
 from brokerdemo.judge.expectations import Comparison
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.kafka.api.produce import ACKS_ALL
@@ -115,6 +116,22 @@ def early_commit_points(history: ProgramHistory, comparisons: Sequence[Compariso
         crash = Point("Produce", Action.KILL_CLIENT, topic=topic if has_several_topics else "")
         points += [replace(crash, nth=nth) for nth in latest_first[: EARLY_COMMITS_MAX if comparison.safe else 1]]
     return points
+
+
+def early_commit_points_at_destination(
+    history: ProgramHistory, destination: DestinationObservations, pause_ns: int
+) -> list[Point]:
+    """Return a crash at each request to the destination that a clean run sent after two commits in a row.
+
+    No write lies between those commits, so the second may cover an input that is only about to be written. Requests
+    have the same numbers in other runs only from the probe on.
+    """
+    numbers = []
+    for previous, request in pairwise(destination.requests):
+        if destination.probe and request.number and len(history.commits_between(previous.sent_ns, request.sent_ns)) > 1:
+            numbers.append(request.number)
+    crash = DestinationPoint(DESTINATION, Action.KILL_CLIENT, ms=_ms_until_idle(pause_ns))
+    return [replace(crash, nth=nth) for nth in numbers[:EARLY_COMMITS_MAX]]
 
 
 @dataclass

@@ -285,6 +285,11 @@ class ProgramHistory:
         members = (pair for group in self.reads.groups.values() for pair in group.members.items())
         return {member_id: member for member_id, member in members if member.first_ns > t_ns}
 
+    def commits_between(self, begin_ns: int, end_ns: int) -> list[int]:
+        """Return the times of the offset commits outside transactions from `begin_ns` until before `end_ns`."""
+        commits_ns = (t_ns for group in self.reads.groups.values() for t_ns in group.commits_ns)
+        return sorted(t_ns for t_ns in commits_ns if begin_ns <= t_ns < end_ns)
+
     def has_committed(self, inputs: Mapping[TopicPartition, int]) -> bool:
         """Return whether the running program has committed its input up to these offsets.
 

@@ -37,7 +37,7 @@ def outcome(results, point, run):
         ("lost ok ok lost", [1, 2, 2], "failed"),
         ("lost ok ok ok ok ok ok", [1, 2, 2, 2, 2, 2], "not repeated"),
         ("check ok ok ok ok ok check", [1, 2, 2, 2, 2, 2], "failed"),
-        ("stuck lost lost lost", [1, 2, 2], "not repeated"),
+        ("stuck lost lost", [1, 2], "failed"),
         ("lost bug lost", [1, 2], "failed"),
         ("stuck bug bug bug", [1, 2, 2], "not repeated"),
     ],
@@ -148,6 +148,12 @@ def test_a_loss_that_cannot_be_reproduced_is_no_pass(run, verdict):
     results = Results(points=[CRASH])
     results.outcomes = [results.confirmed([outcome(results, CRASH, run)])]
     assert results.verdict == verdict
+
+
+def test_a_loss_in_the_repetition_of_another_failure_is_no_pass():
+    results = Results(points=[CRASH])
+    results.outcomes = [results.confirmed([outcome(results, CRASH, run) for run in ("stuck", "lost", "ok")])]
+    assert results.verdict == "not judged"
 
 
 def test_the_rows_are_aligned_and_a_failure_stands_out():

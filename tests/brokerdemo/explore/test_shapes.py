@@ -10,7 +10,7 @@ from brokerdemo.explore.evidence import evidence_of
 from brokerdemo.explore.offers import offered_records
 from brokerdemo.explore.outcomes import Results
 from brokerdemo.explore.plan import Kind, Plan
-from brokerdemo.explore.points import destination_points
+from brokerdemo.explore.points import destination_points, early_commit_points_at_destination
 from brokerdemo.explore.run_states import State, Step
 from tests.brokerdemo.explore.test_run import DROPPED, KILLED, ORDERS, Service, clean_runs
 
@@ -290,6 +290,20 @@ def test_a_sink_that_never_commits_gets_time_to_reconnect():
         sink.feed_next()
     sink.read(sink.done, 12)
     assert (sink.wait(), sink.waited_s >= 14) == (Step.END, True)
+
+
+@pytest.mark.parametrize(("early", "points"), [(None, []), (9, ["Destination#4:before:kill_client=1s"])])
+def test_a_write_that_one_branch_of_a_sink_makes_after_its_commit_gets_a_crash(early, points):
+    sink = Sink(sink_runs(), sample=1)
+    for offset in range(12):
+        sink.run.destination.feeding(offset)
+        sink.read(offset, offset + 1)
+        if offset == early:
+            sink.commit(offset + 1)
+        sink.request()
+        if offset != early:
+            sink.commit(offset + 1)
+    assert list(map(str, early_commit_points_at_destination(sink.history, sink.run.destination, 0))) == points
 
 
 def test_the_probe_is_not_fed_while_a_sink_that_commits_first_has_yet_to_write():

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from brokerdemo.explore.long_waits import control_linger
 from brokerdemo.explore.run_states import Step
 from tests.brokerdemo.explore.test_long_waits import idle_for
 from tests.brokerdemo.explore.test_run import ORDERS, Service, clean_runs
@@ -48,7 +49,7 @@ class Transcript:
             simulation, clean = PROGRAMS[words[0]]()
             self.program = simulation(clean, words[2])
             if verb == "control":
-                self.program.run.kafka.linger = clean.long_linger(self.program.run)
+                self.program.run.kafka.linger = control_linger(self.program.run)
             self.began_ms = self.program.now_ms
             yield self._line(f"starts {clean.baseline.kind}, with {self.program.run.kafka.records_fed} inputs")
             return
