@@ -362,7 +362,9 @@ class PartitionLog:
     def last_stable_offset(self, high_watermark: int) -> int:
         """Return the offset before which all transactions have ended, capped at the high watermark."""
         first_unstable = self.producers.first_unstable_offset(high_watermark)
-        return high_watermark if first_unstable is None else max(self.log_start_offset, first_unstable)
+        if first_unstable is None:
+            return high_watermark
+        return min(high_watermark, max(self.log_start_offset, first_unstable))
 
     def aborted_transactions(self, begin: int, end: int) -> list[AbortedTransaction]:
         """Return the aborted transactions that may have records between the offsets `begin` and `end`."""
