@@ -68,12 +68,17 @@ class StoredProducers:
         return True
 
     def replay(self, segments: Segments) -> None:
-        """Rebuild the producer state from the newest usable snapshot and the batches after it."""
+        """Rebuild the producer state from the newest usable snapshot and the batches after it.
+
+        A snapshot from before the first segment is unusable: the deleted batches after it may have included the marker
+        of a transaction that the snapshot shows as open.
+        """
+        self.drop_behind(segments.end_offset)
         self.aborted.truncate_to(segments.end_offset)
         begin = segments.start_offset
         self.state = ProducerStateManager()
         for offset in reversed(self.offsets):
-            if offset <= segments.end_offset and self.resume_at(offset):
+            if offset >= segments.start_offset and self.resume_at(offset):
                 begin = offset
                 break
         for header, marker in segments.headers(begin, segments.end_offset):
@@ -178,15 +183,17 @@ class TransactionIndex:
         """Append an entry, unless it is already present because its marker is being replayed."""
         if not self.entries or entry.last_offset > self.entries[-1].last_offset:
             self.entries.append(entry)
-            if self._changed_from is None:
-                self._changed_from = entry.last_offset
+            self._note_change(entry.last_offset)
 
     def truncate_to(self, end_offset: int) -> None:
         """Remove the entries whose marker is at or after `end_offset`."""
         keep = self._behind(end_offset)
         if keep < len(self.entries):
             del self.entries[keep:]
-            self._changed_from = end_offset if self._changed_from is None else min(end_offset, self._changed_from)
+            self._note_change(end_offset)
+
+    def _note_change(self, offset: int) -> None:
+        self._changed_from = offset if self._changed_from is None else min(offset, self._changed_from)
 
     def advance_start_to(self, log_start_offset: int) -> None:
         """Remove the entries whose marker is before the new `log_start_offset`."""

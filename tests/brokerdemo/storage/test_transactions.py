@@ -1,5 +1,7 @@
 """A log's open and aborted transactions, across truncations, deletions and restarts."""
 
+from pathlib import Path
+
 from brokerdemo.kafka.record_batch import Record, TxnMarker, build
 from brokerdemo.storage.partition_log import PartitionLog
 from tests.brokerdemo.storage.test_partition_log import Open, append
@@ -20,3 +22,32 @@ def test_the_last_stable_offset_never_exceeds_the_high_watermark(open_log: Open)
         append(log)
     write_in_transaction(log)
     assert [log.last_stable_offset(high_watermark) for high_watermark in range(5)] == [0, 1, 2, 3, 3]
+
+
+def test_a_snapshot_from_before_the_log_start_reopens_no_transaction(open_log: Open) -> None:
+    log = open_log()
+    write_in_transaction(log)
+    log.close()  # saves a snapshot in which the transaction is open
+    log = open_log()
+    end_transaction(log, committed=True)
+    append(log)
+    log.truncate_to(2)  # begins a new segment
+    append(log)
+    log.delete_records(2)
+    for snapshot in sorted(Path(log.directory).glob("*.snapshot"))[1:]:
+        snapshot.unlink()
+    assert open_log().last_stable_offset(3) == 3
+
+
+def test_an_abort_between_two_truncations_reaches_the_transaction_index(open_log: Open) -> None:
+    log = open_log(segment_bytes=100)  # one batch in each segment
+    write_in_transaction(log)
+    for _ in range(3):
+        append(log)
+    end_transaction(log, committed=False)
+    log.truncate_to(4)
+    log.truncate_to(1)
+    end_transaction(log, committed=False)
+    append(log)
+    log.close()
+    assert [(each.first_offset, each.last_offset) for each in open_log().aborted_transactions(0, 3)] == [(0, 1)]
