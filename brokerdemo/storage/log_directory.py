@@ -8,7 +8,7 @@
     replication-offset-checkpoint             "0", the number of lines, then one for each partition:
                                               "<topic> <partition> <high watermark> <topic id>"
 
-The directory is created with the log's first record. Files are replaced atomically, so a crash leaves either the old or
+The directory is created with the log's first record. Files are changed atomically, so a crash leaves either the old or
 the new version. A topic may be deleted and recreated while a broker is down, so all data about a log is either in its
 directory or tagged with the topic id. A file with a newer format version raises `NewerFormatError`, and disk errors
 become `KafkaError`s with KAFKA_STORAGE_ERROR.
@@ -27,7 +27,8 @@ from pathlib import Path
 
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.replication.leader_epochs import EpochStart
-from coordination.durable_file import replace_file
+from coordination.durable_file import replace_file, sync_directory
+from coordination.faults import disk
 from coordination.storage.errors import check_version
 
 HIGH_WATERMARKS = "replication-offset-checkpoint"
@@ -69,18 +70,6 @@ class LogDirectory:
             self.make()
         write_epochs(self.epochs_path, entries)
         self.written_epochs = list(entries)
-
-    def write_recovery_point(self, offset: int) -> None:
-        """Record that the records before `offset` are synced to disk.
-
-        This runs after every sync, so the file has a fixed length and is overwritten in place. It need not be synced
-        itself: an older value only makes recovery after a power cut read more.
-        """
-        fd = os.open(self.recovery_point_path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
-        try:
-            os.pwrite(fd, b"%d\n1\n%020d\n" % (_VERSION, offset), 0)
-        finally:
-            os.close(fd)
 
     def discard(self) -> None:
         """Rename the directory for later deletion. Existing log slices stay readable."""
@@ -128,17 +117,17 @@ def discard(path: str, label: str = "") -> None:
 
 def remove_discarded(data_directory: str | os.PathLike[str]) -> int:
     """Delete all discarded files and directories, and return how many there were."""
-    removed = 0
     with os.scandir(data_directory) as entries:
-        for entry in entries:
-            if not entry.name.endswith(_SUFFIX):
-                continue
-            if entry.is_dir(follow_symlinks=False):
-                shutil.rmtree(entry.path, ignore_errors=True)
-            else:
-                os.unlink(entry.path)
-            removed += 1
-    return removed
+        discarded = [entry for entry in entries if entry.name.endswith(_SUFFIX)]
+    if discarded:
+        # Otherwise a power cut could undo the renaming of a directory, but not the deletion of some of its segments.
+        sync_directory(Path(data_directory))
+    for entry in discarded:
+        if entry.is_dir(follow_symlinks=False):
+            shutil.rmtree(entry.path, ignore_errors=True)
+        else:
+            os.unlink(entry.path)
+    return len(discarded)
 
 
 # --- the text files
@@ -193,8 +182,17 @@ def read_epochs(path: str) -> list[tuple[int, int]]:
 
 
 def write_offset(path: str, offset: int) -> None:
-    """Write a checkpoint file that holds a single offset."""
-    _write_lines(path, [str(offset)])
+    """Write a checkpoint file that holds a single offset, without syncing it.
+
+    The file has a fixed length and is overwritten in place. That is fast enough to follow every sync, and a power cut
+    leaves the old offset or the new one. Replacing the file could leave it empty.
+    """
+    disk.before_write()
+    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
+    try:
+        os.pwrite(fd, b"%d\n1\n%020d\n" % (_VERSION, offset), 0)
+    finally:
+        os.close(fd)
 
 
 def read_offset(path: str) -> int:

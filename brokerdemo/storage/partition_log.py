@@ -94,7 +94,8 @@ class PartitionLog:
         self.directory = self.files.path
         self.settings = settings
         self.cut_bytes = 0
-        self._truncations = 0
+        self.truncations = 0
+        """How often the log has been truncated or restarted. Work that began before is then obsolete."""
         self._begin_at(0)
 
     def _begin_at(self, offset: int) -> None:
@@ -152,7 +153,7 @@ class PartitionLog:
                 log._deleted_before = read_offset(log.files.start_path)
                 log.clean_offset = read_offset(log.files.clean_path)
                 log.flushed_offset = read_offset(log.files.recovery_point_path)
-                log._lower_recovery_point()
+                log._lower_checkpoints(log.log_end_offset)
                 log.files.written_epochs, log.leader_epochs = load_epochs(log.files.epochs_path, log._segments)
         return log
 
@@ -305,25 +306,35 @@ class PartitionLog:
         paths = [segment.path for segment, end_offset in self._segments if end_offset >= self.flushed_offset]
         if last is not self._named_segment:
             paths += [self.files.metadata_path, self.directory, os.path.dirname(self.directory)]
-        return Flush(paths, self.log_end_offset, last, self._truncations)
+        return Flush(paths, self.log_end_offset, last, self.truncations)
 
     def finish_flush(self, flush: Flush) -> None:
         """Move the recovery point, unless the log was truncated or deleted during the sync. Raises `OSError`."""
         if (
-            flush.truncations == self._truncations
+            flush.truncations == self.truncations
             and flush.end_offset > self.flushed_offset
             and not self.files.rejection
         ):
-            self.files.write_recovery_point(flush.end_offset)
+            write_offset(self.files.recovery_point_path, flush.end_offset)
             self.flushed_offset = flush.end_offset
             # An empty segment may have no file yet.
             self._named_segment = flush.last_segment if flush.end_offset > flush.last_segment.base_offset else None
 
-    def _lower_recovery_point(self) -> None:
-        if self.flushed_offset > self.log_end_offset:
-            self.flushed_offset = self.log_end_offset
-            self.files.write_recovery_point(self.flushed_offset)
-            sync_files([self.files.recovery_point_path])  # recovery would wrongly trust the old value
+    def _lower_checkpoints(self, end_offset: int) -> None:
+        """Durably lower the checkpoints that lie beyond `end_offset`. They must not apply to the next records there."""
+        files = self.files
+        offsets = {
+            files.recovery_point_path: self.flushed_offset,
+            files.clean_path: self.clean_offset,
+            files.start_path: self._deleted_before,
+        }
+        if paths := [path for path, offset in offsets.items() if offset > end_offset]:
+            for path in paths:
+                write_offset(path, end_offset)
+            sync_files(paths)
+            self.flushed_offset, self.clean_offset, self._deleted_before = (
+                min(offset, end_offset) for offset in offsets.values()
+            )
 
     # --- reading
 
@@ -386,33 +397,28 @@ class PartitionLog:
         """Remove the records from `offset` on, where this log diverges from the leader's.
 
         A batch that contains `offset` is removed entirely, so the log may end before it. The next append starts a new
-        file, so that an existing slice never reads different records than it was created for.
+        file, so that an existing slice never reads different records than it was created for. The directory is synced,
+        because a power cut could otherwise bring back removed segments behind the new ones.
         """
         if offset >= self.log_end_offset:
             return
-        self._truncations += 1
-        if offset < self.clean_offset:
-            self.note_cleaned(offset)
-        if offset <= self.first_offset:
+        if offset < self.first_offset:
             self.restart_at(offset)
             return
+        self.truncations += 1
         with self.files.no_way_back():
-            segment, _ = self._segments.holding(offset)
-            position = segment.position_of(offset)
-            if position == 0 and segment.base_offset == self.first_offset:
-                self.restart_at(segment.base_offset)
-                return
-            self._producers.drop_behind(segment.offset_at(position) if position < segment.size_bytes else offset)
-            self._segments.truncate(segment, position)
-            self._segments.append(Segment(self.directory, self.log_end_offset))
-            self._unsaved_batches = self._unsaved_from = 0
+            self._lower_checkpoints(offset)
+            self._producers.drop_behind(offset)
+            self._segments.truncate(offset)
+            self._lower_checkpoints(self.log_end_offset)
+            sync_files([self.directory])
             self.leader_epochs.truncate_to(self.log_end_offset)
             self._producers.replay(self._segments)
-            self._lower_recovery_point()
+        self._save()
 
     def restart_at(self, offset: int) -> None:
         """Remove all records and continue at `offset`, as a follower must when it is behind the leader's log start."""
-        self._truncations += 1
+        self.truncations += 1
         with self.files.no_way_back():
             self._discard()
             self._begin_at(offset)

@@ -12,7 +12,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from brokerdemo.storage.log_directory import LogDirectory, is_log_directory, read_offset
+from brokerdemo.kafka.record_batch import CorruptBatchError
+from brokerdemo.storage.log_directory import LogDirectory, is_log_directory, read_offset, write_offset
 from brokerdemo.storage.segment import CLEANED, SWAP, LogFile, Segment
 from brokerdemo.storage.segments import finish_replacement
 from coordination import durable_file
@@ -48,7 +49,7 @@ def sync_logs(data_dir: Path) -> None:
     directories = log_directories(data_dir)
     sync_files(map(str, [*(path for log in directories for path in (*log.iterdir(), log)), data_dir]))
     for directory in directories:
-        LogDirectory(str(directory), b"").write_recovery_point(stored_end_offset(directory))
+        write_offset(LogDirectory(str(directory), b"").recovery_point_path, stored_end_offset(directory))
 
 
 def repair_log(directory: Path) -> None:
@@ -66,6 +67,7 @@ def repair_log(directory: Path) -> None:
         for index_path in segment.index_paths:
             Path(index_path).unlink(missing_ok=True)
         if later and later[0].base_offset <= trusted_offset:
+            _cut_at(segment, later[0].base_offset)
             segment.rebuild_indexes()
             continue
         segment.resume_at(segment.base_offset)
@@ -78,6 +80,21 @@ def repair_log(directory: Path) -> None:
         segment.close()
         if is_last:
             return
+
+
+def _cut_at(segment: Segment, end_offset: int) -> None:
+    """Remove whatever follows `end_offset` in a synced segment: the power cut may have undone its truncation."""
+    intact_bytes = 0
+    with suppress(CorruptBatchError):
+        for position, header in segment.headers(0, segment.size_bytes):
+            if header.base_offset >= end_offset:
+                break
+            intact_bytes = position + header.size_bytes
+            if header.last_offset + 1 == end_offset:
+                break
+    if intact_bytes < segment.size_bytes:
+        os.truncate(segment.path, intact_bytes)
+        segment.size_bytes = intact_bytes
 
 
 def discard_unsynced(directory: Path) -> None:

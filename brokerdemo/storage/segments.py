@@ -5,13 +5,15 @@ Kafka counterpart: LogSegments, and the lookups of UnifiedLog.
 
 import os
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from pathlib import Path
 from typing import NamedTuple
 
 from brokerdemo.kafka.record_batch import BatchHeader, CorruptBatchError, TxnMarker, read_marker, records
 from brokerdemo.storage.log_directory import discard
 from brokerdemo.storage.segment import CLEANED, SWAP, Segment
+from coordination.durable_file import replace_file, sync_directory
 
 
 class TimestampOffset(NamedTuple):
@@ -92,25 +94,34 @@ class Segments:
 
     def discard_first(self, count: int) -> None:
         for _ in range(count):
-            _discard(self._segments.pop(0))
+            delete_segment(self._segments.pop(0))
 
-    def truncate(self, segment: Segment, position: int) -> None:
-        """Truncate the log at `position` in `segment`. Position 0 deletes the segment, which must not be the first."""
+    def truncate(self, offset: int) -> None:
+        """Remove the batch that contains `offset` and all later ones, and begin a new, empty segment."""
+        segment, _ = self.holding(offset)
+        position = segment.position_of(offset)
         while self._segments[-1] is not segment:
-            _discard(self._segments.pop())
+            delete_segment(self._segments.pop())
         if position == 0:
+            # The file is replaced in one step, because its name may be all that preserves the log end offset.
+            self._segments.pop().release()
+            _unlink(segment.index_paths)
+            replace_file(segment.path, b"", sync=False)
             self.end_offset = segment.base_offset
-            _discard(self._segments.pop())
         else:
             segment.truncate(position)
+            segment.close()
             self.end_offset = segment.end_offset
-        self.last = self._segments[-1]
+        self.last = Segment(os.path.dirname(segment.path), self.end_offset)
+        self.last.create()
+        self._segments.append(self.last)
 
     def replace(self, old: list[Segment], new: Segment) -> bool:
         """Replace the segments `old` with their compacted version `new`. Return False if one has been removed.
 
         A crash before the first rename changes nothing. A later crash leaves a complete .swap file, from which
-        `finish_replacement` continues.
+        `finish_replacement` continues. The directory is synced after each stage, because a power cut may otherwise keep
+        a later change and undo an earlier one.
         """
         if not set(old) <= set(self._segments):
             new.release()
@@ -119,10 +130,8 @@ class Segments:
             return False
         path = old[0].path
         new.rename(path + SWAP)
-        _unlink_indexes(old[0])
-        for segment in old[1:]:
-            _discard(segment)
-        new.rename(path)
+        sync_directory(Path(path).parent)
+        _complete_swap(new, old[0], old[1:])
         new.close()
         at = self._segments.index(old[0])
         self._segments[at : at + len(old)] = [new]
@@ -153,21 +162,23 @@ class Segments:
         return self.first_since(highest_ms, from_offset, up_to_offset) if highest_ms >= 0 else None
 
 
-def _discard(segment: Segment) -> None:
+def delete_segment(segment: Segment) -> None:
+    """Delete a segment's files. The indexes go first, so that a crash leaves none for a later segment of this name."""
     segment.release()
-    # A segment in which nothing was written has no files.
-    with suppress(FileNotFoundError):
+    _unlink(segment.index_paths)
+    with suppress(FileNotFoundError):  # a segment in which nothing was written may have no file
         discard(segment.path, f"{os.path.dirname(segment.path)}.{segment.base_offset}")
-    for path in segment.index_paths:
+
+
+def _unlink(paths: Iterable[str]) -> None:
+    for path in paths:
         with suppress(FileNotFoundError):
             os.unlink(path)
 
 
 def _unlink_indexes(segment: Segment) -> None:
     """Delete a segment's offset and time indexes. The transaction index stays valid, since it has no positions."""
-    for path in segment.index_paths[:2]:
-        with suppress(FileNotFoundError):
-            os.unlink(path)
+    _unlink(segment.index_paths[:2])
 
 
 def finish_replacement(directory: str, name: str) -> None:
@@ -176,17 +187,24 @@ def finish_replacement(directory: str, name: str) -> None:
     if name.endswith(CLEANED):
         os.unlink(path)
         return
-    new = Segment(directory, int(name.partition(".")[0]), os.path.getsize(path))
-    final_path, new.path = new.path, path
+    base_offset = int(name.partition(".")[0])
+    new = Segment(directory, base_offset, os.path.getsize(path))
+    new.path = path
     last_offset = max((header.last_offset for _, header in new.headers(0, new.size_bytes)), default=-1)
-    for other in os.listdir(directory):
-        stem, _, kind = other.partition(".")
-        if kind == "log" and new.base_offset < int(stem) <= last_offset:
-            for path in (f"{directory}/{other}", *Segment(directory, int(stem)).index_paths):
-                with suppress(FileNotFoundError):
-                    os.unlink(path)
-    _unlink_indexes(new)
-    new.rename(final_path)
+    stems = sorted(other.removesuffix(".log") for other in os.listdir(directory) if other.endswith(".log"))
+    merged = [Segment(directory, int(stem)) for stem in stems if base_offset < int(stem) <= last_offset]
+    sync_directory(Path(directory))
+    _complete_swap(new, Segment(directory, base_offset), merged)
+
+
+def _complete_swap(new: Segment, first: Segment, merged: list[Segment]) -> None:
+    """Let the durable .swap segment `new` replace the segment `first`, and the later segments `merged`."""
+    _unlink_indexes(first)
+    for segment in merged:
+        delete_segment(segment)
+    if merged:
+        sync_directory(Path(first.path).parent)
+    new.rename(first.path)
 
 
 def _first_record_since(

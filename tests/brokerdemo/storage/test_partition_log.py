@@ -179,6 +179,27 @@ def test_a_slice_outlives_its_log(open_log: Open, tmp_path: Path, remove: Callab
     assert [record.value for _, batch in batches(sent) for record in records(batch)] == [b"0", b"1", b"2"]
 
 
+def test_a_log_that_is_truncated_and_then_wholly_deleted_keeps_its_end_offset(open_log: Open) -> None:
+    log = open_log()
+    for _ in range(3):
+        append(log)
+    log.truncate_to(2)
+    log.delete_records(2)
+    log.finish_flush(log.begin_flush())
+    assert open_log().log_end_offset == 2
+
+
+def test_records_after_a_truncation_below_the_log_start_are_readable(open_log: Open) -> None:
+    log = open_log()
+    for _ in range(5):
+        append(log)
+    log.delete_records(4)
+    log.truncate_to(2)
+    for value in (b"2", b"3", b"4"):
+        append(log, value, leader_epoch=1)
+    assert values(log) == values(open_log()) == [b"2", b"3", b"4"]
+
+
 def test_a_slice_of_truncated_records_ends_early(open_log: Open) -> None:
     """A slice never returns the new records that replaced the truncated ones."""
     log = open_log()

@@ -117,3 +117,17 @@ def test_a_clean_stop_leaves_nothing_to_lose(open_log: Open, tmp_path: Path) -> 
     sync_logs(tmp_path)
     discard_unsynced(Path(log.directory))
     assert values(open_log()) == [b"v"]
+
+
+def test_a_truncation_that_the_power_cut_undid_is_repeated(open_log: Open) -> None:
+    log = open_log()
+    for value in (b"0", b"1", b"diverged"):
+        append(log, value)
+    log.finish_flush(log.begin_flush())
+    (first,) = Path(log.directory).glob("*.log")
+    synced = first.read_bytes()
+    log.truncate_to(2)
+    append(log, b"2", leader_epoch=1)
+    first.write_bytes(synced)
+    repair_log(Path(log.directory))
+    assert values(open_log()) == [b"0", b"1", b"2"]

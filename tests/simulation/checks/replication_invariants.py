@@ -77,7 +77,7 @@ class ReplicationInvariants(Observer):
                 replica.partition.state,
                 replica.partition.version,
                 replica.partition.log_end_offset,
-                replica.log._truncations,
+                replica.log.truncations,
             )
             for replica in broker.replicas
         }
