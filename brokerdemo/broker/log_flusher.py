@@ -1,4 +1,4 @@
-"""Syncs logs to disk as required by `flush.messages` and `flush.ms`.
+"""Syncs logs to disk as required by `flush.messages` and `flush.ms`, and before segments are deleted.
 
 One thread syncs all logs that are due. Records that arrive meanwhile share the next sync (group commit), and the event
 loop never waits for the disk.
@@ -25,9 +25,11 @@ class LogFlusher:
         self._sleep = trio.CancelScope()
 
     def schedule(self, replica: Replica) -> None:
-        """Schedule the next sync of a replica's log. Call it after an append or a change of settings."""
+        """Schedule the next sync of a replica's log. Call it after an append, a deletion or a change of settings."""
         log = replica.log
-        if log.is_flush_due:
+        if log.files.rejection:
+            return
+        if log.is_flush_due or log.has_deferred_deletion:
             due_s = trio.current_time()
         elif log.settings.flush_ms != NO_LIMIT_MS and log.flushed_offset < log.log_end_offset:
             due_s = trio.current_time() + log.settings.flush_ms / 1000

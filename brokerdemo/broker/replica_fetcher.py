@@ -345,5 +345,5 @@ class ReplicaFetcher:
             # The batches before a corrupt one may have been appended, and this replica may lead next.
             self._manager.copied(replica, data.high_watermark)
         if data.log_start_offset > log.log_start_offset:
-            log.delete_records(min(data.log_start_offset, partition.high_watermark))
+            self._manager.delete_records(replica, min(data.log_start_offset, partition.high_watermark))
         return ErrorCode.NONE

@@ -313,12 +313,16 @@ class ReplicaManager:
         self._apply_flush_settings(replica)
         self._acknowledge_and_notify(replica)
 
+    def delete_records(self, replica: Replica, offset: int) -> None:
+        """Advance a replica's log start offset to the committed `offset`. May raise `KafkaError`."""
+        replica.log.delete_records(offset)
+        self._flusher.schedule(replica)
+
     def _apply_flush_settings(self, replica: Replica) -> None:
         """Schedule the next sync, and hold back the high watermark while the flush settings require a sync."""
         log = replica.log
         replica.partition.flushed(log.flushed_offset if log.is_flush_due else None)
-        if not log.files.rejection:
-            self._flusher.schedule(replica)
+        self._flusher.schedule(replica)
 
     def _on_flushed(self, replica: Replica) -> None:
         """Resume the acknowledgements and fetches that waited for a sync. Also called when settings change."""
@@ -469,6 +473,7 @@ class ReplicaManager:
                 try:
                     if replica.log.delete_old_segments(wall_ms(), replica.partition.high_watermark):
                         self._mark(replica)
+                        self._flusher.schedule(replica)
                 except KafkaError as error:
                     self.channel.log("error", "retention_failed", topic=replica.topic, reason=str(error))
 

@@ -9,7 +9,16 @@ from typing import NamedTuple
 
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.replication.leader_epochs import LeaderEpochs
-from brokerdemo.storage.log_directory import read_epochs, read_topic_id, topic_id_text, write_topic_id
+from brokerdemo.storage.log_directory import (
+    LogDirectory,
+    read_epochs,
+    read_offset,
+    read_topic_id,
+    topic_id_text,
+    write_offset,
+    write_topic_id,
+)
+from brokerdemo.storage.power_cuts import sync_files
 from brokerdemo.storage.producer_snapshots import StoredProducers
 from brokerdemo.storage.segment import CLEANED, SWAP, Segment
 from brokerdemo.storage.segments import Segments, finish_replacement
@@ -18,31 +27,37 @@ from brokerdemo.storage.segments import Segments, finish_replacement
 class LoadedLog(NamedTuple):
     """The result of loading a log.
 
+    `start_offset` is the stored log start offset, and `deleted` has the segments before it whose files still exist.
     `cut_bytes` is the size of the torn tail that was removed. `unsaved_batches` counts the batches after the last
     producer snapshot.
     """
 
     segments: Segments
     producers: StoredProducers
+    start_offset: int
+    deleted: list[Segment]
     cut_bytes: int
     unsaved_batches: int
 
 
-def load(directory: str, topic_id: bytes) -> LoadedLog | None:
-    """Load the log in `directory`. Return None if it has no segments.
+def load(files: LogDirectory) -> LoadedLog | None:
+    """Load the log in a directory. Return None if it has no segments.
 
     Raise `KafkaError` with INCONSISTENT_TOPIC_ID if it belongs to a different topic id, and `OSError` on disk errors.
     """
+    directory = files.path
     try:
         sizes, snapshots = _finished_files(directory)
     except FileNotFoundError:
         return None
-    _check_topic_id(directory, topic_id)
+    _check_topic_id(directory, files.topic_id)
     if not sizes:
         return None
     segments = Segments([Segment(directory, offset, size_bytes) for offset, size_bytes in sorted(sizes.items())])
+    start_offset = _read_start_offset(files, segments)
+    deleted = segments.remove_before(start_offset)
     producers = StoredProducers(directory, snapshots)
-    producers.aborted.read(sorted(sizes))
+    producers.aborted.read([segment.base_offset for segment, _ in segments])
     last = segments.last
     _resume(segments, producers)
     unsaved_batches = 0
@@ -52,7 +67,21 @@ def load(directory: str, topic_id: bytes) -> LoadedLog | None:
     cut_bytes = last.cut_behind_end()
     segments.end_offset = last.end_offset
     producers.drop_behind(last.end_offset)
-    return LoadedLog(segments, producers, cut_bytes, unsaved_batches)
+    return LoadedLog(segments, producers, start_offset, deleted, cut_bytes, unsaved_batches)
+
+
+def _read_start_offset(files: LogDirectory, segments: Segments) -> int:
+    """Return the stored log start offset, or reset it if the log ends before it.
+
+    Series 0.2 kept that offset when a log lost its end, and so hid the records that were appended afterwards. Nothing
+    tells them from the deleted ones, so all become readable.
+    """
+    offset = read_offset(files.start_path)
+    if offset > segments.last.base_offset and offset > segments.last.stored_end_offset():
+        write_offset(files.start_path, 0)
+        sync_files([files.start_path])
+        return 0
+    return offset
 
 
 def _finished_files(directory: str) -> tuple[dict[int, int], list[int]]:

@@ -7,7 +7,7 @@
         00000000000000000000.snapshot     the producer state at an offset
         00000000000000000000.txnindex     aborted transactions
         leader-epoch-checkpoint           written before the first record of an epoch
-        log-start-offset-checkpoint       the offset set by DeleteRecords
+        log-start-offset-checkpoint       the offset set by DeleteRecords or by retention
         cleaner-offset-checkpoint         how far the log is compacted
         recovery-point-offset-checkpoint  how far the log is synced to disk
         partition.metadata                the topic id
@@ -50,7 +50,7 @@ from brokerdemo.storage.log_validator import LogSettings, as_configured, check_p
 from brokerdemo.storage.power_cuts import sync_files
 from brokerdemo.storage.producer_snapshots import StoredProducers
 from brokerdemo.storage.segment import RELATIVE_OFFSET_MAX, LogSlice, Segment, UnfinishedWriteError
-from brokerdemo.storage.segments import Segments, TimestampOffset
+from brokerdemo.storage.segments import Segments, TimestampOffset, delete_segment
 
 # After a crash, everything appended since the indexes and producer snapshot were last saved must be replayed. With more
 # producers than this, the snapshot interval grows to one batch per producer, to keep the cost per append constant.
@@ -73,12 +73,16 @@ class Appended(NamedTuple):
 
 
 class Flush(NamedTuple):
-    """A sync in progress: once `paths` are synced, the records before `end_offset` are on the disk."""
+    """A sync in progress: once `paths` are synced, the records before `end_offset` are on the disk.
+
+    So is the log start offset, after which the files of `deleted_segments` can be removed.
+    """
 
     paths: list[str]
     end_offset: int
     last_segment: Segment
     truncations: int
+    deleted_segments: list[Segment]
 
 
 class PartitionLog:
@@ -103,6 +107,7 @@ class PartitionLog:
         self._segments = Segments([Segment(self.directory, offset)])
         self._producers = StoredProducers(self.directory)
         self._deleted_before = 0
+        self._deleted_segments: list[Segment] = []  # their files stay until the log start offset is synced
         self.clean_offset = 0
         """The offset up to which the log has been compacted."""
         self.flushed_offset = 0
@@ -124,7 +129,7 @@ class PartitionLog:
     @property
     def log_start_offset(self) -> int:
         """The first offset that consumers may read. After DeleteRecords it can be above `first_offset`."""
-        return max(self.first_offset, min(self._deleted_before, self.log_end_offset))
+        return max(self.first_offset, self._deleted_before)
 
     @property
     def log_end_offset(self) -> int:
@@ -148,9 +153,10 @@ class PartitionLog:
         """
         log = cls(os.fspath(directory), topic, partition, topic_id, settings)
         with log.files.storage_errors():
-            if (loaded := load(log.directory, topic_id)) is not None:
-                log._segments, log._producers, log.cut_bytes, log._unsaved_batches = loaded
-                log._deleted_before = read_offset(log.files.start_path)
+            if (loaded := load(log.files)) is not None:
+                log._segments, log._producers = loaded.segments, loaded.producers
+                log._deleted_before, log._deleted_segments = loaded.start_offset, loaded.deleted
+                log.cut_bytes, log._unsaved_batches = loaded.cut_bytes, loaded.unsaved_batches
                 log.clean_offset = read_offset(log.files.clean_path)
                 log.flushed_offset = read_offset(log.files.recovery_point_path)
                 log._lower_checkpoints(log.log_end_offset)
@@ -300,25 +306,38 @@ class PartitionLog:
         """True if at least `flush.messages` records are not synced."""
         return self._segments.end_offset - self.flushed_offset >= self.settings.flush_messages
 
+    @property
+    def has_deferred_deletion(self) -> bool:
+        """True if a deletion waits for the next sync."""
+        return bool(self._deleted_segments)
+
     def begin_flush(self) -> Flush:
         """Return the files that must be synced for all current records to survive a power cut."""
         last = self._segments.last
         paths = [segment.path for segment, end_offset in self._segments if end_offset >= self.flushed_offset]
-        if last is not self._named_segment:
+        if self._deleted_segments:
+            paths.append(self.files.start_path)
+        if self._deleted_segments or last is not self._named_segment:
             paths += [self.files.metadata_path, self.directory, os.path.dirname(self.directory)]
-        return Flush(paths, self.log_end_offset, last, self.truncations)
+        return Flush(paths, self.log_end_offset, last, self.truncations, list(self._deleted_segments))
 
     def finish_flush(self, flush: Flush) -> None:
-        """Move the recovery point, unless the log was truncated or deleted during the sync. Raises `OSError`."""
-        if (
-            flush.truncations == self.truncations
-            and flush.end_offset > self.flushed_offset
-            and not self.files.rejection
-        ):
+        """Move the recovery point and finish the deletions that waited for the sync. May raise `OSError`.
+
+        Do nothing if the log was truncated or deleted during the sync.
+        """
+        if flush.truncations != self.truncations or self.files.rejection:
+            return
+        if flush.end_offset > self.flushed_offset:
+            # This file need not be synced: an older value only makes the repair after a power cut read more.
             write_offset(self.files.recovery_point_path, flush.end_offset)
             self.flushed_offset = flush.end_offset
             # An empty segment may have no file yet.
             self._named_segment = flush.last_segment if flush.end_offset > flush.last_segment.base_offset else None
+        for segment in flush.deleted_segments:
+            delete_segment(segment)
+        removed = set(flush.deleted_segments)
+        self._deleted_segments = [segment for segment in self._deleted_segments if segment not in removed]
 
     def _lower_checkpoints(self, end_offset: int) -> None:
         """Durably lower the checkpoints that lie beyond `end_offset`. They must not apply to the next records there."""
@@ -429,13 +448,13 @@ class PartitionLog:
     def delete_old_segments(self, now_ms: int, high_watermark: int) -> int:
         """Apply `retention.ms` and `retention.bytes`, expire idle producers, and return the number of deleted segments.
 
-        Only whole segments of committed records are deleted. `remove_discarded` frees their space later.
+        Only whole segments of committed records are deleted.
         """
         settings = self.settings
         self.producers.expire(now_ms - PRODUCER_ID_EXPIRATION_MS)
         self.producers.first_unstable_offset(high_watermark)  # forgets transactions that have ended
         excess_bytes = self.size_bytes - settings.retention_bytes if settings.retention_bytes >= 0 else -1
-        old = 0
+        old = start_offset = 0
         with self.files.storage_errors():
             for segment, end_offset in self._segments:
                 if end_offset > high_watermark or (segment is self._segments.last and not segment.size_bytes):
@@ -444,32 +463,36 @@ class PartitionLog:
                 expired = settings.retention_ms >= 0 and now_ms - segment.last_timestamp_ms() > settings.retention_ms
                 if not expired and excess_bytes < 0:
                     break
-                old += 1
+                old, start_offset = old + 1, end_offset
                 if segment is self._segments.last:
                     self._roll().create()  # the new file's name preserves the log end offset
                     break
-        self._discard_first(old)
+            if old:
+                self._advance_start(start_offset)
         return old
 
     def delete_before(self, offset: int) -> None:
         """Delete the segments whose records all lie before `offset`, which must be committed."""
-        older = (end_offset for segment, end_offset in self._segments if segment is not self._segments.last)
-        self._discard_first(sum(end_offset <= offset for end_offset in older))
+        self.delete_records(self._segments.holding(max(offset, self.first_offset))[0].base_offset)
 
     def delete_records(self, offset: int) -> None:
         """Advance the log start offset to the committed `offset`, and delete the segments that lie wholly before it."""
         if offset > self.log_start_offset:
-            self.delete_before(offset)
             with self.files.storage_errors():
-                write_offset(self.files.start_path, offset)
-            self._deleted_before = offset
+                self._advance_start(offset)
 
-    def _discard_first(self, count: int) -> None:
-        if count:
-            with self.files.storage_errors():
-                self._segments.discard_first(count)
-            self.leader_epochs.advance_start_to(self.first_offset)
-            self._producers.aborted.advance_start_to(self.first_offset)
+    def _advance_start(self, offset: int) -> None:
+        """Store a higher log start offset, and drop the segments before it.
+
+        Their files are removed only after the next sync. A power cut may bring back any subset of removed files, and
+        only the stored offset then keeps the log from starting again with a hole.
+        """
+        offset = max(offset, self._deleted_before)
+        write_offset(self.files.start_path, offset)
+        self._deleted_before = offset
+        self._deleted_segments += self._segments.remove_before(offset)
+        self.leader_epochs.advance_start_to(self.first_offset)
+        self._producers.aborted.advance_start_to(self.first_offset)
 
     # --- compaction
 

@@ -12,12 +12,13 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from brokerdemo.kafka.record_batch import CorruptBatchError
 from brokerdemo.storage.log_directory import LogDirectory, is_log_directory, read_offset, write_offset
 from brokerdemo.storage.segment import CLEANED, SWAP, LogFile, Segment
 from brokerdemo.storage.segments import finish_replacement
 from coordination import durable_file
 from coordination.faults import disk
+
+_REBUILT = (".index", ".timeindex", ".txnindex", ".snapshot")
 
 
 def sync_files(paths: Iterable[str]) -> None:
@@ -53,20 +54,36 @@ def sync_logs(data_dir: Path) -> None:
 
 
 def repair_log(directory: Path) -> None:
-    """Truncate a log at the first damage after its recovery point. Delete its indexes and snapshots for rebuilding."""
-    for path in directory.iterdir():
+    """Truncate a log at the first damage after its recovery point. Delete its indexes and snapshots for rebuilding.
+
+    A log that then ends before its log start offset continues at that offset, as in Kafka. Consumers have passed the
+    offsets before it, and would miss new records there.
+    """
+    for path in sorted(directory.iterdir()):
         if path.name.endswith((CLEANED, SWAP)):
             finish_replacement(str(directory), path.name)
     files = LogDirectory(str(directory), b"")
-    for path in (Path(files.epochs_path), *directory.glob("*.snapshot"), *directory.glob("*.txnindex")):
+    for path in (Path(files.epochs_path), *(path for path in directory.iterdir() if path.suffix in _REBUILT)):
         path.unlink(missing_ok=True)
+    start_offset = read_offset(files.start_path)
+    _delete([segment for segment, later in _with_later(_segments(directory)) if _ends_by(start_offset, later)])
+    _truncate_at_damage(files)
+    if stored_end_offset(directory) < start_offset:
+        lost = _segments(directory)
+        Segment(files.path, start_offset).create()
+        _delete(lost)
+
+
+def _ends_by(offset: int, later: list[Segment]) -> bool:
+    """Return True if the segment before the segments `later` ends by `offset`."""
+    return bool(later) and later[0].base_offset <= offset
+
+
+def _truncate_at_damage(files: LogDirectory) -> None:
     # Compaction leaves gaps between segments, but only in records that it has synced.
     trusted_offset = max(read_offset(files.recovery_point_path), read_offset(files.clean_path))
-    segments = _segments(directory)
-    for segment, later in _with_later(segments):
-        for index_path in segment.index_paths:
-            Path(index_path).unlink(missing_ok=True)
-        if later and later[0].base_offset <= trusted_offset:
+    for segment, later in _with_later(_segments(Path(files.path))):
+        if _ends_by(trusted_offset, later):
             _cut_at(segment, later[0].base_offset)
             segment.rebuild_indexes()
             continue
@@ -84,17 +101,16 @@ def repair_log(directory: Path) -> None:
 
 def _cut_at(segment: Segment, end_offset: int) -> None:
     """Remove whatever follows `end_offset` in a synced segment: the power cut may have undone its truncation."""
-    intact_bytes = 0
-    with suppress(CorruptBatchError):
-        for position, header in segment.headers(0, segment.size_bytes):
-            if header.base_offset >= end_offset:
-                break
-            intact_bytes = position + header.size_bytes
-            if header.last_offset + 1 == end_offset:
-                break
-    if intact_bytes < segment.size_bytes:
-        os.truncate(segment.path, intact_bytes)
-        segment.size_bytes = intact_bytes
+    size_bytes = 0
+    for position, header in segment.headers(0, segment.size_bytes):
+        if header.base_offset >= end_offset:
+            break
+        size_bytes = position + header.size_bytes
+        if header.last_offset + 1 == end_offset:
+            break  # what follows may be torn
+    if size_bytes < segment.size_bytes:
+        os.truncate(segment.path, size_bytes)
+        segment.size_bytes = size_bytes
 
 
 def discard_unsynced(directory: Path) -> None:

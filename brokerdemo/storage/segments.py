@@ -92,9 +92,11 @@ class Segments:
         self._segments.append(segment)
         self.last = segment
 
-    def discard_first(self, count: int) -> None:
-        for _ in range(count):
-            delete_segment(self._segments.pop(0))
+    def remove_before(self, offset: int) -> list[Segment]:
+        """Remove and return the inactive segments that end by `offset`. Their files stay on the disk."""
+        count = max(0, bisect_right(self._segments, offset, key=lambda segment: segment.base_offset) - 1)
+        removed, self._segments = self._segments[:count], self._segments[count:]
+        return removed
 
     def truncate(self, offset: int) -> None:
         """Remove the batch that contains `offset` and all later ones, and begin a new, empty segment."""

@@ -449,7 +449,7 @@ async def _delete_from(
         result.error_code = ErrorCode.POLICY_VIOLATION
         return
     try:
-        replica.log.delete_records(offset)
+        apis.replica_manager.delete_records(replica, offset)
     except KafkaError as error:
         result.error_code = error.code
         return

@@ -171,7 +171,9 @@ def test_a_slice_outlives_its_log(open_log: Open, tmp_path: Path, remove: Callab
     part = log.read(0, 1 << 20, FOREVER)
     assert part is not None
     remove(log)
-    assert remove_discarded(tmp_path) == 1
+    log.finish_flush(log.begin_flush())
+    remove_discarded(tmp_path)
+    assert os.fstat(part.fd).st_nlink == 0
     ours, theirs = socket.socketpair()
     with ours, theirs:
         assert os.sendfile(ours.fileno(), part.fd, part.position, part.length) == part.length

@@ -131,3 +131,43 @@ def test_a_truncation_that_the_power_cut_undid_is_repeated(open_log: Open) -> No
     first.write_bytes(synced)
     repair_log(Path(log.directory))
     assert values(open_log()) == [b"0", b"1", b"2"]
+
+
+def test_a_log_that_lost_its_end_continues_at_its_start_offset(open_log: Open) -> None:
+    log = open_log()
+    for _ in range(5):
+        append(log)
+    log.delete_records(4)
+    discard_unsynced(Path(log.directory))
+    repair_log(Path(log.directory))
+    log = open_log()
+    assert append(log, b"new") == 4
+    assert values(log) == [b"new"]
+
+
+def test_records_that_series_0_2_hid_behind_the_start_offset_become_readable(open_log: Open) -> None:
+    log = open_log(segment_bytes=100)
+    for value in (b"0", b"1", b"2"):
+        append(log, value)
+    Path(log.files.start_path).write_text("0\n1\n5\n")
+    log = open_log(segment_bytes=100)
+    for value in (b"3", b"4", b"5"):
+        append(log, value)
+    assert values(log) == values(open_log()) == [b"0", b"1", b"2", b"3", b"4", b"5"]
+
+
+def test_a_deleted_segment_that_the_power_cut_brought_back_leaves_no_hole(open_log: Open) -> None:
+    log = open_log(segment_bytes=100, retention_bytes=100, retention_ms=-1)
+    for value in (b"0", b"1", b"2", b"3"):
+        append(log, value)
+    first = min(Path(log.directory).glob("*.log"))
+    content = first.read_bytes()
+    assert log.delete_old_segments(0, 4) == 2
+    assert first.exists(), "the file must stay until the log start offset is synced"
+    flush = log.begin_flush()
+    assert log.files.start_path in flush.paths
+    log.finish_flush(flush)
+    assert not first.exists()
+    first.write_bytes(content)
+    repair_log(Path(log.directory))
+    assert values(open_log()) == [b"2", b"3"]
