@@ -161,12 +161,12 @@ class StateLog(Generic[State]):
             self._replicas.appended(self._replica, written, acknowledge)
         log = self._replica.log
         at_least_half_is_old = log.size_bytes > 2 * self._compacted_bytes + log.settings.segment_bytes
-        if at_least_half_is_old and not self._compacting:
+        if at_least_half_is_old and not self._compacting and not log.has_deferred_deletion:
             self._compacting = True
             self._nursery.start_soon(self._compact)
 
     async def _compact(self) -> None:
-        """Append the latest record of every key, and delete the older segments once all copies are committed.
+        """Append the latest record of every key, and delete the older segments once all copies are committed and synced.
 
         Records of open transactions are not copied, so the log is kept from the last stable offset on.
         """
@@ -176,12 +176,10 @@ class StateLog(Generic[State]):
             await outcome(partial(self.append, batch))
             for batch in self._latest_in_batches(log.settings.max_message_bytes // 2)
         ]
-        if errors and not any(errors) and not self.closed:
-            try:
-                log.delete_before(begin)
-            except KafkaError as error:
-                self._replicas.channel.log("error", "compaction_failed", topic=self._replica.topic, reason=str(error))
-        self._compacted_bytes = log.size_bytes
+        is_copied = bool(errors) and not any(errors) and not self.closed
+        if is_copied:
+            self._replicas.delete_records(self._replica, begin)
+        self._compacted_bytes = log.size_bytes_from(begin if is_copied else 0)
         self._compacting = False
 
     def _latest_in_batches(self, size_bytes_max: int) -> Iterator[list[Record]]:

@@ -15,6 +15,7 @@ import trio
 
 from brokerdemo.broker.metadata_cache import LiveBroker
 from brokerdemo.broker.replica import Replica, Replicas
+from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchResponse, PartitionData, ReplicaState
 from brokerdemo.kafka.client_connection import ClientConnection
 from brokerdemo.kafka.errors import ErrorCode, KafkaError, ProtocolError
@@ -344,6 +345,8 @@ class ReplicaFetcher:
         finally:
             # The batches before a corrupt one may have been appended, and this replica may lead next.
             self._manager.copied(replica, data.high_watermark)
-        if data.log_start_offset > log.log_start_offset:
+        # In a coordinator's log, the copies of the deleted records lie before the leader's high watermark.
+        lacks_copies = replica.topic in INTERNAL_TOPICS and log.log_end_offset < data.high_watermark
+        if data.log_start_offset > log.log_start_offset and not lacks_copies:
             self._manager.delete_records(replica, min(data.log_start_offset, partition.high_watermark))
         return ErrorCode.NONE

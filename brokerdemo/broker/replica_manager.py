@@ -20,6 +20,7 @@ from brokerdemo.broker.metadata_cache import MetadataCache, topic_id_bytes
 from brokerdemo.broker.replica import Replica
 from brokerdemo.broker.replica_fetcher import ReplicaFetcher
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
+from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.replication.fetch_session import FetchSession
 from brokerdemo.replication.partition import UNKNOWN, Acknowledge, IsrChange, Partition, ReplicationSettings, Role
@@ -314,8 +315,14 @@ class ReplicaManager:
         self._acknowledge_and_notify(replica)
 
     def delete_records(self, replica: Replica, offset: int) -> None:
-        """Advance a replica's log start offset to the committed `offset`. May raise `KafkaError`."""
-        replica.log.delete_records(offset)
+        """Advance a replica's log start offset to the committed `offset`. May raise `KafkaError`.
+
+        A coordinator's log deletes only records that have been copied to its end, so it first syncs the copies.
+        """
+        if replica.topic in INTERNAL_TOPICS:
+            replica.log.delete_after_sync(offset)
+        else:
+            replica.log.delete_records(offset)
         self._flusher.schedule(replica)
 
     def _apply_flush_settings(self, replica: Replica) -> None:

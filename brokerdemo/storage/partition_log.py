@@ -75,7 +75,8 @@ class Appended(NamedTuple):
 class Flush(NamedTuple):
     """A sync in progress: once `paths` are synced, the records before `end_offset` are on the disk.
 
-    So is the log start offset, after which the files of `deleted_segments` can be removed.
+    So is the log start offset, after which the files of `deleted_segments` can be removed. The log start offset
+    then advances to `next_start_offset`; see `delete_after_sync`.
     """
 
     paths: list[str]
@@ -83,6 +84,7 @@ class Flush(NamedTuple):
     last_segment: Segment
     truncations: int
     deleted_segments: list[Segment]
+    next_start_offset: int
 
 
 class PartitionLog:
@@ -107,6 +109,7 @@ class PartitionLog:
         self._segments = Segments([Segment(self.directory, offset)])
         self._producers = StoredProducers(self.directory)
         self._deleted_before = 0
+        self._start_after_sync = 0
         self._deleted_segments: list[Segment] = []  # their files stay until the log start offset is synced
         self.clean_offset = 0
         """The offset up to which the log has been compacted."""
@@ -309,7 +312,7 @@ class PartitionLog:
     @property
     def has_deferred_deletion(self) -> bool:
         """True if a deletion waits for the next sync."""
-        return bool(self._deleted_segments)
+        return bool(self._deleted_segments) or self._start_after_sync > self.log_start_offset
 
     def begin_flush(self) -> Flush:
         """Return the files that must be synced for all current records to survive a power cut."""
@@ -319,7 +322,8 @@ class PartitionLog:
             paths.append(self.files.start_path)
         if self._deleted_segments or last is not self._named_segment:
             paths += [self.files.metadata_path, self.directory, os.path.dirname(self.directory)]
-        return Flush(paths, self.log_end_offset, last, self.truncations, list(self._deleted_segments))
+        deleted = list(self._deleted_segments)
+        return Flush(paths, self.log_end_offset, last, self.truncations, deleted, self._start_after_sync)
 
     def finish_flush(self, flush: Flush) -> None:
         """Move the recovery point and finish the deletions that waited for the sync. May raise `OSError`.
@@ -338,6 +342,8 @@ class PartitionLog:
             delete_segment(segment)
         removed = set(flush.deleted_segments)
         self._deleted_segments = [segment for segment in self._deleted_segments if segment not in removed]
+        if flush.next_start_offset > self.log_start_offset:
+            self._advance_start(flush.next_start_offset)
 
     def _lower_checkpoints(self, end_offset: int) -> None:
         """Durably lower the checkpoints that lie beyond `end_offset`. They must not apply to the next records there."""
@@ -425,6 +431,7 @@ class PartitionLog:
             self.restart_at(offset)
             return
         self.truncations += 1
+        self._start_after_sync = 0
         with self.files.no_way_back():
             self._lower_checkpoints(offset)
             self._producers.drop_behind(offset)
@@ -471,9 +478,17 @@ class PartitionLog:
                 self._advance_start(start_offset)
         return old
 
-    def delete_before(self, offset: int) -> None:
-        """Delete the segments whose records all lie before `offset`, which must be committed."""
-        self.delete_records(self._segments.holding(max(offset, self.first_offset))[0].base_offset)
+    def delete_after_sync(self, offset: int) -> None:
+        """Delete the segments that end by the committed `offset`, once everything now in the log has been synced.
+
+        This is for records that have been copied to the end of the log. A power cut must not lose both versions.
+        """
+        if offset > self.first_offset:
+            self._start_after_sync = self._segments.holding(offset)[0].base_offset
+
+    def size_bytes_from(self, offset: int) -> int:
+        """Return the size of the segments that end after `offset`."""
+        return sum(segment.size_bytes for segment, end_offset in self._segments if end_offset > offset)
 
     def delete_records(self, offset: int) -> None:
         """Advance the log start offset to the committed `offset`, and delete the segments that lie wholly before it."""

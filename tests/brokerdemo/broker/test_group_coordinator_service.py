@@ -128,6 +128,7 @@ async def test_the_log_stays_short_and_keeps_every_groups_offset(broker: Broker)
     for number in range(1000):
         assert broker.commit(shard, number, f"group-{number % 10}") == [ErrorCode.NONE]
         await trio.lowlevel.checkpoint()
+        log.finish_flush(log.begin_flush())  # in a broker, the log flusher does this
         longest_bytes = max(longest_bytes, log.size_bytes)
     assert log.log_start_offset > 900
     assert longest_bytes < 6 * SEGMENT_BYTES
