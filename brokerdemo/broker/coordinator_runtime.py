@@ -32,6 +32,8 @@ READ_BYTES = BATCH_BYTES = 64 * 1024
 RECORD_OVERHEAD_BYTES = 96  # a bound for timestamp, lengths and headers
 # How long a request may wait for a leader election or for the log to be loaded.
 READY_WAIT_S = 0.5
+# How often a load that waits for in-sync replicas checks whether `min.insync.replicas` was lowered.
+RECHECK_S = 1.0
 # While the broker is fenced, an expired timer is postponed by this long.
 FENCED_PAUSE_MS = 100
 # Maps the result of a log append to the error code that Kafka clients expect from a coordinator.
@@ -72,19 +74,18 @@ class StateLog(Generic[State]):
         self._nursery = nursery
         self._compacting = False
         self._compacted_bytes = replica.log.size_bytes
-        self._all_committed = trio.Event()
-        replicas.when_committed(replica, lambda error: self._all_committed.set())
 
     @property
     def leader_epoch(self) -> int:
         """The partition's leader epoch, which serves as the coordinator epoch."""
         return self._replica.partition.leader_epoch
 
-    async def load(self) -> bool:
-        """Replay the log and wait until all of it is committed. Return False if it is unreadable or leadership is lost.
+    async def load(self, *, needs_commit: bool) -> bool:
+        """Replay the log and wait for its replication. Return False if it is unreadable or leadership is lost.
 
-        The log may end with records that the previous leader never committed. Acting on them before every in-sync
-        replica has them would be unsafe, because the next coordinator might not see them.
+        The log may end with records that the previous leader never committed, and that the next coordinator might not
+        see. They cannot be committed while too few replicas are in sync. With `needs_commit` the wait then continues,
+        and without it the wait ends once the remaining in-sync replicas have them.
 
         An unreadable log counts as a disk failure, which stops the broker, so that another replica can take over.
         """
@@ -103,7 +104,13 @@ class StateLog(Generic[State]):
             self._replicas.channel.log("error", "coordinator_not_loaded", **fields, reason=str(error))
             log.files.disk_failed(f"the log {log.directory} cannot be read: {error}")
             return False
-        await self._all_committed.wait()
+        partition = self._replica.partition
+        while not self.closed and partition.high_watermark < end:
+            error = await outcome(partial(self._replicas.when_committed, self._replica))
+            if error is ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND:
+                if not needs_commit:
+                    break
+                await self._replicas.metadata.until(lambda: self.closed or partition.can_commit, RECHECK_S)
         return not self.closed
 
     def append(
@@ -213,6 +220,13 @@ class CoordinatorRuntime(ABC, Generic[State]):
     It keeps one `State` (a shard) for each partition of the internal topic that this broker leads.
     """
 
+    _needs_committed_log = False
+    """Whether a shard is unusable until its whole log is committed.
+
+    A group coordinator does without, so that consumers can fetch their offsets while too few replicas are in sync. It
+    only returns offsets that a client asked to commit, and each of its later writes is committed after them.
+    """
+
     def __init__(
         self,
         topic: str,
@@ -265,7 +279,7 @@ class CoordinatorRuntime(ABC, Generic[State]):
             self._stand_down(log.state)
 
     async def _load(self, log: StateLog[State]) -> None:
-        if await log.load():
+        if await log.load(needs_commit=self._needs_committed_log):
             self._loaded(log.state)
             log.state.loaded = True
             self._metadata.notify()

@@ -100,6 +100,9 @@ class ProducerIds:
 class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager]):
     """A broker's transaction coordinator: connects the sans-IO transactions to the log, timers and other brokers."""
 
+    # Markers for a decision that the next coordinator does not find would commit only a part of the transaction.
+    _needs_committed_log = True
+
     def __init__(
         self,
         replicas: ReplicaManager,

@@ -217,7 +217,7 @@ class Partition:
         """Return NONE if records may be appended with this `acks` value, otherwise the error code."""
         if self.role is not Role.LEADER:
             return ErrorCode.NOT_LEADER_OR_FOLLOWER
-        if acks == ACKS_ALL and len(self.isr) < self.min_insync_replicas:
+        if acks == ACKS_ALL and not self.can_commit:
             return ErrorCode.NOT_ENOUGH_REPLICAS
         return ErrorCode.NONE
 
@@ -246,6 +246,11 @@ class Partition:
         """
         settled = len(self.assignment.replicas) - len(self.assignment.adding)
         return min(self.settings.min_insync_replicas, settled, len(self.assignment.target))
+
+    @property
+    def can_commit(self) -> bool:
+        """True if at least `min.insync.replicas` are in sync."""
+        return len(self.isr) >= self.min_insync_replicas
 
     # --- the leader's log and its followers
 
@@ -335,7 +340,7 @@ class Partition:
             if member != self.broker_id:
                 remote = self._remotes.get(member)
                 lowest = min(lowest, remote.log_end_offset if remote is not None else UNKNOWN)
-        if len(self.isr) >= self.min_insync_replicas:
+        if self.can_commit:
             self.high_watermark = max(self.high_watermark, lowest)
         self._acknowledge(self.high_watermark)
         self._acknowledge(lowest, ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND)

@@ -2,11 +2,40 @@
 
 from pathlib import Path
 
+import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from brokerdemo.internal_topics import OFFSETS_TOPIC
-from tests.brokerdemo.broker.test_group_coordinator_service import SEGMENT_BYTES, Broker
+from brokerdemo.broker.transaction_coordinator_service import TransactionCoordinatorService
+from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.kafka.record_batch import Record, build
+from brokerdemo.znodes import PartitionState, ReplicaAssignment
+from tests.brokerdemo.broker.test_group_coordinator_service import SEGMENT_BYTES, TOPIC_ID, Broker
+
+
+@pytest.mark.parametrize(("topic", "is_usable_alone"), [(TRANSACTIONS_TOPIC, False), (OFFSETS_TOPIC, True)])
+async def test_only_a_group_coordinator_uses_a_log_that_cannot_be_committed(
+    topic: str, is_usable_alone: bool, tmp_path: Path, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
+) -> None:
+    broker, assignment = Broker(tmp_path, nursery), ReplicaAssignment((1, 2, 3))
+    transactions = TransactionCoordinatorService(broker.replicas, None, nursery, None, broker.groups.topics)
+    coordinator = broker.groups if topic == OFFSETS_TOPIC else transactions
+
+    def apply(version: int, leader: int, *isr: int) -> None:
+        state = PartitionState(leader, min(version, 1), isr, 1, dict.fromkeys(isr, 100))
+        broker.replicas.become_leader_or_follower(topic, TOPIC_ID, 0, assignment, state, version)
+
+    apply(0, -1, 1)
+    replica = broker.replicas.replicas[topic, 0]
+    replica.log.append_as_coordinator(memoryview(build([Record(b"uncommitted")])), 0)
+    broker.replicas.copied(replica, 0)
+    apply(1, 1, 1)
+    await trio.sleep(10)
+    assert [shard.loaded for shard in coordinator.shards] == [is_usable_alone]
+    broker.replicas.follower_fetched(replica, 2, 100, 1)
+    apply(2, 1, 1, 2)
+    await trio.sleep(10)
+    assert [shard.loaded for shard in coordinator.shards] == [True]
 
 
 async def test_compaction_deletes_nothing_before_the_copies_are_synced(tmp_path: Path, nursery: trio.Nursery) -> None:
