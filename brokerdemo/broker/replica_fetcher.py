@@ -20,7 +20,7 @@ from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, Fetc
 from brokerdemo.kafka.client_connection import ClientConnection
 from brokerdemo.kafka.errors import ErrorCode, KafkaError, ProtocolError
 from brokerdemo.replication.fetch_session import NEW_SESSION, FetchSessionHandler, Key
-from brokerdemo.replication.leader_epochs import NO_EPOCH, EpochEnd, truncation_offset
+from brokerdemo.replication.leader_epochs import EpochEnd, truncation_offset
 from brokerdemo.replication.partition import Role
 from brokerdemo.znodes import Worker
 from coordination.exception_groups import first_leaf
@@ -318,11 +318,8 @@ class ReplicaFetcher:
     def _apply_partition(self, replica: Replica, data: PartitionData) -> ErrorCode:
         """Apply one partition of a fetch response by appending or truncating. Return the leader's error code."""
         partition, log = replica.partition, replica.log
-        # An empty log has no epoch to compare. It can only be ahead of a leader that has lost records.
-        is_outside = data.log_start_offset > log.log_end_offset or log.leader_epochs.latest == NO_EPOCH
-        if data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE and is_outside:
-            log.restart_at(data.log_start_offset)
-            self._manager.copied(replica, partition.high_watermark)
+        if data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
+            self._start_over(replica, data.log_start_offset)
             return ErrorCode.NONE
         if data.error_code:
             return ErrorCode(data.error_code)  # type: ignore[call-arg]
@@ -350,3 +347,9 @@ class ReplicaFetcher:
         if data.log_start_offset > log.log_start_offset and not lacks_copies:
             self._manager.delete_records(replica, min(data.log_start_offset, partition.high_watermark))
         return ErrorCode.NONE
+
+    def _start_over(self, replica: Replica, offset: int) -> None:
+        """Discard the replica's records, and continue at `offset`, before which everything is committed and deleted."""
+        replica.partition.fail_unacknowledged()  # nothing shows that the leader ever had these records
+        replica.log.restart_at(offset)
+        self._manager.copied(replica, offset)

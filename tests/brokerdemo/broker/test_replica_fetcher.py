@@ -251,3 +251,42 @@ async def test_a_follower_outside_the_isr_reports_each_assignment_that_it_reads(
     replicas.topic_changed("t")
     with trio.fail_after(20):
         assert await versions.receive() == 5
+
+
+async def former_leader(follow, *answers: PartitionData, value: bytes = b"uncommitted", **producer) -> tuple:
+    """Let broker 1 append one record as the leader, and then follow a leader that responds with `answers`.
+
+    Return its replica, and the error codes with which the record was acknowledged.
+    """
+    remaining, answered = list(answers), trio.Event()
+
+    async def leader(request: FetchRequest) -> FetchResponse | None:
+        if not request.topics:
+            return FetchResponse(responses=[]) if request.session_epoch == 0 else None
+        if not remaining:
+            answered.set()
+            return None
+        return FetchResponse(responses=[FetchableTopicResponse(topic_id=TOPIC_ID, partitions=[remaining.pop(0)])])
+
+    replicas, assignment, acknowledgements = await follow(leader, 0, []), ReplicaAssignment((1, 2)), []
+    replicas.become_leader_or_follower("t", TOPIC_ID, 0, assignment, PartitionState(1, 0, (1, 2), 1, {}), 0)
+    replica = replicas.replicas["t", 0]
+    written = replica.log.append_as_coordinator(memoryview(build([Record(value)], **producer)), 0)
+    replicas.appended(replica, written, acknowledgements.append)
+    replicas.become_leader_or_follower("t", TOPIC_ID, 0, assignment, PartitionState(2, 1, (2,), 1, {2: 20}), 1)
+    with trio.fail_after(20):
+        await answered.wait()
+    return replica, acknowledgements
+
+
+def records_from(offset: int) -> PartitionData:
+    """Return the response of a leader whose log starts at `offset`, and has one committed record."""
+    batch = memoryview(build([Record(b"new")], base_offset=offset, leader_epoch=1))
+    return PartitionData(partition_index=0, high_watermark=offset + 1, log_start_offset=offset, records=batch)
+
+
+async def test_a_former_leader_that_starts_over_fails_its_waiting_acknowledgements(follow) -> None:
+    out_of_range = replace(records_from(5), error_code=ErrorCode.OFFSET_OUT_OF_RANGE, records=b"")
+    replica, acknowledgements = await former_leader(follow, out_of_range, records_from(5))
+    assert acknowledgements == [ErrorCode.NOT_LEADER_OR_FOLLOWER]
+    assert (replica.log.log_start_offset, replica.partition.high_watermark) == (5, 6)
