@@ -69,6 +69,17 @@ def fits(replica: Replica, asked: FetchPartition) -> bool:
     )
 
 
+def _is_unverifiable(replica: Replica, leader_start_offset: int) -> bool:
+    """Return True if a follower ends with uncommitted records of an earlier leader, and the leader has deleted them.
+
+    The leader has then deleted their epochs too, and reports no divergence. If its records were different, the follower
+    has the wrong producer state, such as a transaction whose marker it will never get.
+    """
+    partition, log = replica.partition, replica.log
+    is_deleted = partition.high_watermark < log.log_end_offset <= leader_start_offset
+    return is_deleted and log.leader_epochs.latest < partition.leader_epoch
+
+
 class ReplicaFetcher:
     """Fetches all partitions that this broker follows from one leader broker."""
 
@@ -336,6 +347,8 @@ class ReplicaFetcher:
             log.truncate_to(offset)
             self._manager.copied(replica, partition.high_watermark)
             return ErrorCode.NONE
+        if _is_unverifiable(replica, data.log_start_offset):
+            self._start_over(replica, log.log_end_offset)
         try:
             if data.records:
                 log.append_as_follower(data.records)  # type: ignore[arg-type]

@@ -42,7 +42,7 @@ from brokerdemo.kafka.record_batch import (
     read_marker,
     stored_as,
 )
-from brokerdemo.replication.leader_epochs import LeaderEpochs
+from brokerdemo.replication.leader_epochs import NO_OFFSET, LeaderEpochs
 from brokerdemo.replication.producer_state_manager import AbortedTransaction, ProducerStateManager
 from brokerdemo.storage.log_directory import LogDirectory, read_offset, write_offset
 from brokerdemo.storage.log_loader import load, load_epochs
@@ -446,11 +446,24 @@ class PartitionLog:
         """Remove all records and continue at `offset`, as a follower must when it is behind the leader's log start."""
         self.truncations += 1
         with self.files.no_way_back():
+            if 0 < offset == self.log_end_offset:
+                self._delete_all_in_place()
+                return
             self._discard()
             self._begin_at(offset)
             if offset > 0:
                 self.files.make()
                 self._segments.last.create()  # the file name preserves the offset
+
+    def _delete_all_in_place(self) -> None:
+        """Delete all records and the producer state, such that no crash lowers the end offset of an in-sync replica."""
+        self._producers.drop_behind(NO_OFFSET)
+        if self._segments.last.size_bytes:
+            self._segments.append(Segment(self.directory, self.log_end_offset))
+        self._segments.last.create()
+        self._advance_start(self.log_end_offset)
+        self.leader_epochs, self._producers = LeaderEpochs(), StoredProducers(self.directory)
+        self._unsaved_batches = self._unsaved_from = 0
 
     def delete_old_segments(self, now_ms: int, high_watermark: int) -> int:
         """Apply `retention.ms` and `retention.bytes`, expire idle producers, and return the number of deleted segments.

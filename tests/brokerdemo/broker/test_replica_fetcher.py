@@ -17,6 +17,7 @@ from brokerdemo.kafka.api.fetch import FETCH, FetchableTopicResponse, FetchReque
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.kafka.server_connection import ServedApis, ServerConnection
+from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.znodes import PartitionState, ReplicaAssignment, Worker
 
 TOPIC_ID = b"x" * 16
@@ -253,7 +254,7 @@ async def test_a_follower_outside_the_isr_reports_each_assignment_that_it_reads(
         assert await versions.receive() == 5
 
 
-async def former_leader(follow, *answers: PartitionData, value: bytes = b"uncommitted", **producer) -> tuple:
+async def former_leader(follow, *answers: PartitionData, **producer) -> tuple:
     """Let broker 1 append one record as the leader, and then follow a leader that responds with `answers`.
 
     Return its replica, and the error codes with which the record was acknowledged.
@@ -271,7 +272,7 @@ async def former_leader(follow, *answers: PartitionData, value: bytes = b"uncomm
     replicas, assignment, acknowledgements = await follow(leader, 0, []), ReplicaAssignment((1, 2)), []
     replicas.become_leader_or_follower("t", TOPIC_ID, 0, assignment, PartitionState(1, 0, (1, 2), 1, {}), 0)
     replica = replicas.replicas["t", 0]
-    written = replica.log.append_as_coordinator(memoryview(build([Record(value)], **producer)), 0)
+    written = replica.log.append_as_coordinator(memoryview(build([Record(b"uncommitted")], **producer)), 0)
     replicas.appended(replica, written, acknowledgements.append)
     replicas.become_leader_or_follower("t", TOPIC_ID, 0, assignment, PartitionState(2, 1, (2,), 1, {2: 20}), 1)
     with trio.fail_after(20):
@@ -290,3 +291,12 @@ async def test_a_former_leader_that_starts_over_fails_its_waiting_acknowledgemen
     replica, acknowledgements = await former_leader(follow, out_of_range, records_from(5))
     assert acknowledgements == [ErrorCode.NOT_LEADER_OR_FOLLOWER]
     assert (replica.log.log_start_offset, replica.partition.high_watermark) == (5, 6)
+
+
+async def test_a_follower_forgets_a_transaction_whose_offsets_the_leader_has_deleted(follow) -> None:
+    producer = {"producer_id": 7, "producer_epoch": 0, "is_transactional": True}
+    replica, acknowledgements = await former_leader(follow, records_from(1), **producer)
+    assert acknowledgements == [ErrorCode.NOT_LEADER_OR_FOLLOWER]
+    assert replica.log.last_stable_offset(2) == 2
+    reopened = PartitionLog.open(Path(replica.log.directory).parent, "t", 0, TOPIC_ID, replica.log.settings)
+    assert (reopened.log_start_offset, reopened.last_stable_offset(2)) == (1, 2)
