@@ -6,7 +6,10 @@ third of the CPU time. Kafka counterpart: LogCleaner, LogCleanerManager.
 
 import time
 from collections.abc import Generator, Iterator, Mapping
+from contextlib import closing
 from hashlib import blake2b
+from itertools import chain
+from pathlib import Path
 
 import trio
 
@@ -15,6 +18,7 @@ from brokerdemo.broker.replica import Replica
 from brokerdemo.broker.timers import wall_ms
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.kafka.record_batch import (
+    NO_SEQUENCE,
     BatchHeader,
     KeyedRecord,
     body_of,
@@ -26,7 +30,7 @@ from brokerdemo.kafka.record_batch import (
 from brokerdemo.replication.fetch_session import Key
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.storage.power_cuts import sync_files
-from brokerdemo.storage.segment import RELATIVE_OFFSET_MAX, Segment
+from brokerdemo.storage.segment import CLEANED, RELATIVE_OFFSET_MAX, Segment
 
 INTERVAL_S = 0.5
 STEPS_S = 0.001
@@ -131,8 +135,12 @@ class Cleaner:
     A tombstone (a record without a value) deletes its key. Consumers need time to read it, so the first pass that sees
     it stores a delete horizon in its batch (KIP-534), and a later pass removes it.
 
-    Transaction markers are kept. So are the last batches of each producer, empty if necessary, because a new leader
-    needs their sequence numbers to detect retries.
+    Transaction markers are kept. So are some other batches, empty if necessary, for the sake of their headers:
+
+    * The last batches of each producer, whose sequence numbers a new leader needs to detect retries. Its last committed
+      batch stays too, because the later ones may be truncated.
+    * The first batch of each leader epoch, which tells a new replica where the epoch began.
+    * The last batch of each new segment, which shows after a crash which segments it replaces, and gives it an age.
 
     `run` is a generator, so that the broker can serve clients between steps. Kafka counterpart: Cleaner.
     """
@@ -144,6 +152,7 @@ class Cleaner:
         self._now_ms = now_ms
         self._segments = log.cleanable_segments(up_to_offset, now_ms)
         self._newest: dict[bytes, int] = {}
+        self._kept_batches: set[int] = set()  # by base offset
 
     @property
     def dirty_ratio(self) -> float:
@@ -168,12 +177,22 @@ class Cleaner:
         A power cut must not lose the new segments after the old ones are deleted, and recovery must not mistake their
         offset gaps for data loss. The log's recovery point is therefore moved past them first.
 
-        Raise `KafkaError` for a corrupt log, and `OSError` if the disk fails or the log is deleted meanwhile. The log
-        is consistent after every step.
+        The pass ends early if the log is truncated or loses segments meanwhile. Raise `KafkaError` for a corrupt log,
+        and `OSError` if the disk fails. The log is consistent after every step.
         """
+        log = self._log
+        before = log.truncations, log.first_offset
+        with closing(self._steps()) as steps:
+            for step in steps:
+                yield step
+                if (log.truncations, log.first_offset) != before or log.files.rejection:
+                    return
+
+    def _steps(self) -> Generator[list[str] | None, None, None]:
         if not self._segments:
             return
         end_offset = yield from self._note_keys()
+        yield from self._note_kept_batches()
         flush = self._log.begin_flush()
         yield flush.paths
         self._log.finish_flush(flush)
@@ -181,12 +200,27 @@ class Cleaner:
             if old[0].base_offset >= end_offset:
                 break
             new = Segment.cleaned(self._log.directory, old[0].base_offset)
-            for segment in old:
-                yield from self._copy(segment, new, end_offset)
-            yield [new.path, self._log.files.recovery_point_path]
-            if not self._log.replace_segments(old, new):
-                return
+            try:
+                yield from self._copy(old, new, end_offset)
+                yield [new.path, self._log.files.recovery_point_path]
+                self._log.replace_segments(old, new)
+            finally:
+                if new.path.endswith(CLEANED):
+                    Path(new.path).unlink(missing_ok=True)
         self._log.note_cleaned(end_offset)
+
+    def _note_kept_batches(self) -> Iterator[None]:
+        """Find the batches that stay even if they become empty, except the last one of each new segment."""
+        first_of_epoch: dict[int, int] = {}
+        last_of_producer: dict[int, int] = {}
+        for segment, _ in self._segments:
+            for _, header in segment.headers(0, segment.size_bytes):
+                first_of_epoch.setdefault(header.partition_leader_epoch, header.base_offset)
+                if header.base_sequence != NO_SEQUENCE and header.producer_id in self._log.producers.producers:
+                    last_of_producer[header.producer_id] = header.base_offset
+                yield
+        recent = (batch.first_offset for each in self._log.producers.producers.values() for batch in each.batches)
+        self._kept_batches = {*first_of_epoch.values(), *last_of_producer.values(), *recent}
 
     def _note_keys(self) -> Generator[None, None, int]:
         """Record the newest offset of each key in the dirty segments. Return the offset where the scan stopped."""
@@ -213,9 +247,10 @@ class Cleaner:
             for aborted in self._log.aborted_transactions(header.base_offset, header.last_offset + 1)
         )
 
-    def _copy(self, segment: Segment, new: Segment, end_offset: int) -> Iterator[None]:
-        """Append the records of `segment` that survive compaction to the segment `new`."""
-        for header, batch in segment.batches():
+    def _copy(self, old: list[Segment], new: Segment, end_offset: int) -> Iterator[None]:
+        """Append the records of the segments `old` that survive compaction to the segment `new`."""
+        header = None
+        for header, batch in chain.from_iterable(segment.batches() for segment in old):
             if not header.is_control and header.last_offset < end_offset:
                 kept: list[KeyedRecord] = []
                 body = b"" if self._is_aborted(header) else body_of(header, batch)
@@ -227,9 +262,10 @@ class Cleaner:
                 self.removed_records += header.record_count - len(kept)
                 batch = yield from self._batch_of(header, batch, body, kept)
             if batch:
-                new.write([batch], len(batch))
-                new.note(read_header(batch))
+                _append(new, batch)
             yield
+        if header is not None and new.end_offset <= header.last_offset:
+            _append(new, with_records(header, b"", []))
 
     def _stays(self, record: KeyedRecord, header: BatchHeader) -> bool:
         """Return True if the record survives compaction. As in Kafka, records without a key are dropped."""
@@ -237,17 +273,12 @@ class Cleaner:
             return False
         return not record.is_tombstone or header.delete_horizon_ms is None or self._now_ms < header.delete_horizon_ms
 
-    def _is_last_of_producer(self, header: BatchHeader) -> bool:
-        """Return True if the batch is one of its producer's last, from which new replicas rebuild producer state."""
-        producer = self._log.producers.producers.get(header.producer_id)
-        return producer is not None and any(batch.last_offset == header.last_offset for batch in producer.batches)
-
     def _batch_of(
         self, header: BatchHeader, batch: bytes, body: bytes, kept: list[KeyedRecord]
     ) -> Generator[None, None, bytes]:
         """Return the batch rewritten with only the `kept` records, or b"" if it can be dropped."""
         if not kept:
-            return with_records(header, b"", kept) if self._is_last_of_producer(header) else b""
+            return with_records(header, b"", kept) if header.base_offset in self._kept_batches else b""
         if header.delete_horizon_ms is None and any(record.is_tombstone for record in kept):
             horizon_ms = self._now_ms + self._log.settings.delete_retention_ms
             plain = bytearray()
@@ -259,6 +290,11 @@ class Cleaner:
         if len(kept) == header.record_count:
             return batch
         return with_records(header, b"".join([body[one.begin : one.end] for one in kept]), kept)
+
+
+def _append(segment: Segment, batch: bytes) -> None:
+    segment.write([batch], len(batch))
+    segment.note(read_header(batch))
 
 
 def _groups(segments: list[tuple[Segment, int]], segment_bytes: int) -> Iterator[list[Segment]]:

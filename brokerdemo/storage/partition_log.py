@@ -216,9 +216,9 @@ class PartitionLog:
         Raise `KafkaError` with CORRUPT_MESSAGE for a batch that is corrupt or does not continue this log. The batches
         before it may have been appended.
 
-        A compacted log has offset gaps. An epoch that begins after a gap is recorded as starting at the start of the
-        gap. If that is too early, a follower of this log merely refetches a few records; if it were too late, the
-        follower would keep records that its leader does not have.
+        Compaction keeps the first batch of each epoch, but series 0.2 did not. An epoch that begins after a gap is
+        therefore recorded as starting at the start of the gap. If that is too early, a follower of this log merely
+        refetches a few records; if it were too late, the follower would keep records that its leader does not have.
         """
         offset, epoch = self._segments.end_offset, self.leader_epochs.latest
         headers: list[tuple[BatchHeader, TxnMarker | None]] = []
@@ -406,6 +406,19 @@ class PartitionLog:
         """Return the aborted transactions that may have records between the offsets `begin` and `end`."""
         return self._producers.aborted.overlapping(begin, end)
 
+    def end_offset_for_consumer(self, leader_epoch: int) -> tuple[int, int]:
+        """Return the largest known epoch up to `leader_epoch`, and the offset of the first batch after it.
+
+        A copy of a log that series 0.2 compacted does not know where in a gap an epoch began, and assumes the earliest
+        offset. That is safe for followers, but a consumer whose position is in the gap would take it for a truncation.
+        """
+        epoch, end_offset = self.leader_epochs.end_offset_for(leader_epoch, self.log_end_offset)
+        if end_offset == NO_OFFSET:
+            return epoch, end_offset
+        with self.files.storage_errors():
+            later = (header.base_offset for header, _ in self._segments.headers(end_offset, self.log_end_offset))
+            return epoch, max(end_offset, next(later, end_offset))
+
     def offset_for_timestamp(self, timestamp_ms: int, up_to_offset: int) -> TimestampOffset | None:
         """Return the first record before `up_to_offset` whose timestamp is `timestamp_ms` or later, or None."""
         with self.files.storage_errors():
@@ -533,17 +546,12 @@ class PartitionLog:
         with self.files.storage_errors():
             return self._segments.cleanable(up_to_offset, now_ms, self.settings.min_compaction_lag_ms)
 
-    def replace_segments(self, old: list[Segment], new: Segment) -> bool:
-        """Replace the segments `old` with their compacted version `new`. Existing slices stay readable.
-
-        Return False if the old segments have been removed meanwhile.
-        """
-        if self.files.rejection:
-            return False
+    def replace_segments(self, old: list[Segment], new: Segment) -> None:
+        """Replace the segments `old` with their compacted version `new`. Existing slices stay readable."""
         with self.files.no_way_back():
             if len(old) > 1:
                 self._producers.aborted.write_one(old[0].base_offset, self._segments.holding(old[-1].base_offset)[1])
-            return self._segments.replace(old, new)
+            self._segments.replace(old, new)
 
     def note_cleaned(self, offset: int) -> None:
         """Persist the offset up to which the log has been compacted, unless the log is closed or deleted."""

@@ -118,18 +118,13 @@ class Segments:
         self.last.create()
         self._segments.append(self.last)
 
-    def replace(self, old: list[Segment], new: Segment) -> bool:
-        """Replace the segments `old` with their compacted version `new`. Return False if one has been removed.
+    def replace(self, old: list[Segment], new: Segment) -> None:
+        """Replace the segments `old` with their compacted version `new`.
 
         A crash before the first rename changes nothing. A later crash leaves a complete .swap file, from which
         `finish_replacement` continues. The directory is synced after each stage, because a power cut may otherwise keep
         a later change and undo an earlier one.
         """
-        if not set(old) <= set(self._segments):
-            new.release()
-            with suppress(FileNotFoundError):
-                os.unlink(new.path)
-            return False
         path = old[0].path
         new.rename(path + SWAP)
         sync_directory(Path(path).parent)
@@ -137,7 +132,6 @@ class Segments:
         new.close()
         at = self._segments.index(old[0])
         self._segments[at : at + len(old)] = [new]
-        return True
 
     # --- timestamps
 

@@ -97,9 +97,9 @@ def _end_offset(apis: KafkaApis, topic: str, asked: OffsetForLeaderPartition) ->
     replica = apis.led_replica(topic, asked.partition, asked.current_leader_epoch)
     if isinstance(replica, ErrorCode):
         answer.error_code = replica
-    else:
-        log = replica.log
-        answer.leader_epoch, answer.end_offset = log.leader_epochs.end_offset_for(
-            asked.leader_epoch, log.log_end_offset
-        )
+        return answer
+    try:
+        answer.leader_epoch, answer.end_offset = replica.log.end_offset_for_consumer(asked.leader_epoch)
+    except KafkaError as failure:
+        answer.error_code = failure.code
     return answer

@@ -300,3 +300,36 @@ def test_a_compacted_topic_takes_no_record_without_a_key(tmp_path: Path) -> None
         log.append_as_leader(memoryview(build([Record(b"v", b"k"), Record(b"v")])), 0)
     assert caught.value.code == ErrorCode.INVALID_RECORD
     assert log.log_end_offset == 0
+
+
+def test_a_copy_of_a_compacted_log_knows_where_each_epoch_began(tmp_path: Path) -> None:
+    log, copy = (PartitionLog.open(tmp_path, name, 0, bytes(16), SETTINGS) for name in ("t", "copy"))
+    for number in range(20):
+        log.append_as_leader(memoryview(build([Record(b"v", b"key" if number else b"other")])), int(number >= 3))
+    for _ in Cleaner(log, 20, 0).run():
+        pass
+    while part := log.read(copy.log_end_offset, 1 << 20, 20):
+        copy.append_as_follower(memoryview(part.read_bytes()))
+    assert copy.leader_epochs.end_offset_for(0, 20) == copy.end_offset_for_consumer(0) == (0, 3)
+
+
+def test_an_epoch_ends_after_the_gap_for_a_consumer_of_a_log_that_series_0_2_compacted(tmp_path: Path) -> None:
+    copy = PartitionLog.open(tmp_path, "t", 0, bytes(16), SETTINGS)
+    fetched = build([Record(b"v", b"a")], leader_epoch=0) + build([Record(b"v", b"b")], base_offset=7, leader_epoch=1)
+    copy.append_as_follower(memoryview(fetched))
+    assert (copy.leader_epochs.end_offset_for(0, 8), copy.end_offset_for_consumer(0)) == ((0, 1), (0, 7))
+
+
+def test_a_producers_sequence_survives_a_compaction_and_a_truncation(tmp_path: Path) -> None:
+    log = PartitionLog.open(tmp_path, "t", 0, bytes(16), SETTINGS)
+
+    def write(sequence: int = -1) -> None:
+        producer = {"producer_id": 7, "producer_epoch": 0, "base_sequence": sequence} if sequence >= 0 else {}
+        log.append_as_leader(memoryview(build([Record(b"v", b"key")], **producer)), 0)
+
+    for sequence in (0, 1, *[-1] * 10, *range(2, 9)):
+        write(sequence)
+    for _ in Cleaner(log, 12, 0).run():
+        pass
+    log.truncate_to(12)
+    assert log.producers.last_sequence(7, 0) == 1
