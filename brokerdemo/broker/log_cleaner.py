@@ -8,12 +8,13 @@ import time
 from collections.abc import Generator, Iterator, Mapping
 from contextlib import closing
 from hashlib import blake2b
-from itertools import chain
 from pathlib import Path
 
 import trio
 
+import coordination
 from brokerdemo.broker.event_channel import Channel
+from brokerdemo.broker.metadata_cache import read_state
 from brokerdemo.broker.replica import Replica
 from brokerdemo.broker.timers import wall_ms
 from brokerdemo.kafka.errors import KafkaError
@@ -44,9 +45,13 @@ _RECORDS_PER_STEP = 100
 
 
 class LogCleaner:
-    """The broker's background task that compacts logs. `replicas` is the replica manager's live mapping."""
+    """The broker's background task that compacts logs. `replicas` is the replica manager's live mapping.
+
+    `session` is the session of the broker's current registration.
+    """
 
     def __init__(self, replicas: Mapping[tuple[str, int], Replica], channel: Channel) -> None:
+        self.session: coordination.Client | None = None
         self._replicas = replicas
         self._channel = channel
         self._retry_s: dict[Key, float] = {}
@@ -88,6 +93,7 @@ class LogCleaner:
         return found
 
     async def _clean(self, replica: Replica, cleaner: "Cleaner") -> None:
+        cleaner.may_remove_tombstones = await self._is_fully_replicated(replica)
         before_bytes = replica.log.size_bytes
         try:
             began_s = time.perf_counter()
@@ -114,6 +120,11 @@ class LogCleaner:
             removed_bytes=before_bytes - replica.log.size_bytes,
         )
 
+    async def _is_fully_replicated(self, replica: Replica) -> bool:
+        """Return True if all replicas are in sync, and so have every record that was committed before this call."""
+        state = await read_state(self.session, replica.topic, replica.number)
+        return state is not None and set(replica.partition.assignment.replicas) <= set(state.isr)
+
     def _is_gone(self, replica: Replica) -> bool:
         """Return True if the replica was deleted while its log was being compacted."""
         return self._replicas.get(replica.where) is not replica
@@ -133,14 +144,15 @@ class Cleaner:
     anything past the last stable offset, because a record whose transaction may still abort supersedes nothing.
 
     A tombstone (a record without a value) deletes its key. Consumers need time to read it, so the first pass that sees
-    it stores a delete horizon in its batch (KIP-534), and a later pass removes it.
+    it stores a delete horizon in its batch (KIP-534), and a later pass removes it. Unlike in Kafka, a
+    tombstone also stays while a replica is out of sync, which would otherwise keep the key for ever. The caller then
+    clears `may_remove_tombstones`.
 
     Transaction markers are kept. So are some other batches, empty if necessary, for the sake of their headers:
 
     * The last batches of each producer, whose sequence numbers a new leader needs to detect retries. Its last committed
       batch stays too, because the later ones may be truncated.
     * The first batch of each leader epoch, which tells a new replica where the epoch began.
-    * The last batch of each new segment, which shows after a crash which segments it replaces, and gives it an age.
 
     `run` is a generator, so that the broker can serve clients between steps. Kafka counterpart: Cleaner.
     """
@@ -148,6 +160,8 @@ class Cleaner:
     def __init__(self, log: PartitionLog, up_to_offset: int, now_ms: int) -> None:
         self._clean_offset = max(log.clean_offset, log.log_start_offset)
         self.removed_records = 0
+        self.may_remove_tombstones = True
+        self._log_version = log.truncations, log.first_offset
         self._log = log
         self._now_ms = now_ms
         self._segments = log.cleanable_segments(up_to_offset, now_ms)
@@ -180,13 +194,18 @@ class Cleaner:
         The pass ends early if the log is truncated or loses segments meanwhile. Raise `KafkaError` for a corrupt log,
         and `OSError` if the disk fails. The log is consistent after every step.
         """
-        log = self._log
-        before = log.truncations, log.first_offset
         with closing(self._steps()) as steps:
-            for step in steps:
-                yield step
-                if (log.truncations, log.first_offset) != before or log.files.rejection:
+            while not self._is_obsolete:
+                try:
+                    step = next(steps)
+                except StopIteration:
                     return
+                yield step
+
+    @property
+    def _is_obsolete(self) -> bool:
+        log = self._log
+        return (log.truncations, log.first_offset) != self._log_version or bool(log.files.rejection)
 
     def _steps(self) -> Generator[list[str] | None, None, None]:
         if not self._segments:
@@ -201,7 +220,8 @@ class Cleaner:
                 break
             new = Segment.cleaned(self._log.directory, old[0].base_offset)
             try:
-                yield from self._copy(old, new, end_offset)
+                for segment in old:
+                    yield from self._copy(segment, new, end_offset)
                 yield [new.path, self._log.files.recovery_point_path]
                 self._log.replace_segments(old, new)
             finally:
@@ -210,7 +230,7 @@ class Cleaner:
         self._log.note_cleaned(end_offset)
 
     def _note_kept_batches(self) -> Iterator[None]:
-        """Find the batches that stay even if they become empty, except the last one of each new segment."""
+        """Find the batches that stay even if they become empty."""
         first_of_epoch: dict[int, int] = {}
         last_of_producer: dict[int, int] = {}
         for segment, _ in self._segments:
@@ -247,10 +267,9 @@ class Cleaner:
             for aborted in self._log.aborted_transactions(header.base_offset, header.last_offset + 1)
         )
 
-    def _copy(self, old: list[Segment], new: Segment, end_offset: int) -> Iterator[None]:
-        """Append the records of the segments `old` that survive compaction to the segment `new`."""
-        header = None
-        for header, batch in chain.from_iterable(segment.batches() for segment in old):
+    def _copy(self, segment: Segment, new: Segment, end_offset: int) -> Iterator[None]:
+        """Append the records of `segment` that survive compaction to the segment `new`."""
+        for header, batch in segment.batches():
             if not header.is_control and header.last_offset < end_offset:
                 kept: list[KeyedRecord] = []
                 body = b"" if self._is_aborted(header) else body_of(header, batch)
@@ -262,16 +281,16 @@ class Cleaner:
                 self.removed_records += header.record_count - len(kept)
                 batch = yield from self._batch_of(header, batch, body, kept)
             if batch:
-                _append(new, batch)
+                new.write([batch], len(batch))
+                new.note(read_header(batch))
             yield
-        if header is not None and new.end_offset <= header.last_offset:
-            _append(new, with_records(header, b"", []))
 
     def _stays(self, record: KeyedRecord, header: BatchHeader) -> bool:
         """Return True if the record survives compaction. As in Kafka, records without a key are dropped."""
         if record.key is None or self._newest.get(_short(record.key), -1) > record.offset:
             return False
-        return not record.is_tombstone or header.delete_horizon_ms is None or self._now_ms < header.delete_horizon_ms
+        has_expired = header.delete_horizon_ms is not None and header.delete_horizon_ms <= self._now_ms
+        return not (record.is_tombstone and has_expired and self.may_remove_tombstones)
 
     def _batch_of(
         self, header: BatchHeader, batch: bytes, body: bytes, kept: list[KeyedRecord]
@@ -290,11 +309,6 @@ class Cleaner:
         if len(kept) == header.record_count:
             return batch
         return with_records(header, b"".join([body[one.begin : one.end] for one in kept]), kept)
-
-
-def _append(segment: Segment, batch: bytes) -> None:
-    segment.write([batch], len(batch))
-    segment.note(read_header(batch))
 
 
 def _groups(segments: list[tuple[Segment, int]], segment_bytes: int) -> Iterator[list[Segment]]:

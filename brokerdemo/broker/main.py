@@ -48,6 +48,7 @@ from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.request_log import RequestLog
 from brokerdemo.broker.secure_connection import Security
 from brokerdemo.broker.settings_watch import ConfigWatch
+from brokerdemo.broker.stray_logs import delete_stray_logs
 from brokerdemo.broker.timers import Timers
 from brokerdemo.broker.transaction_coordinator_service import (
     TransactionCoordinatorService,
@@ -341,19 +342,21 @@ class Broker:
             self._channel.emit("broker_unfenced", zxid=epoch)
             self.metadata.notify()  # wake the requests that were held while the broker was fenced
 
-        self._apis.session = self._topics.session = zk
+        self._apis.session = self._topics.session = self.replicas.cleaner.session = zk
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._controller_loop.run)
                 nursery.start_soon(metadata.run)
                 nursery.start_soon(self.metadata.watch_draining, zk)
                 nursery.start_soon(self.replicas.isr_writer.run, zk)
+                nursery.start_soon(delete_stray_logs, zk, self.replicas)
                 nursery.start_soon(config.run)
                 await watch_registration(zk, self._fence, path, epoch, self._owner, unfenced)
                 self._controller_loop.reason_to_end = "its registration is gone"
                 nursery.cancel_scope.cancel()
         finally:
-            self._controller_loop = self._apis.session = self._topics.session = None
+            self._controller_loop = None
+            self._apis.session = self._topics.session = self.replicas.cleaner.session = None
 
     async def _hand_over(self) -> None:
         """Hand over this broker's leaderships before it stops. Kafka counterpart: ControlledShutdown.

@@ -305,11 +305,17 @@ async def _read(zk: "coordination.Client", name: str) -> tuple[bytes, int] | Non
     return topic_id_bytes(Topic.decode(value, path).topic_id), stat.version
 
 
-async def is_current_epoch(zk: "coordination.Client | None", topic: str, number: int, leader_epoch: int) -> bool:
-    """Return True if the coordination service confirms that the partition is still in this leader epoch."""
+async def read_state(zk: "coordination.Client | None", topic: str, number: int) -> PartitionState | None:
+    """Return a partition's state as of this call or later, or None if the coordination service does not provide it."""
     path = znodes.state_path(topic, number)
     if zk is not None:
         with trio.move_on_after(ANSWER_WITHIN_S), suppress(coordination.CoordinationError, ZnodeValueError):
             await zk.sync(path)
-            return PartitionState.decode((await zk.get(path))[0], path).leader_epoch == leader_epoch
-    return False
+            return PartitionState.decode((await zk.get(path))[0], path)
+    return None
+
+
+async def is_current_epoch(zk: "coordination.Client | None", topic: str, number: int, leader_epoch: int) -> bool:
+    """Return True if the coordination service confirms that the partition is still in this leader epoch."""
+    state = await read_state(zk, topic, number)
+    return state is not None and state.leader_epoch == leader_epoch

@@ -70,7 +70,7 @@ class ReplicaManager:
         self.metadata = metadata
         self.channel = channel
         self.isr_writer = IsrWriter(self)
-        self._cleaner = LogCleaner(self.replicas, channel)
+        self.cleaner = LogCleaner(self.replicas, channel)
         self._flusher = LogFlusher(self._on_flushed)
         self._checkpoint_is_due = trio.Event()
         self.role_listeners: list[Callable[[Replica], None]] = []
@@ -185,7 +185,7 @@ class ReplicaManager:
         replica = self.replicas[topic, number] = Replica(topic, topic_id, number, partition, log)
         self._apply_flush_settings(replica)
         if settings.compact:
-            self._cleaner.wake()
+            self.cleaner.wake()
         return replica
 
     def _settings_of(self, topic: str) -> tuple[LogSettings, ReplicationSettings]:
@@ -407,7 +407,7 @@ class ReplicaManager:
                 nursery.start_soon(self._check_lags)
                 nursery.start_soon(self._delete_old_records)
                 nursery.start_soon(self._remove_discarded)
-                nursery.start_soon(self._cleaner.run)
+                nursery.start_soon(self.cleaner.run)
                 nursery.start_soon(self._flusher.run)
                 nursery.start_soon(self._follow_settings)
                 while True:
@@ -456,7 +456,7 @@ class ReplicaManager:
             if (lag_ms := self._live.present.get(REPLICA_LAG_TIME_MAX_MS)) < previous_lag_ms:
                 self._end_idle_fetches()
             previous_lag_ms = lag_ms
-            self._cleaner.wake()
+            self.cleaner.wake()
             for replica in list(self.replicas.values()):
                 replica.log.settings, replication = self._settings_of(replica.topic)
                 replica.partition.apply_settings(replication)

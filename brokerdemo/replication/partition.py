@@ -289,6 +289,11 @@ class Partition:
         remote.fetched_ms, remote.leader_end_offset = now_ms, self.log_end_offset
         self._advance_high_watermark()
 
+    def is_new_follower(self, replica: int) -> bool:
+        """Return True if a reassignment is adding this follower, and none of its fetches has been recorded yet."""
+        remote = self._remotes.get(replica)
+        return replica in self.assignment.adding and remote is not None and remote.log_end_offset == UNKNOWN
+
     def is_level(self, replica: int) -> bool:
         """Return whether further fetches of this follower can change nothing until the log grows.
 

@@ -18,6 +18,7 @@ Kafka counterparts: CheckpointFile, PartitionMetadataFile.
 
 import base64
 import os
+import re
 import shutil
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -37,6 +38,7 @@ _VERSION = 0
 _SUFFIX = "-delete"
 # Leaves room for the id and the suffix within the 255 bytes of a file name.
 _NAME_KEPT = 200
+_LOG_FILE = re.compile(r"\.?(\d{20}\.[a-z0-9.]+|[a-z-]+-checkpoint|partition\.metadata)(\.tmp)?")
 
 
 class LogDirectory:
@@ -102,7 +104,12 @@ class LogDirectory:
 
 def is_log_directory(path: Path) -> bool:
     """Return True if the path is a log's directory, and not a discarded one or some other file."""
-    return path.name.rpartition("-")[2].isdigit() and path.is_dir()
+    return path.name.rpartition("-")[2].isdecimal() and path.is_dir()
+
+
+def holds_only_log_files(path: Path) -> bool:
+    """Return True if a directory exists and has no file that a broker did not write, such as a user's notes."""
+    return path.is_dir() and all(_LOG_FILE.fullmatch(name) for name in os.listdir(path))
 
 
 def discard(path: str, label: str = "") -> None:

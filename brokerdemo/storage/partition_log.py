@@ -26,6 +26,7 @@ Kafka counterpart: UnifiedLog, LocalLog.
 
 import os
 from contextlib import suppress
+from math import inf
 from typing import NamedTuple
 
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
@@ -493,7 +494,8 @@ class PartitionLog:
                 if end_offset > high_watermark or (segment is self._segments.last and not segment.size_bytes):
                     break
                 excess_bytes -= segment.size_bytes
-                expired = settings.retention_ms >= 0 and now_ms - segment.last_timestamp_ms() > settings.retention_ms
+                age_ms = now_ms - segment.last_timestamp_ms() if segment.size_bytes else inf  # emptied by compaction
+                expired = 0 <= settings.retention_ms < age_ms
                 if not expired and excess_bytes < 0:
                     break
                 old, start_offset = old + 1, end_offset

@@ -12,7 +12,14 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from brokerdemo.storage.log_directory import LogDirectory, is_log_directory, read_offset, write_offset
+from brokerdemo.storage.log_directory import (
+    LogDirectory,
+    holds_only_log_files,
+    is_log_directory,
+    read_offset,
+    read_topic_id,
+    write_offset,
+)
 from brokerdemo.storage.segment import CLEANED, SWAP, LogFile, Segment
 from brokerdemo.storage.segments import finish_replacement
 from coordination import durable_file
@@ -59,10 +66,15 @@ def repair_log(directory: Path) -> None:
     A log that then ends before its log start offset continues at that offset, as in Kafka. Consumers have passed the
     offsets before it, and would miss new records there.
     """
+    files = LogDirectory(str(directory), b"")
+    if read_topic_id(files.metadata_path) is None and not read_offset(files.recovery_point_path):
+        # Nothing of it was ever synced, and it may belong to an earlier topic of the same name.
+        if holds_only_log_files(directory):
+            files.discard()
+        return
     for path in sorted(directory.iterdir()):
         if path.name.endswith((CLEANED, SWAP)):
             finish_replacement(str(directory), path.name)
-    files = LogDirectory(str(directory), b"")
     for path in (Path(files.epochs_path), *(path for path in directory.iterdir() if path.suffix in _REBUILT)):
         path.unlink(missing_ok=True)
     start_offset = read_offset(files.start_path)

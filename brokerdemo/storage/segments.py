@@ -122,11 +122,12 @@ class Segments:
         """Replace the segments `old` with their compacted version `new`.
 
         A crash before the first rename changes nothing. A later crash leaves a complete .swap file, from which
-        `finish_replacement` continues. The directory is synced after each stage, because a power cut may otherwise keep
-        a later change and undo an earlier one.
+        `finish_replacement` continues. Its name has the base offsets of the first and the last old segment. The
+        directory is synced after each stage, because a power cut may otherwise keep a later change and undo an earlier
+        one.
         """
         path = old[0].path
-        new.rename(path + SWAP)
+        new.rename(f"{path}.{old[-1].base_offset}{SWAP}")
         sync_directory(Path(path).parent)
         _complete_swap(new, old[0], old[1:])
         new.close()
@@ -183,10 +184,11 @@ def finish_replacement(directory: str, name: str) -> None:
     if name.endswith(CLEANED):
         os.unlink(path)
         return
-    base_offset = int(name.partition(".")[0])
+    base_offset, *last_base = (int(part) for part in name.split(".") if part.isdecimal())
     new = Segment(directory, base_offset, os.path.getsize(path))
     new.path = path
-    last_offset = max((header.last_offset for _, header in new.headers(0, new.size_bytes)), default=-1)
+    # Series 0.2 did not name the last old segment.
+    last_offset = max(last_base or (header.last_offset for _, header in new.headers(0, new.size_bytes)), default=-1)
     stems = sorted(other.removesuffix(".log") for other in os.listdir(directory) if other.endswith(".log"))
     merged = [Segment(directory, int(stem)) for stem in stems if base_offset < int(stem) <= last_offset]
     sync_directory(Path(directory))

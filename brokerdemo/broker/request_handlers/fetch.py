@@ -136,7 +136,8 @@ class _Fetch:
                 if asked.log_start_offset != replica.follower_starts.get(self._follower):
                     replica.follower_starts[self._follower] = asked.log_start_offset
                     self._apis.metadata.notify()
-                if self._diverging(replica, asked) is None and asked.fetch_offset <= replica.log.log_end_offset:
+                is_prefix = self._diverging(replica, asked) is None and not self._must_start_over(replica, asked)
+                if is_prefix and asked.fetch_offset <= replica.log.log_end_offset:
                     self._apis.replica_manager.follower_fetched(
                         replica, self._follower, epoch, asked.fetch_offset, asked.topic_version
                     )
@@ -145,6 +146,18 @@ class _Fetch:
         log = replica.log
         own = EpochEnd(*log.leader_epochs.end_offset_for(asked.last_fetched_epoch, log.log_end_offset))
         return diverging(asked.last_fetched_epoch, asked.fetch_offset, own)
+
+    def _must_start_over(self, replica: Replica, asked: FetchPartition) -> bool:
+        """Return True if a follower outside the ISR has a log whose epochs cannot prove that it matches this one.
+
+        An empty log has no epoch to compare, and this log may have been rewritten below its end. A log that is left
+        over from an earlier assignment may have a key whose tombstone has been compacted away since.
+        """
+        partition, log = replica.partition, replica.log
+        if self._follower in partition.maximal_isr or asked.fetch_offset <= log.log_start_offset:
+            return False
+        is_compacted = log.settings.compact or log.clean_offset > 0
+        return asked.last_fetched_epoch < 0 or (is_compacted and partition.is_new_follower(self._follower))
 
     def _read(self) -> FetchResponse:
         self._found_bytes = 0
@@ -194,6 +207,8 @@ class _Fetch:
         """Add to `data` the records that the sender may read from its fetch offset on. May raise `KafkaError`."""
         log = replica.log
         if self._follower >= 0:
+            if self._must_start_over(replica, asked):
+                raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE)
             end = log.log_end_offset
             # Report a new log start offset promptly, so that the follower deletes the same records.
             self._urgent |= asked.log_start_offset < log.log_start_offset <= asked.fetch_offset

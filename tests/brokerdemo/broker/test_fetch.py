@@ -21,6 +21,7 @@ from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.replication.fetch_session import NEW_SESSION, FetchSessionHandler
+from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.znodes import PartitionState, ReplicaAssignment
 
 TOPIC_ID = b"x" * 16
@@ -241,3 +242,23 @@ async def test_an_idle_fetch_is_no_lag_when_the_allowed_lag_is_lowered(
     await trio.sleep(1)
     manager.check_followers()
     assert [change.isr for change in written] == [(1,), (1,)]
+
+
+@pytest.mark.parametrize(
+    ("is_compacted", "last_fetched_epoch", "error"),
+    [(False, 3, ErrorCode.NONE), (True, 3, ErrorCode.OFFSET_OUT_OF_RANGE), (False, -1, ErrorCode.OFFSET_OUT_OF_RANGE)],
+)
+async def test_a_new_follower_starts_over_unless_its_epochs_prove_that_its_log_matches(
+    apis: Any, is_compacted: bool, last_fetched_epoch: int, error: ErrorCode
+) -> None:
+    manager, assignment = apis.replica_manager, ReplicaAssignment((1, 2), adding=(2,))
+    manager.become_leader_or_follower("t", TOPIC_ID, 0, assignment, state(isr=(1,)), 1)
+    append(apis, 0)
+    manager.replicas["t", 0].log.settings = LogSettings(compact=is_compacted)
+    follower = Follower(apis)
+
+    def error_at(offset: int, epoch: int) -> int:
+        return follower.asks({0: offset}, last_fetched_epoch=epoch).answers[0].responses[0].partitions[0].error_code
+
+    assert error_at(1, last_fetched_epoch) == error
+    assert (error_at(0, -1), error_at(1, 3)) == (ErrorCode.NONE, ErrorCode.NONE)

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -15,6 +16,8 @@ from brokerdemo.kafka.record_batch import HEADER_BYTES, Record, build
 from brokerdemo.replication.partition import Partition, ReplicationSettings
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
+from brokerdemo.znodes import PartitionState, ReplicaAssignment
+from tests.brokerdemo.storage.test_partition_log import values
 
 SETTINGS = LogSettings(segment_bytes=200, compact=True, min_cleanable_dirty_ratio=0.4)
 
@@ -23,8 +26,8 @@ SETTINGS = LogSettings(segment_bytes=200, compact=True, min_cleanable_dirty_rati
 def sync_without_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     """Sync files inline, because the mock clock would jump ahead while a thread works."""
 
-    async def run_sync(function: Callable[..., None], *args: object) -> None:
-        function(*args)
+    async def run_sync(function: Callable[..., None], *args: object) -> object:
+        return function(*args)
 
     monkeypatch.setattr(trio.to_thread, "run_sync", run_sync)
 
@@ -107,3 +110,22 @@ async def test_a_topic_that_is_deleted_during_its_compaction_leaves_nothing_behi
     await trio.sleep(10)
     assert said == []
     assert left_in(tmp_path) == []
+
+
+@pytest.mark.parametrize(("isr", "is_kept"), [((1, 2), False), ((1,), True)])
+async def test_an_expired_tombstone_stays_while_a_replica_is_out_of_sync(
+    isr: tuple[int, ...], is_kept: bool, tmp_path: Path, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
+) -> None:
+    accounts = replica(tmp_path, "accounts", 0, 0)
+    log, accounts.partition.assignment = accounts.log, ReplicaAssignment((1, 2))
+    log.settings = replace(SETTINGS, delete_retention_ms=0)
+    log.append_as_leader(memoryview(build([Record(None, b"closed")])), 0)
+    cleaner = LogCleaner({accounts.where: accounts}, Channel(1))
+    cleaner.session = AsyncMock(get=AsyncMock(return_value=(PartitionState(1, 0, isr, 1, {}).encode(), None)))
+    nursery.start_soon(cleaner.run)
+    for _ in range(2):
+        for _ in range(20):
+            log.append_as_leader(memoryview(build([Record(b"v", b"open")])), 0)
+        accounts.partition.high_watermark = log.log_end_offset
+        await trio.sleep(10)
+    assert (None in values(log)) == is_kept

@@ -333,3 +333,13 @@ def test_a_producers_sequence_survives_a_compaction_and_a_truncation(tmp_path: P
         pass
     log.truncate_to(12)
     assert log.producers.last_sequence(7, 0) == 1
+
+
+def test_a_segment_that_compaction_has_emptied_does_not_delay_retention(tmp_path: Path) -> None:
+    log = PartitionLog.open(tmp_path, "t", 0, bytes(16), replace(SETTINGS, retention_ms=1000))
+    for _ in range(20):
+        log.append_as_leader(memoryview(build([Record(b"v", b"key", timestamp_ms=0)])), 0)
+    for _ in Cleaner(log, 20, 0).run():
+        pass
+    log.delete_old_segments(2000, 20)
+    assert log.log_start_offset == 20
