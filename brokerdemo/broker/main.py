@@ -39,6 +39,7 @@ from brokerdemo.broker.data_directory import DataDirectory, OtherClusterError
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.fence import Fence, watch_clock
 from brokerdemo.broker.group_coordinator_service import GroupCoordinatorService
+from brokerdemo.broker.hanging_transactions import HangingTransactions
 from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.live_settings import LiveSettings
 from brokerdemo.broker.membership import OUTCOME_UNKNOWN, IdTakenError, register, watch_registration
@@ -249,6 +250,7 @@ class Broker:
             timers=self._timers,
             request_log=request_log,
         )
+        nursery.start_soon(HangingTransactions(self._apis, brokers).run)
 
     async def _end_on_stop(self, everything: trio.CancelScope) -> None:
         await self._stop.wait()

@@ -44,7 +44,7 @@ from brokerdemo.kafka.api.transactions import (
     WriteTxnMarkersRequest,
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.kafka.record_batch import HEADER_BYTES, CorruptBatchError, read_header
+from brokerdemo.kafka.record_batch import HEADER_BYTES, NO_PRODUCER_EPOCH, CorruptBatchError, read_header
 from brokerdemo.znodes import ProducerIdBlock
 
 TopicPartition = tuple[str, int]
@@ -244,19 +244,26 @@ class TransactionVerifier:
 
     def is_open(self, producer: Producer, where: TopicPartition) -> bool:
         """Return True if the partition's log has an open transaction of this producer, which was already verified."""
+        return self._open_epoch(producer.id, where) == producer.epoch >= 0
+
+    def _open_epoch(self, producer_id: int, where: TopicPartition) -> int:
+        """Return the producer epoch of the transaction that is open in a partition's log, or -1."""
         replica = self._replicas.replicas.get(where)
-        known = replica.log.producers.producers.get(producer.id) if replica is not None else None
-        return known is not None and known.epoch == producer.epoch and known.transaction_offset >= 0
+        known = replica.log.producers.producers.get(producer_id) if replica is not None else None
+        return known.epoch if known is not None and known.transaction_offset >= 0 else NO_PRODUCER_EPOCH
 
     def has_doubts(self, body: ProduceRequest) -> bool:
         """Return True if the request has transactional batches that `check` must verify with the coordinator."""
-        return body.transactional_id is not None and any(self._unverified(body))
+        return not all(self.is_open(producer, where) for producer, where in _transactional_writes(body))
 
     async def check(self, body: ProduceRequest) -> ErrorCode:
-        """Call `verify` for the unverified batches of a Produce request. Return the first error, or NONE."""
+        """Call `verify` for the transactional batches of a Produce request. Return the first error, or NONE.
+
+        If one batch needs it, all are verified, because the transaction can end in any partition during the wait.
+        """
         partitions: dict[Producer, set[TopicPartition]] = {}
-        if body.transactional_id is not None:
-            for producer, where in self._unverified(body):
+        if self.has_doubts(body):
+            for producer, where in _transactional_writes(body):
                 partitions.setdefault(producer, set()).add(where)
         for producer, written in partitions.items():
             error = await self.verify(body.transactional_id or "", producer, written)
@@ -264,24 +271,12 @@ class TransactionVerifier:
                 return error
         return ErrorCode.NONE
 
-    def _unverified(self, body: ProduceRequest) -> Iterator[tuple[Producer, TopicPartition]]:
-        for topic in body.topic_data:
-            for data in topic.partition_data:
-                if data.records is None or len(data.records) < HEADER_BYTES:
-                    continue
-                try:
-                    header = read_header(data.records)
-                except CorruptBatchError:
-                    continue  # the append will reject it
-                producer, where = Producer(header.producer_id, header.producer_epoch), (topic.name, data.index)
-                if header.is_transactional and not self.is_open(producer, where):
-                    yield producer, where
-
     async def verify(self, transactional_id: str, producer: Producer, partitions: set[TopicPartition]) -> ErrorCode:
         """Return NONE if the producer may write to these partitions. The caller must then append without awaiting.
 
         Return INVALID_PRODUCER_EPOCH if the producer was fenced, INVALID_TXN_STATE if no transaction is open, and the
-        retriable NOT_ENOUGH_REPLICAS if the coordinator does not respond.
+        retriable NOT_ENOUGH_REPLICAS if the coordinator does not respond. The same error rejects a write while a
+        hanging transaction of an earlier epoch is open, because the new transaction would commit its records.
         """
         with trio.move_on_after(WAIT_S):
             while True:
@@ -289,8 +284,11 @@ class TransactionVerifier:
                 error = await self._ask(transactional_id, producer, partitions)
                 if error is None:
                     await trio.sleep(RETRY_S)
-                elif error is not ErrorCode.NONE or self._last_markers(producer, partitions) == before:
+                elif error is not ErrorCode.NONE:
                     return error
+                elif self._last_markers(producer, partitions) == before:
+                    is_hanging = any(0 <= self._open_epoch(producer.id, where) < producer.epoch for where in partitions)
+                    return ErrorCode.NOT_ENOUGH_REPLICAS if is_hanging else ErrorCode.NONE
         return ErrorCode.NOT_ENOUGH_REPLICAS
 
     def _last_markers(self, producer: Producer, partitions: set[TopicPartition]) -> list[tuple[Replica | None, int]]:
@@ -328,6 +326,19 @@ class TransactionVerifier:
         if error is ErrorCode.NONE or await is_current_epoch(zk, *where, coordinator_epoch):
             return error
         return None
+
+
+def _transactional_writes(body: ProduceRequest) -> Iterator[tuple[Producer, TopicPartition]]:
+    for topic in body.topic_data if body.transactional_id is not None else ():
+        for data in topic.partition_data:
+            if data.records is None or len(data.records) < HEADER_BYTES:
+                continue
+            try:
+                header = read_header(data.records)
+            except CorruptBatchError:
+                continue  # the append will reject it
+            if header.is_transactional:
+                yield Producer(header.producer_id, header.producer_epoch), (topic.name, data.index)
 
 
 def _error(found: TransactionState, producer: Producer, partitions: set[TopicPartition]) -> ErrorCode:

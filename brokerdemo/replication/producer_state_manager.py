@@ -98,6 +98,12 @@ class ProducerStateManager:
             del self._transactions[first]
         return None
 
+    def with_open_transaction(self) -> dict[int, Producer]:
+        """Return the producers that have an open transaction, by id."""
+        if not self._transactions:
+            return {}
+        return {id_: producer for id_, producer in self.producers.items() if producer.transaction_offset != NO_OFFSET}
+
     def check_marker(self, header: BatchHeader, marker: TxnMarker) -> None:
         """Raise `KafkaError` if the leader must not append this transaction marker.
 

@@ -177,18 +177,26 @@ def write_txn_markers(apis: KafkaApis, request: Request, pending: PendingRespons
             pending.answer(response)
 
     for marker, topic_name, result in asked:
-        _write(apis, marker, topic_name, result.partition_index, partial(acknowledge, result))
+        write_marker(
+            apis,
+            Producer(marker.producer_id, marker.producer_epoch),
+            TxnMarker(marker.transaction_result, marker.coordinator_epoch),
+            (topic_name, result.partition_index),
+            partial(acknowledge, result),
+        )
     if not asked:
         pending.answer(response)
 
 
-def _write(apis: KafkaApis, asked: WritableTxnMarker, topic: str, number: int, acknowledge: Acknowledge) -> None:
-    marker = TxnMarker(asked.transaction_result, asked.coordinator_epoch)
-    who = asked.producer_id, asked.producer_epoch
+def write_marker(
+    apis: KafkaApis, producer: Producer, marker: TxnMarker, where: tuple[str, int], acknowledge: Acknowledge
+) -> None:
+    """Append a marker to a partition that this broker leads. Call `acknowledge` once it is committed or has failed."""
+    topic, number = where
     if topic == OFFSETS_TOPIC:
         apis.groups.when_partition_ready(
             number,
-            lambda shard: apis.groups.end_transaction(shard, *who, marker, acknowledge),
+            lambda shard: apis.groups.end_transaction(shard, *producer, marker, acknowledge),
             lambda _: acknowledge(ErrorCode.NOT_LEADER_OR_FOLLOWER),
         )
         return
@@ -198,7 +206,7 @@ def _write(apis: KafkaApis, asked: WritableTxnMarker, topic: str, number: int, a
         return
     try:
         apis.replica_manager.check_append(replica, ACKS_ALL)
-        written = replica.log.append_marker(*who, marker, wall_ms(), replica.partition.leader_epoch)
+        written = replica.log.append_marker(*producer, marker, wall_ms(), replica.partition.leader_epoch)
     except KafkaError as failure:
         acknowledge(failure.code)
     else:
@@ -235,7 +243,7 @@ def list_transactions(apis: KafkaApis, request: Request, pending: PendingRespons
     """List the transactional ids that this broker coordinates. A client asks every broker for the complete list."""
     body: ListTransactionsRequest = request.body
     shards = apis.transactions.shards
-    if not all(shard.loaded for shard in shards):
+    if not apis.may_serve() or not all(shard.loaded for shard in shards):
         pending.answer(
             ListTransactionsResponse(error_code=ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, transaction_states=[])
         )
