@@ -135,7 +135,9 @@ class HangingTransactions:
 
     async def _leads(self, broker_id: int, epochs: LeaderEpochs) -> bool:
         """Return True if the broker confirms that it leads these partitions in these epochs."""
-        asked = [OffsetForLeaderPartition(partition=n, current_leader_epoch=e, leader_epoch=e) for n, e in epochs.items()]
+        asked = [
+            OffsetForLeaderPartition(partition=n, current_leader_epoch=e, leader_epoch=e) for n, e in epochs.items()
+        ]
         request = OffsetForLeaderEpochRequest(topics=[OffsetForLeaderTopic(topic=TRANSACTIONS_TOPIC, partitions=asked)])
         partitions = [(TRANSACTIONS_TOPIC, number) for number in epochs]
         response = await self._brokers.ask_leader(broker_id, partitions, OFFSET_FOR_LEADER_EPOCH, request)

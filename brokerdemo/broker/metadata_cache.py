@@ -17,7 +17,15 @@ from brokerdemo.broker.controller_context import read_draining
 from brokerdemo.broker.timers import wall_ms
 from brokerdemo.controller.model import Draining
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
-from brokerdemo.znodes import NO_LEADER, PartitionState, ReplicaAssignment, Topic, Worker, ZnodeValueError
+from brokerdemo.znodes import (
+    NO_LEADER,
+    THIS_REGISTRATION,
+    PartitionState,
+    ReplicaAssignment,
+    Topic,
+    Worker,
+    ZnodeValueError,
+)
 
 DELETED_KEPT = 1000
 # How long Metadata responses still list a broker that left.
@@ -32,6 +40,11 @@ class LiveBroker:
 
     epoch: int
     worker: Worker
+
+    @property
+    def intact_since(self) -> int:
+        """The broker epoch since which the broker has provably lost no records."""
+        return self.epoch if self.worker.intact_since == THIS_REGISTRATION else self.worker.intact_since
 
 
 @dataclass(slots=True)

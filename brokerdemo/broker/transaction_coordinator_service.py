@@ -22,6 +22,7 @@ from brokerdemo.broker.replica import Replica, Replicas
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.timers import Timers, monotonic_ms, wall_ms
 from brokerdemo.coordinator.transaction import (
+    DataLoss,
     Producer,
     State,
     Stored,
@@ -156,6 +157,20 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
     ) -> None:
         write.done(error, wall_ms())
         self.process_outputs(shard, transaction)
+
+    def data_loss(self, transactional_id: str) -> DataLoss:
+        """Return when the log of a transactional id may last have lost committed records.
+
+        That takes a loss on `min.insync.replicas` of its brokers. One that is down counts, because it can prove nothing.
+        """
+        now_zxid = max(self._metadata.epochs.values(), default=0)
+        where = self.partition_of(transactional_id)
+        replica = self._replicas.replicas.get(where) if where is not None else None
+        if replica is None:
+            return DataLoss(now_zxid=now_zxid)
+        brokers = map(self._metadata.brokers.get, replica.partition.assignment.replicas)
+        losses = sorted(now_zxid if broker is None else broker.intact_since for broker in brokers)
+        return DataLoss(losses[-replica.partition.min_insync_replicas], now_zxid)
 
     # --- markers
 

@@ -78,7 +78,7 @@ class Stored(NamedTuple):
     """The persisted state of a transactional id. Times are wall clock; `started_ms` is -1 outside a transaction.
 
     `previous` is the id and epoch that the producer sent in the InitProducerId that gave it `producer`, if any. It lets
-    the coordinator recognize a retry of that request.
+    the coordinator recognize a retry of that request. `issued_zxid` is the `DataLoss.now_zxid` of that request, or 0.
     """
 
     producer: Producer
@@ -88,7 +88,21 @@ class Stored(NamedTuple):
     changed_ms: int = -1
     started_ms: int = -1
     previous: Producer = NO_PRODUCER
+    issued_zxid: int = 0
 
+
+class DataLoss(NamedTuple):
+    """When the coordinator's log may last have lost committed records, and a recent point in time, both as zxids.
+
+    The lost records may have issued higher epochs. Issuing one of them again would make partitions reject the new
+    producer, or take its first batches for retries and drop them.
+    """
+
+    last_zxid: int = 0
+    now_zxid: int = 0
+
+
+NO_DATA_LOSS = DataLoss()
 
 Reply = Callable[[ErrorCode, Producer], None]
 """A callback that sends the response to one request. Only InitProducerId uses the `Producer` argument."""
@@ -144,24 +158,33 @@ class Transaction:
 
     # --- requests
 
-    def init_producer(self, asked: Producer, timeout_ms: int, unused_id: int, respond: Reply, now_ms: int) -> None:
+    def init_producer(
+        self,
+        asked: Producer,
+        timeout_ms: int,
+        unused_id: int,
+        respond: Reply,
+        now_ms: int,
+        loss: DataLoss = NO_DATA_LOSS,
+    ) -> None:
         """Handle InitProducerId: abort any open transaction, then assign the next producer epoch.
 
-        A producer that is recovering from an error passes its current id and epoch as `asked` (KIP-360).
+        A producer that is recovering from an error passes its current id and epoch as `asked` (KIP-360). It gets
+        `unused_id` if its epochs are used up, or if a data loss may have erased some.
         """
         stored = self.stored
         if timeout_ms <= 0:
             self._answer(respond, ErrorCode.INVALID_TRANSACTION_TIMEOUT)
         elif self._is_busy:
-            self._wait(partial(self.init_producer, asked, timeout_ms, unused_id, respond), respond, now_ms)
+            self._wait(partial(self.init_producer, asked, timeout_ms, unused_id, respond, loss=loss), respond, now_ms)
         elif stored is None:
-            self._begin(Stored(Producer(unused_id, 0), timeout_ms), respond, now_ms)
+            self._begin(Stored(Producer(unused_id, 0), timeout_ms, issued_zxid=loss.now_zxid), respond, now_ms)
         elif asked not in (NO_PRODUCER, stored.producer, stored.previous):
             self._answer(respond, ErrorCode.PRODUCER_FENCED)
         elif stored.state is State.ONGOING:
             fenced = stored.producer.successor
             asked = NO_PRODUCER if asked == NO_PRODUCER else fenced
-            again = partial(self.init_producer, asked, timeout_ms, unused_id, respond)
+            again = partial(self.init_producer, asked, timeout_ms, unused_id, respond, loss=loss)
 
             def aborted(error: ErrorCode) -> None:
                 if error is ErrorCode.NONE:
@@ -174,9 +197,9 @@ class Transaction:
             self._answer(respond, ErrorCode.NONE, stored.producer)  # a retry after a lost response
         else:
             producer = stored.producer.successor
-            if producer.epoch >= EPOCH_MAX:
+            if producer.epoch >= EPOCH_MAX or 0 < stored.issued_zxid < loss.last_zxid:
                 producer = Producer(unused_id, 0)
-            self._begin(Stored(producer, timeout_ms, previous=asked), respond, now_ms)
+            self._begin(Stored(producer, timeout_ms, previous=asked, issued_zxid=loss.now_zxid), respond, now_ms)
 
     def _begin(self, value: Stored, respond: Reply, now_ms: int) -> None:
         self._store(value, now_ms, lambda error: self._answer(respond, error, value.producer))
@@ -388,6 +411,8 @@ _FORMAT = RecordFormat(TRANSACTIONS_TOPIC, {0: RecordType(_Key, _Value, 0)})
 # a producer that retries InitProducerId.
 _PREVIOUS = "previous.producer"
 _PRODUCER = struct.Struct(">qh")
+# Another such header, for `Stored.issued_zxid`.
+_ISSUED = "issued.zxid"
 
 
 def by_topic(partitions: Iterable[tuple[str, int]]) -> dict[str, list[int]]:
@@ -409,9 +434,11 @@ def transaction_record(transactional_id: str, stored: Stored) -> Record:
         changed_ms=stored.changed_ms,
         started_ms=stored.started_ms,
     )
-    headers = () if stored.previous == NO_PRODUCER else ((_PREVIOUS, _PRODUCER.pack(*stored.previous)),)
+    headers = [] if stored.previous == NO_PRODUCER else [(_PREVIOUS, _PRODUCER.pack(*stored.previous))]
+    if stored.issued_zxid:
+        headers.append((_ISSUED, stored.issued_zxid.to_bytes(8)))
     key = _FORMAT.encode(_Key(transactional_id=transactional_id))
-    return Record(_FORMAT.encode(value), key, stored.changed_ms, headers)
+    return Record(_FORMAT.encode(value), key, stored.changed_ms, tuple(headers))
 
 
 def read(record: Record) -> tuple[str, Stored]:
@@ -419,7 +446,8 @@ def read(record: Record) -> tuple[str, Stored]:
     key, value = _FORMAT.read(record)
     if value is None or value.status not in set(State):
         raise ProtocolError(f"a record of {TRANSACTIONS_TOPIC} without a state that this broker knows")
-    previous = dict(record.headers).get(_PREVIOUS)
+    headers = dict(record.headers)
+    previous = headers.get(_PREVIOUS)
     return key.transactional_id, Stored(
         Producer(value.producer_id, value.producer_epoch),
         value.timeout_ms,
@@ -428,4 +456,5 @@ def read(record: Record) -> tuple[str, Stored]:
         value.changed_ms,
         value.started_ms,
         NO_PRODUCER if previous is None else Producer(*_PRODUCER.unpack(previous)),
+        int.from_bytes(headers.get(_ISSUED) or b""),
     )

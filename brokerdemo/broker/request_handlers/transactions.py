@@ -70,6 +70,10 @@ async def init_producer_id(apis: KafkaApis, request: Request, pending: PendingRe
     def answer(error: ErrorCode, producer: Producer = NO_PRODUCER) -> None:
         pending.answer(InitProducerIdResponse(error_code=error, producer_id=producer.id, producer_epoch=producer.epoch))
 
+    def init_producer(transaction: Transaction, asked: Producer, reply: Reply, now_ms: int) -> None:
+        loss = apis.transactions.data_loss(transaction.transactional_id)
+        transaction.init_producer(asked, body.transaction_timeout_ms, unused_id, reply, now_ms, loss)
+
     if body.transactional_id == "":
         answer(ErrorCode.INVALID_REQUEST)
         return
@@ -83,7 +87,7 @@ async def init_producer_id(apis: KafkaApis, request: Request, pending: PendingRe
     elif body.transaction_timeout_ms > apis.live.present.get(TRANSACTION_MAX_TIMEOUT_MS):
         answer(ErrorCode.INVALID_TRANSACTION_TIMEOUT)
     else:
-        _ask(apis, request, answer, Transaction.init_producer, body.transaction_timeout_ms, unused_id)
+        _ask(apis, request, answer, init_producer)
 
 
 @handles(ADD_PARTITIONS_TO_TXN)

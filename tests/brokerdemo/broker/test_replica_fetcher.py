@@ -287,7 +287,9 @@ def records_from(offset: int) -> PartitionData:
 
 
 async def test_a_former_leader_that_starts_over_fails_its_waiting_acknowledgements(follow) -> None:
-    out_of_range = PartitionData(partition_index=0, error_code=ErrorCode.OFFSET_OUT_OF_RANGE, high_watermark=6, log_start_offset=5, records=b"")
+    out_of_range = PartitionData(
+        partition_index=0, error_code=ErrorCode.OFFSET_OUT_OF_RANGE, high_watermark=6, log_start_offset=5, records=b""
+    )
     replica, acknowledgements = await former_leader(follow, out_of_range, records_from(5))
     assert acknowledgements == [ErrorCode.NOT_LEADER_OR_FOLLOWER]
     assert (replica.log.log_start_offset, replica.partition.high_watermark) == (5, 6)

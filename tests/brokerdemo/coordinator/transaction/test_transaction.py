@@ -7,6 +7,7 @@ from brokerdemo.coordinator.transaction import (
     NO_PRODUCER,
     RETRY_MS,
     WAIT_MS,
+    DataLoss,
     Producer,
     State,
     Stored,
@@ -213,3 +214,14 @@ def test_the_next_coordinator_completes_a_decided_transaction() -> None:
     assert shard.load() == 1, f"a record of {TRANSACTIONS_TOPIC} in another version is left alone"
     transaction = shard.transaction("id")
     assert (transaction.stored, transaction.decided) == (stored, True)
+
+
+@pytest.mark.parametrize(("last_loss_zxid", "expected"), [(50, Producer(7, 4)), (51, Producer(8, 0))])
+def test_a_producer_gets_a_new_id_if_its_later_epochs_may_have_been_lost(
+    last_loss_zxid: int, expected: Producer
+) -> None:
+    _, stored = read(transaction_record("id", Stored(Producer(7, 3), TIMEOUT_MS, issued_zxid=50)))
+    coordinator = Coordinator(Transaction("id", stored))
+    coordinator.transaction.init_producer(NO_PRODUCER, TIMEOUT_MS, 8, "init", 0, DataLoss(last_loss_zxid, 60))
+    coordinator.process_outputs()
+    assert (coordinator.stored.producer, coordinator.stored.issued_zxid) == (expected, 60)
