@@ -106,8 +106,8 @@ class StateLog(Generic[State]):
             return False
         partition = self._replica.partition
         while not self.closed and partition.high_watermark < end:
-            error = await outcome(partial(self._replicas.when_committed, self._replica))
-            if error is ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND:
+            code = await outcome(partial(self._replicas.when_committed, self._replica))
+            if code is ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND:
                 if not needs_commit:
                     break
                 await self._replicas.metadata.until(lambda: self.closed or partition.can_commit, RECHECK_S)
@@ -173,7 +173,7 @@ class StateLog(Generic[State]):
             self._nursery.start_soon(self._compact)
 
     async def _compact(self) -> None:
-        """Append the latest record of every key, and delete the older segments once all copies are committed and synced.
+        """Append the latest record of every key, and delete the older segments once these are committed and synced.
 
         Records of open transactions are not copied, so the log is kept from the last stable offset on.
         """

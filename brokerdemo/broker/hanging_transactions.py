@@ -43,11 +43,11 @@ LeaderEpochs = dict[int, int]
 
 
 class OpenTransaction(NamedTuple):
-    """A transaction in a replica's log. After a truncation, the same offset may begin another one."""
+    """A transaction in a replica's log. It changes with each write, which may be that of the producer's next one."""
 
     replica: Replica
     producer: Producer
-    first_offset: int
+    last_offset: int
     truncations: int
 
     def will_be_ended_by(self, state: TransactionState) -> bool:
@@ -68,7 +68,7 @@ class HangingTransactions:
         self._brokers = brokers
 
     async def run(self) -> None:
-        """Ask about each transaction that has stayed open for a whole interval, until cancelled."""
+        """Ask about each transaction that has stayed open and unchanged for a whole interval, until cancelled."""
         earlier: set[OpenTransaction] = set()
         while True:
             await trio.sleep(INTERVAL_S)
@@ -83,7 +83,7 @@ class HangingTransactions:
         """Return the open transactions of the partitions to which this broker can append a marker without waiting."""
         loaded = {shard.number for shard in self._apis.groups.shards if shard.loaded}
         return [
-            OpenTransaction(replica, Producer(id_, known.epoch), known.transaction_offset, replica.log.truncations)
+            OpenTransaction(replica, Producer(id_, known.epoch), known.last_offset, replica.log.truncations)
             for replica in self._apis.replica_manager.replicas.values()
             if replica.partition.role is Role.LEADER and (replica.topic != OFFSETS_TOPIC or replica.number in loaded)
             for id_, known in replica.log.producers.with_open_transaction().items()
@@ -146,11 +146,12 @@ class HangingTransactions:
     def _abort(self, transaction: OpenTransaction) -> None:
         """Append an abort marker. If that fails, the transaction is still open at the next check."""
         replica, producer = transaction.replica, transaction.producer
-        marker = TxnMarker(False, replica.log.producers.producers[producer.id].coordinator_epoch)
+        known = replica.log.producers.producers[producer.id]
+        marker, first_offset = TxnMarker(False, known.coordinator_epoch), known.transaction_offset
         end_offset = replica.log.log_end_offset
         write_marker(self._apis, producer, marker, replica.where, lambda error: None)
         if replica.log.log_end_offset > end_offset:
-            fields = {"producer_id": producer.id, "first_offset": transaction.first_offset}
+            fields = {"producer_id": producer.id, "first_offset": first_offset}
             self._apis.channel.log(
                 "warning", "hanging_transaction_aborted", topic=replica.topic, partition=replica.number, **fields
             )

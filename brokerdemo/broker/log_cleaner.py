@@ -152,13 +152,13 @@ class Cleaner:
 
     * The last batches of each producer, whose sequence numbers a new leader needs to detect retries. Its last committed
       batch stays too, because the later ones may be truncated.
-    * The first batch of each leader epoch, which tells a new replica where the epoch began.
+    * The two batches around each change of the leader epoch, which tell a new replica exactly where it is.
 
     `run` is a generator, so that the broker can serve clients between steps. Kafka counterpart: Cleaner.
     """
 
     def __init__(self, log: PartitionLog, up_to_offset: int, now_ms: int) -> None:
-        self._clean_offset = max(log.clean_offset, log.log_start_offset)
+        self._clean_offset = max(log.clean_offset, log.first_offset)
         self.removed_records = 0
         self.may_remove_tombstones = True
         self._log_version = log.truncations, log.first_offset
@@ -231,16 +231,18 @@ class Cleaner:
 
     def _note_kept_batches(self) -> Iterator[None]:
         """Find the batches that stay even if they become empty."""
-        first_of_epoch: dict[int, int] = {}
+        log = self._log
+        epoch_starts = {entry.start_offset for entry in log.leader_epochs.entries}
         last_of_producer: dict[int, int] = {}
         for segment, _ in self._segments:
             for _, header in segment.headers(0, segment.size_bytes):
-                first_of_epoch.setdefault(header.partition_leader_epoch, header.base_offset)
-                if header.base_sequence != NO_SEQUENCE and header.producer_id in self._log.producers.producers:
+                if header.base_offset in epoch_starts or header.last_offset + 1 in epoch_starts:
+                    self._kept_batches.add(header.base_offset)
+                if header.base_sequence != NO_SEQUENCE and header.producer_id in log.producers.producers:
                     last_of_producer[header.producer_id] = header.base_offset
                 yield
-        recent = (batch.first_offset for each in self._log.producers.producers.values() for batch in each.batches)
-        self._kept_batches = {*first_of_epoch.values(), *last_of_producer.values(), *recent}
+        recent = (batch.first_offset for producer in log.producers.producers.values() for batch in producer.batches)
+        self._kept_batches |= {*last_of_producer.values(), *recent}
 
     def _note_keys(self) -> Generator[None, None, int]:
         """Record the newest offset of each key in the dirty segments. Return the offset where the scan stopped."""

@@ -161,7 +161,7 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
     def data_loss(self, transactional_id: str) -> DataLoss:
         """Return when the log of a transactional id may last have lost committed records.
 
-        That takes a loss on `min.insync.replicas` of its brokers. One that is down counts, because it can prove nothing.
+        That takes a loss on `min.insync.replicas` of its brokers. One that is down counts, as it can prove nothing.
         """
         now_zxid = max(self._metadata.epochs.values(), default=0)
         where = self.partition_of(transactional_id)

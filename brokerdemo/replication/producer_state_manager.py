@@ -74,6 +74,8 @@ class Producer:
     coordinator_epoch: int = -1
     # The offset of that marker, if this process has seen it.
     marker_offset: int = field(default=NO_OFFSET, compare=False)
+    # The offset of the producer's last batch of any kind, if this process has seen it.
+    last_offset: int = field(default=NO_OFFSET, compare=False)
 
 
 @dataclass(slots=True)
@@ -170,7 +172,7 @@ class ProducerStateManager:
         elif header.producer_epoch != producer.epoch:
             producer.epoch = header.producer_epoch
             producer.batches.clear()
-        producer.last_timestamp_ms = header.max_timestamp_ms
+        producer.last_timestamp_ms, producer.last_offset = header.max_timestamp_ms, header.base_offset
         if marker is not None:
             producer.coordinator_epoch, producer.marker_offset = marker.coordinator_epoch, header.base_offset
             first, producer.transaction_offset = producer.transaction_offset, NO_OFFSET

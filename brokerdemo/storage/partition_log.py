@@ -217,7 +217,7 @@ class PartitionLog:
         Raise `KafkaError` with CORRUPT_MESSAGE for a batch that is corrupt or does not continue this log. The batches
         before it may have been appended.
 
-        Compaction keeps the first batch of each epoch, but series 0.2 did not. An epoch that begins after a gap is
+        Compaction leaves no gap where the epoch changes, but series 0.2 did. An epoch that begins after a gap is
         therefore recorded as starting at the start of the gap. If that is too early, a follower of this log merely
         refetches a few records; if it were too late, the follower would keep records that its leader does not have.
         """
@@ -476,6 +476,7 @@ class PartitionLog:
             self._segments.append(Segment(self.directory, self.log_end_offset))
         self._segments.last.create()
         self._advance_start(self.log_end_offset)
+        sync_files([self.files.start_path, self.directory])  # the next records may not follow from the deleted ones
         self.leader_epochs, self._producers = LeaderEpochs(), StoredProducers(self.directory)
         self._unsaved_batches = self._unsaved_from = 0
 
