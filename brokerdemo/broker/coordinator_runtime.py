@@ -224,7 +224,7 @@ class CoordinatorRuntime(ABC, Generic[State]):
     """Whether a shard is unusable until its whole log is committed.
 
     A group coordinator does without, so that consumers can fetch their offsets while too few replicas are in sync. It
-    only returns offsets that a client asked to commit, and each of its later writes is committed after them.
+    may then serve an offset or an assignment that is later lost, but acknowledges no write before they are committed.
     """
 
     def __init__(

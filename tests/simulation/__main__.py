@@ -1,14 +1,19 @@
-"""Runs seeds on all cores, each in a forked child, and prints one line for each. Exits with 1 if a seed fails."""
+"""Runs seeds on all cores, each in a forked child, and prints one line for each. Exits with 1 if a seed fails.
+
+After several seeds, it also prints to stderr how often each rare situation has occurred.
+"""
 
 import argparse
 import gc
 import io
+import json
 import os
 import resource
 import signal
 import sys
 import tempfile
 import traceback
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from types import FrameType
@@ -19,7 +24,8 @@ from .system.kernel import START_S, kernel
 
 LAST_EVENTS = 40
 # A history takes a few seconds. This limit only ends one in which a process loops without yielding, or spins.
-CPU_LIMIT_S = 40
+CPU_LIMIT_S = 60
+PYTHON = os.path.relpath(sys.executable)
 
 
 def parse_seeds(text: str) -> list[int]:
@@ -57,6 +63,8 @@ def report_of(seed: int, options: argparse.Namespace) -> str:
     """Describe the history that has just run."""
     lines = list(kernel.trace) if options.verbose else []
     summary = f"trace={kernel.checksum:08x} events={len(kernel.trace)} seconds={kernel.now - START_S:.1f}"
+    if kernel.excused:
+        summary += f" excused={','.join(kernel.excused)}"
     if not kernel.failure:
         return "\n".join([*lines, f"seed {seed} ok {summary}"])
     reason, *details = kernel.failure.splitlines()
@@ -64,7 +72,7 @@ def report_of(seed: int, options: argparse.Namespace) -> str:
     if not options.verbose:
         details += ["last events:", *kernel.trace[-LAST_EVENTS:]]
     breakage = f" --breakage {options.breakage}" if options.breakage else ""
-    details.append(f"replay: {os.path.relpath(sys.executable)} -m tests.simulation {seed}{breakage} --verbose")
+    details.append(f"replay: {PYTHON} -m tests.simulation {seed}{breakage} --verbose")
     return "\n".join([*lines, *(f"    {line}" for line in details)])
 
 
@@ -73,7 +81,8 @@ def run_in_child(seed: int, report: Path, options: argparse.Namespace) -> None:
     from .history import simulate
 
     def finish() -> None:
-        report.write_text(report_of(seed, options))
+        kernel.current = None
+        report.write_text(json.dumps([report_of(seed, options), kernel.situations]))
         os._exit(1 if kernel.failure else 0)
 
     def give_up(_signal: int, frame: FrameType | None) -> None:
@@ -86,19 +95,20 @@ def run_in_child(seed: int, report: Path, options: argparse.Namespace) -> None:
     signal.signal(signal.SIGPROF, give_up)
     signal.setitimer(signal.ITIMER_PROF, CPU_LIMIT_S)
     try:
-        simulate(seed, report.parent)
+        os.chdir(report.parent)  # so that the directory's random name is in no message
+        simulate(seed)
     except BaseException:
         kernel.fail(f"the simulation crashed\n{traceback.format_exc()}")
     finally:
         finish()
 
 
-def run_all(options: argparse.Namespace) -> Iterator[tuple[bool, str]]:
-    """Yield whether each seed has passed, and its report, in the order of the seeds."""
+def run_all(options: argparse.Namespace) -> Iterator[tuple[bool, str, dict[str, int]]]:
+    """Yield whether each seed has passed, its report and its rare situations, in the order of the seeds."""
     memory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
     unstarted = list(enumerate(options.seeds))[::-1]
     running: dict[int, tuple[int, tempfile.TemporaryDirectory[str]]] = {}
-    results: dict[int, tuple[bool, str]] = {}
+    results: dict[int, tuple[bool, str, dict[str, int]]] = {}
     try:
         for position in range(len(options.seeds)):
             while position not in results:
@@ -113,7 +123,7 @@ def run_all(options: argparse.Namespace) -> Iterator[tuple[bool, str]]:
                 with directory:
                     report = Path(directory.name, "report")
                     died = f"seed {options.seeds[index]} FAILED: its process ended with the status {status}"
-                    results[index] = status == 0, report.read_text() if report.exists() else died
+                    results[index] = status == 0, *(json.loads(report.read_text()) if report.exists() else (died, {}))
             yield results.pop(position)
     finally:
         for pid, (_, directory) in running.items():
@@ -132,16 +142,19 @@ def main() -> int:
     if options.breakage:
         BREAKAGES[options.breakage].install()
     seams.install()
-    from . import history  # noqa: F401 - once for all children
+    from . import history, situations  # noqa: F401 - once for all children
 
     compile_codecs()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the children are ended too
-    failures = 0
-    for has_passed, report in run_all(options):
+    failures, counts = 0, Counter[str]()
+    for has_passed, report, occurred in run_all(options):
+        counts.update(occurred)
         print(report, flush=True)
         failures += not has_passed
         if failures and options.first:
             break
+    if len(options.seeds) > 1:
+        print(situations.table(counts), file=sys.stderr)
     if failures:
         print(f"{failures} of {len(options.seeds)} seeds failed" if not options.first else "stopped", file=sys.stderr)
     return 1 if failures else 0

@@ -13,7 +13,12 @@ from .system.trio_process import until
 
 Action = Callable[[int], Awaitable[None]]
 
-WEIGHTS = {"churn_behind_slow_link": 2, "cut_power_to_all": 3, "recreate_topic_during_pause": 3}
+WEIGHTS = {
+    "churn_behind_slow_link": 2,
+    "crash_between_file_operations": 4,
+    "cut_power_to_all": 3,
+    "recreate_topic_during_pause": 3,
+}
 """These actions are chosen more often than the others, because they alone lead to some code paths."""
 
 

@@ -1,6 +1,5 @@
 """The simulated cluster: broker processes, their disks and the coordination server. It starts and kills them."""
 
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +18,7 @@ from coordination.client.close_session import CloseOutcome, close_session
 
 from . import coordination_server
 from .coordination_server import CoordinationServer
+from .hooks import before_each_call
 from .parameters import Parameters
 from .stored_state import StoredState
 from .system.disk import INJECTED, Disk
@@ -50,6 +50,12 @@ class Observer:
     def responded(self, broker: "BrokerProcess", request: Request, response: Any) -> None:
         """Called when a broker has decided on its response to a Kafka request."""
 
+    def logged(self, broker: "BrokerProcess", event: str, fields: dict[str, Any]) -> None:
+        """Called with each entry of a broker's own log."""
+
+    def crashing(self, broker: "BrokerProcess") -> None:
+        """Called instead of `stepped` if a broker is about to be killed within a turn."""
+
     def lost_data(self, broker_id: int, *, is_disk_lost: bool) -> None:
         """Called after a dead broker has lost its disk, or its unsynced data."""
 
@@ -72,6 +78,7 @@ class BrokerProcess(TrioProcess):
             connect=coordination_server.ADDRESS,
             session_timeout_ms=int(cluster.parameters.session_s * 1000),
             data_dir=str(self.disk.path),
+            rack=f"rack-{broker_id % 2}" if cluster.parameters.has_racks else "",
         )
         self.broker = Broker(start, _TracedChannel(self, cluster))
 
@@ -86,7 +93,6 @@ class BrokerProcess(TrioProcess):
 
     async def _main(self) -> int:
         await trio.sleep(kernel.random.uniform(0.005, 0.05))
-        self.disk.path.mkdir(exist_ok=True)
         migrations.migrate(self.disk.path)
         return await self.broker.run(self._stop)
 
@@ -137,9 +143,10 @@ class _TracedChannel(Channel):
     def log(self, level: str, event: str, **fields: object) -> None:
         text = self._describe(event, fields)
         kernel.note(self._process.name, f"{level}: {text}")
-        is_expected = INJECTED in text or event == "broker_gives_up"  # `exited` judges the exit
-        if event == "committed_records_lost":
-            is_expected = self._cluster.has_lost_records
+        for observer in self._cluster.observers:
+            observer.logged(self._process, event, fields)
+        # `exited` judges an exit, and `ReplicationInvariants` a truncation.
+        is_expected = INJECTED in text or event in ("broker_gives_up", "committed_records_lost")
         if level == "error" and not is_expected:
             kernel.fail(f"{self._process.name} logged an error: {text}")
 
@@ -153,41 +160,33 @@ class _TracedChannel(Channel):
             observer.emitted(self._process, event)
 
     def _describe(self, event: str, fields: dict[str, object]) -> str:
-        text = " ".join([event, *(f"{name}={value}" for name, value in fields.items())])
-        return text.replace(str(self._cluster.directory), "")
+        return " ".join([event, *(f"{name}={value}" for name, value in fields.items())])
 
 
 class Cluster:
     """The machines of one history. `brokers` has the latest process of each member, whether it is alive or not."""
 
-    def __init__(self, parameters: Parameters, directory: Path) -> None:
+    def __init__(self, parameters: Parameters) -> None:
         self.parameters = parameters
-        self.directory = directory
         self.stored = StoredState()
         self.brokers: dict[int, BrokerProcess] = {}
         self.disks: dict[int, Disk] = {}
         self.data_losses: dict[int, int] = {}
         self.session_owners: dict[int, BrokerProcess] = {}
-        self.has_lost_records = False
-        """True once faults have destroyed the last copy of a committed record, as docs/storage.md allows."""
         self.last_event_s = kernel.now
         self.observers: list[Observer] = []
         self._txn_log: list[bytes] = []
         self.server = CoordinationServer(self._txn_log, self.stored.applied)
         network.has_small_buffers = parameters.has_small_socket_buffers
-        PendingResponse.answer = self._observed(PendingResponse.answer)
+        before_each_call(PendingResponse, "answer", self._responded)
 
-    def _observed(self, answer: Callable[[PendingResponse, Any], None]) -> Callable[[PendingResponse, Any], None]:
-        def observe_and_answer(pending: PendingResponse, response: Any) -> None:
-            for observer in self.observers:
-                observer.responded(kernel.current, pending.request, response)
-            answer(pending, response)
-
-        return observe_and_answer
+    def _responded(self, pending: PendingResponse, response: Any) -> None:
+        for observer in self.observers:
+            observer.responded(kernel.current, pending.request, response)
 
     def add_broker(self) -> None:
         broker_id = len(self.disks) + 1
-        self.disks[broker_id] = Disk(self.directory / str(broker_id))
+        self.disks[broker_id] = Disk(Path(f"disk{broker_id}"))
         network.hosts[port_of(broker_id)] = host_of(broker_id)
         self.brokers[broker_id] = BrokerProcess(self, broker_id)
 

@@ -9,6 +9,7 @@ import trio
 from . import coordination_server
 from .clients.workload import Workload
 from .cluster import Cluster, host_of
+from .system.disk import Crash
 from .system.kernel import Load, Process, kernel
 from .system.network import ANY_HOST, CUT, LinkFault, Socket, network
 from .system.trio_process import until
@@ -16,6 +17,17 @@ from .system.trio_process import until
 DURATIONS = (0.01, 0.1, 0.4, 0.75, 0.75, 1.3, 1.3, 2.2)
 """In session timeouts. A broker is fenced after two thirds of one, and loses its session after one."""
 STOP_WITHIN_S = 10
+CRASH_TRIGGERS = (
+    ("", ""),
+    ("create", ".log"),
+    ("create", ".snapshot"),
+    ("rename", ".swap"),
+    ("rename", ".swap"),
+    ("rename", "-delete"),
+    ("rename", ".log"),
+    ("truncate", ""),
+)
+"""The calls with which a series of file operations begins, and the ends of their paths. An empty text matches all."""
 
 
 class Faults:
@@ -109,6 +121,45 @@ class Faults:
             await self.kill(broker_id)
         await self._wait()
         disk.failing_call = ""
+
+    async def fill_disk(self, broker_id: int) -> None:
+        disk = self._cluster.disks[broker_id]
+        disk.is_full = True
+        await self._wait()
+        disk.is_full = False
+
+    async def crash_between_file_operations(self, _broker_id: int) -> None:
+        """Kill the first broker that gets to some point in a series of file operations, or cut its power there."""
+        cluster, crashed = self._cluster, []
+        call, suffix = self._random.choice(CRASH_TRIGGERS)
+        stop = self._random.choice((cluster.kill, cluster.cut_power))
+
+        def crash(broker_id: int) -> None:
+            broker = cluster.brokers[broker_id]
+            for observer in cluster.observers:
+                observer.crashing(broker)
+            stop(broker)
+            crashed.append(broker_id)
+            disarm()
+
+        def is_trigger(name: str, path: str) -> bool:
+            return call in (name, "") and path.endswith(suffix)
+
+        def disarm() -> None:
+            for disk, armed in crashes.items():
+                if disk.crash is armed:
+                    disk.crash = None
+
+        skipped = self._random.randrange(8)
+        crashes = {cluster.disks[each]: Crash(is_trigger, skipped, partial(crash, each)) for each in cluster.brokers}
+        for disk, armed in crashes.items():
+            disk.crash = armed
+        with trio.move_on_after(2 * self._session_s):
+            await until(lambda: crashed)
+        disarm()
+        for broker_id in crashed:
+            await self._impair(LinkFault(ANY_HOST, host_of(broker_id), CUT))
+            cluster.start(broker_id)
 
     # --- the coordination service
 

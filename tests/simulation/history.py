@@ -3,7 +3,6 @@
 import random
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
-from pathlib import Path
 
 import trio
 
@@ -15,8 +14,10 @@ from . import operations
 from .burst import Burst
 from .checks import recovery
 from .checks.fence_invariants import FenceInvariants
-from .checks.records import problems_of_records
+from .checks.records import check_records
 from .checks.replication_invariants import ReplicationInvariants
+from .checks.response_invariants import ResponseInvariants
+from .checks.storage_invariants import StorageInvariants
 from .checks.znode_invariants import ZnodeInvariants
 from .clients.client import Client, Leader
 from .clients.ledger import Ledger
@@ -26,7 +27,8 @@ from .cluster import Cluster
 from .faults import Faults
 from .moments import Moments
 from .operations import Operations
-from .parameters import SCRATCH, Parameters
+from .parameters import Parameters
+from .situations import Situations
 from .system.kernel import Load, kernel
 from .system.trio_process import TrioProcess
 
@@ -38,15 +40,15 @@ QUIET_S = 2
 IDLE_STEPS_PER_S_MAX = 300
 
 
-def simulate(seed: int, directory: Path) -> None:
-    """Run the history of a seed, with the brokers' data in `directory`. The result is in `kernel`."""
+def simulate(seed: int) -> None:
+    """Run the history of a seed, with the brokers' data in the current directory. The result is in `kernel`."""
     kernel.random.seed(seed)
     parameters = Parameters.draw(random.Random(f"parameters {seed}"))
     parameters.apply_limits()
     kernel.note("history", str(parameters))
 
     async def main() -> None:
-        await History(Cluster(parameters, directory)).run()
+        await History(Cluster(parameters)).run()
 
     kernel.run(_Director("history", "operator", main))
 
@@ -67,7 +69,8 @@ class History:
         self._random = kernel.random
         self._moments = Moments()
         replication = ReplicationInvariants(cluster)
-        cluster.observers += [replication, ZnodeInvariants(cluster), FenceInvariants(cluster), self._moments]
+        cluster.observers += [replication, StorageInvariants(replication), ResponseInvariants(cluster, replication)]
+        cluster.observers += [ZnodeInvariants(cluster), FenceInvariants(cluster), Situations(), self._moments]
         self._ledger = Ledger(cluster, replication)
         self._workload = Workload(cluster, self._ledger)
         self._faults = Faults(cluster, self._workload)
@@ -101,8 +104,7 @@ class History:
             cluster.add_broker()
         await self._expect("the cluster starts", self._problems_of_cluster)
         for name, partitions in parameters.partitions.items():
-            await operations.create_topic(cluster, name, partitions, {})
-        await operations.create_topic(cluster, SCRATCH, 2, self._random.choice(operations.SCRATCH_SETTINGS))
+            await operations.create_topic(cluster, name, partitions)
         self._workload.start()
         await trio.sleep(self._random.uniform(0, self._session_s))
 
@@ -116,15 +118,12 @@ class History:
         await self._expect(
             "the logs settle", lambda: chain(self._problems_of_cluster(), recovery.problems_of_logs(cluster))
         )
-        for problem in problems_of_records(cluster, self._ledger, workload):
-            kernel.fail(problem)
-        if cluster.has_lost_records:
-            return
         with trio.move_on_after(RECOVER_WITHIN_S):
+            await check_records(cluster, self._ledger, workload)
             for group, where in self._subscriptions():
                 await fetch_and_check_offset(Client(cluster, "history"), self._ledger, group, where)
             return
-        kernel.fail(f"the committed offsets cannot be fetched within {RECOVER_WITHIN_S} s")
+        kernel.fail(f"the records and the committed offsets cannot be fetched within {RECOVER_WITHIN_S} s")
 
     async def _check_quiet(self) -> None:
         """Check that the znodes stop changing, that the brokers stop emitting events, and that none of them spins."""
@@ -143,8 +142,6 @@ class History:
         return chain(recovery.problems_of_znodes(self._cluster), recovery.problems_of_brokers(self._cluster))
 
     def _problems_of_clients(self) -> Iterator[str]:
-        if self._cluster.has_lost_records:
-            return
         for producer in self._workload.producers:
             if producer.is_alive:
                 yield f"{producer.name} has not finished"

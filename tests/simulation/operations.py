@@ -10,25 +10,28 @@ from brokerdemo import znodes
 from brokerdemo.broker.config_znodes import change_config
 from brokerdemo.kafka.api import reassignments, topics
 from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.znodes import Topic
 
 from . import coordination_server
-from .clients.client import ANY_BROKER, Client, Leader
+from .clients.client import ANY_BROKER, Client, error_of
 from .cluster import Cluster
-from .parameters import SCRATCH
+from .parameters import CHANGING_TOPIC_SETTINGS, INVOICES, ORDERS, SCRATCH
 from .system.kernel import kernel
 from .system.trio_process import until
 
 REPLICATION_FACTOR = 3
 BROKERS_MAX = 6
 RETRY_S = 0.1
-SCRATCH_SETTINGS = (
-    {},
-    {"segment.bytes": "600", "retention.bytes": "1200"},
-    {"segment.bytes": "600", "cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.1"},
-)
 
 
-async def create_topic(cluster: Cluster, name: str, partitions: int, settings: dict[str, str]) -> None:
+def _expect(cluster: Cluster, name: str, since: int, what: str, has_happened: Callable[[Topic | None], bool]) -> None:
+    """Check that an operation that reported success has happened, while `topic_history` had `since` entries or more."""
+    if not any(has_happened(topics.get(name)) for topics in cluster.stored.topic_history[since - 1 :]):
+        kernel.fail(f"a broker reported that {name} was {what}, but it was not")
+
+
+async def create_topic(cluster: Cluster, name: str, partitions: int) -> None:
+    settings, known = cluster.parameters.topic_settings[name], len(cluster.stored.topic_history)
     configs = [topics.CreatableTopicConfig(name=key, value=value) for key, value in settings.items()]
     topic = topics.CreatableTopic(
         name=name, num_partitions=partitions, replication_factor=REPLICATION_FACTOR, assignments=[], configs=configs
@@ -39,6 +42,7 @@ async def create_topic(cluster: Cluster, name: str, partitions: int, settings: d
     while name not in cluster.stored.topics:
         response = await Client(cluster, "operator").call(ANY_BROKER, topics.CREATE_TOPICS, request, accept=accept)
         if not response.topics[0].error_code:
+            _expect(cluster, name, known, "created", lambda topic: topic is not None)
             return
         await trio.sleep(RETRY_S)
 
@@ -67,10 +71,10 @@ class Operations:
 
     async def recreate_topic(self, _broker_id: int) -> None:
         request = topics.DeleteTopicsRequest(topics=[topics.DeleteTopicState(name=SCRATCH)], timeout_ms=1000)
-        await self._client().call(
-            ANY_BROKER, topics.DELETE_TOPICS, request, accept=[ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
-        )
-        await create_topic(self._cluster, SCRATCH, self._random.randint(1, 3), self._random.choice(SCRATCH_SETTINGS))
+        known, accept = len(self._stored.topic_history), [ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
+        if not error_of(await self._client().call(ANY_BROKER, topics.DELETE_TOPICS, request, accept=accept)):
+            _expect(self._cluster, SCRATCH, known, "deleted", lambda topic: topic is None)
+        await create_topic(self._cluster, SCRATCH, self._random.randint(1, 3))
 
     async def recreate_topic_during_pause(self, broker_id: int) -> None:
         """Recreate the topic while a broker is paused, so that the broker never sees it missing."""
@@ -87,14 +91,9 @@ class Operations:
             ErrorCode.INVALID_PARTITIONS,
             ErrorCode.INVALID_REPLICATION_FACTOR,
         )
-        await self._client().call(ANY_BROKER, topics.CREATE_PARTITIONS, request, accept=accept)
-
-    async def delete_records(self, _broker_id: int) -> None:
-        partition = topics.DeleteRecordsPartition(partition_index=0, offset=-1)
-        request = topics.DeleteRecordsRequest(
-            topics=[topics.DeleteRecordsTopic(name=SCRATCH, partitions=[partition])], timeout_ms=1000
-        )
-        await self._client().attempt(Leader(SCRATCH, 0), topics.DELETE_RECORDS, request)
+        known = len(self._stored.topic_history)
+        if not error_of(await self._client().call(ANY_BROKER, topics.CREATE_PARTITIONS, request, accept=accept)):
+            _expect(self._cluster, SCRATCH, known, "extended", lambda new: new and len(new.partitions) >= topic.count)
 
     async def reassign(self, _broker_id: int) -> None:
         """Move some partitions of a topic. Sometimes cancel the move, or replace it with another."""
@@ -119,7 +118,20 @@ class Operations:
             ErrorCode.NO_REASSIGNMENT_IN_PROGRESS,
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,  # a broker is being drained
         )
-        await self._client().call(ANY_BROKER, reassignments.ALTER_PARTITION_REASSIGNMENTS, request, accept=accept)
+        known = len(self._stored.topic_history)
+        api = reassignments.ALTER_PARTITION_REASSIGNMENTS
+        if not error_of(await self._client().call(ANY_BROKER, api, request, accept=accept)):
+            targets = {(number, tuple(target)) for number, target in replicas.items() if target is not None}
+
+            def has_targets(topic: Topic | None) -> bool:
+                return topic is not None and targets <= {(n, each.target) for n, each in topic.partitions.items()}
+
+            _expect(self._cluster, name, known, f"reassigned to {targets}", has_targets)
+
+    async def change_topic_settings(self, _broker_id: int) -> None:
+        setting, values = self._random.choice(list(CHANGING_TOPIC_SETTINGS.items()))
+        path, changed = znodes.topic_config_path(self._random.choice((ORDERS, INVOICES))), self._random.choice(values)
+        await write_znodes(lambda zk: change_config(zk, path, lambda old: {**old, setting: changed}))
 
     async def change_settings(self, _broker_id: int) -> None:
         changed = {

@@ -39,7 +39,26 @@ LIMITS = {
 }
 """Low values for constants of the product. With them, a small cluster takes the code paths of a large one."""
 
+CHANGING_TOPIC_SETTINGS = {
+    "cleanup.policy": ("delete", "delete", "compact", "compact", "compact,delete"),
+    "compression.type": ("producer", "producer", "producer", "lz4", "uncompressed"),
+    "retention.bytes": ("-1", "-1", "-1", "0", "1000"),
+    "retention.ms": ("-1", "-1", "-1", "500", "4000"),
+    "segment.bytes": ("350", "350", "700", "2000"),
+}
+"""The values of the settings that an operator may also change later. Each is drawn independently, for each topic."""
+FIXED_TOPIC_SETTINGS = {
+    "delete.retention.ms": ("0", "1000", "86400000"),
+    "message.timestamp.type": ("CreateTime", "CreateTime", "LogAppendTime"),
+    "min.cleanable.dirty.ratio": ("0.01", "0.3"),
+}
+
 LOADS = (Load(), Load(), Load(0.1, 0.002), Load(0.3, 0.005), Load(0.05, 0.05))
+
+
+def draw_topic_settings(rng: random.Random) -> dict[str, str]:
+    settings = {name: rng.choice(values) for name, values in (CHANGING_TOPIC_SETTINGS | FIXED_TOPIC_SETTINGS).items()}
+    return settings | {"flush.messages": "1"} if rng.random() < 0.25 else settings
 
 
 @dataclass(frozen=True)
@@ -51,29 +70,29 @@ class Parameters:
     load: Load
     has_death_certificates: bool
     has_small_socket_buffers: bool
-    syncs_every_record: bool
+    has_racks: bool
     partitions: dict[str, int]
     settings: dict[str, object]
     """The cluster's settings, in /config/cluster."""
+    topic_settings: dict[str, dict[str, str]]
     limits: dict[str, float]
 
     @classmethod
     def draw(cls, rng: random.Random) -> "Parameters":
         session_s = rng.choice((1.5, 2, 2, 4))
-        syncs_every_record = rng.random() < 0.5
         settings = {
             "auto.create.topics.enable": False,
             "group.consumer.session.timeout.ms": int(2000 * session_s),
             "group.initial.rebalance.delay.ms": rng.choice((0, 300)),
             "leader.imbalance.check.interval.seconds": rng.choice((0, 1, 3)),
-            "log.retention.check.interval.ms": 2000,
-            "log.segment.bytes": rng.choice((1500, 4000, 1 << 30)),
+            "log.retention.check.interval.ms": rng.choice((500, 2000)),
+            "log.segment.bytes": rng.choice((1500, 1500, 4000, 1 << 30)),
             "offsets.topic.num.partitions": rng.randint(1, 2),
             "reassign.delay.ms": rng.choice((0, 1000, 10_000, 10_000)),
             "replica.lag.time.max.ms": rng.choice((800, 1500, 1500, 5000)),
             "transaction.state.log.num.partitions": rng.randint(1, 2),
         }
-        if syncs_every_record:
+        if rng.random() < 0.35:
             settings["log.flush.interval.messages"] = 1
         elif rng.random() < 0.3:
             settings["log.flush.interval.ms"] = 200
@@ -83,11 +102,21 @@ class Parameters:
             load=rng.choice(LOADS),
             has_death_certificates=rng.random() < 0.7,
             has_small_socket_buffers=rng.random() < 0.3,
-            syncs_every_record=syncs_every_record,
-            partitions={ORDERS: rng.randint(1, 3), INVOICES: rng.randint(1, 2), IDLE: rng.choice((1, 6, 15))},
+            has_racks=rng.random() < 0.3,
+            partitions={
+                ORDERS: rng.randint(1, 3),
+                INVOICES: rng.randint(1, 2),
+                SCRATCH: 2,
+                IDLE: rng.choice((1, 1, 6, 15)),
+            },
             settings=settings,
+            topic_settings={topic: draw_topic_settings(rng) for topic in (ORDERS, INVOICES, SCRATCH)} | {IDLE: {}},
             limits={name: rng.choice(values) for name, values in LIMITS.items() if rng.random() < 0.5},
         )
+
+    def syncs_every_record(self, topic: str) -> bool:
+        """Return True if a topic has `flush.messages=1`. No operation changes that."""
+        return "log.flush.interval.messages" in self.settings or "flush.messages" in self.topic_settings.get(topic, ())
 
     def apply_limits(self) -> None:
         for name, value in self.limits.items():

@@ -35,6 +35,7 @@ class StoredState:
         self.zxid = 0
         self.changed_s = kernel.now
         self.topics: dict[str, Topic] = {}
+        self.topic_history = [self.topics]
         self.partitions: dict[Key, StoredPartition] = {}
         self.topic_versions: dict[tuple[bytes, int], Topic] = {}
         self.state_versions: dict[tuple[Key, int], PartitionState] = {}
@@ -79,6 +80,7 @@ class StoredState:
             self._note_change(path)
         names = self.children(znodes.TOPICS)
         self.topics = {name: Topic.decode(tree.nodes[znodes.topic_path(name)].data) for name in names}
+        self.topic_history.append(self.topics)
         before, self.partitions = self.partitions, {each.key: each for each in self._read_partitions()}
         for listener in self.listeners:
             listener(before)

@@ -1,114 +1,109 @@
-"""The checks of the records at the end of a history: the logs against each other, and against the clients' ledger."""
+"""The checks at the end of a history: the replicas, and what the clients were told, against the committed records."""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 
-from brokerdemo.kafka import record_batch
-from brokerdemo.kafka.record_batch import BatchHeader
-from brokerdemo.storage.partition_log import PartitionLog
-from tests.simulation.clients.client import Leader
-from tests.simulation.clients.ledger import Ledger
+from brokerdemo.kafka.record_batch import Record
+from tests.simulation.clients.client import Client, Leader
+from tests.simulation.clients.ledger import Ledger, transaction_of
+from tests.simulation.clients.reading import read_everything
 from tests.simulation.clients.workload import AUDIT, BILLING, Workload
 from tests.simulation.cluster import Cluster
 from tests.simulation.parameters import INVOICES, ORDERS, SCRATCH
-from tests.simulation.stored_state import StoredPartition
+from tests.simulation.system.kernel import kernel
 
+from .committed_log import CommittedLog, name_of, outcomes_of
 from .recovery import replicas_of
+from .storage_invariants import problems_of_replica
 
-Batches = list[tuple[BatchHeader, bytes]]
 
-
-def problems_of_records(cluster: Cluster, ledger: Ledger, workload: Workload) -> Iterator[str]:
-    """Yield every record that is lost, duplicated, reordered, or visible although its transaction was aborted."""
+async def check_records(cluster: Cluster, ledger: Ledger, workload: Workload) -> None:
+    """Fail the history for a record that is lost, duplicated, reordered, or visible although it was aborted."""
+    client, readable = Client(cluster, "history"), {}
     for partition in cluster.stored.partitions.values():
-        logs = {broker_id: replica.log for broker_id, replica in replicas_of(cluster, partition).items()}
-        copies = {broker_id: list(_read(log)) for broker_id, log in logs.items()}
-        yield from _compare_replicas(partition, logs, copies)
-        batches, where = copies[partition.state.leader], Leader(partition.topic, partition.key[1])
-        if partition.topic == SCRATCH:
-            yield from _check_recreated(cluster, ledger, batches)
-        if partition.topic not in (ORDERS, INVOICES) or cluster.has_lost_records:
-            continue
-        stored, visible = _values(batches), _visible_values(batches)
-        for offset, value in ledger.records[where].items():
-            if stored.get(offset) != value:
-                yield f"a client saw {value} at offset {offset} of {partition}, which now has {stored.get(offset)}"
-        if partition.topic == ORDERS and list(stored.values()) != ledger.sent[where]:
-            yield f"{partition} has {list(stored.values())}, but {ledger.sent[where]} were acknowledged"
-        if workload.groups.get(AUDIT) == partition.topic and ledger.consumed[where] != visible.keys():
-            yield f"the consumers of {partition} differ from its log at {ledger.consumed[where] ^ visible.keys()}"
-        if partition.topic == INVOICES and BILLING in workload.groups:
-            yield from _check_markers(partition, batches)
-            yield from _check_exactly_once(partition, ledger, list(visible.values()))
+        model, where = ledger.logs[partition.key], Leader(partition.topic, partition.key[1])
+        for broker_id, replica in replicas_of(cluster, partition).items():
+            for problem in problems_of_replica(replica, model):
+                kernel.fail(f"broker {broker_id} {problem}")
+        # `ResponseInvariants` checks each response of these reads.
+        readable[where] = await read_everything(client, where, model.end) if model.end else []
+    for problem in _problems_of_clients(cluster, ledger, workload, readable):
+        kernel.fail(problem)
 
 
-def _read(log: PartitionLog) -> Iterator[tuple[BatchHeader, bytes]]:
-    offset = log.first_offset
-    while (found := log.read(offset, 1 << 24, log.log_end_offset)) is not None:
-        for header, batch in record_batch.batches(found.read_bytes()):
-            yield header, bytes(batch)
-            offset = header.last_offset + 1
-
-
-def _values(batches: Batches) -> dict[int, bytes]:
-    data = [batch for header, batch in batches if not header.is_control]
-    return {record.offset: record.value for batch in data for record in record_batch.records(batch)}
-
-
-def _visible_values(batches: Batches) -> dict[int, bytes]:
-    """Return the values that a read_committed consumer must get, judged by the markers alone."""
-    visible, open_batches = [], defaultdict(list)
-    for header, batch in batches:
-        if header.is_control:
-            ended = open_batches.pop(header.producer_id, [])
-            if record_batch.read_marker(batch).committed:
-                visible += ended
-        elif header.is_transactional:
-            open_batches[header.producer_id].append((header, batch))
-        else:
-            visible.append((header, batch))
-    return _values(visible)
-
-
-def _compare_replicas(
-    partition: StoredPartition, logs: dict[int, PartitionLog], copies: dict[int, Batches]
+def _problems_of_clients(
+    cluster: Cluster, ledger: Ledger, workload: Workload, readable: dict[Leader, list[Record]]
 ) -> Iterator[str]:
-    """Compare the bytes of all replicas, from where none has deleted or compacted anything."""
-    start = max(max(log.log_start_offset, log.clean_offset) for log in logs.values())
-    tails = {tuple(batch for header, batch in copy if header.base_offset >= start) for copy in copies.values()}
-    if len(tails) > 1:
-        yield f"the replicas of {partition} differ"
+    for where, records in readable.items():
+        model = ledger.log_of(where)
+        yield from _check_unreplicated_writes(model, ledger)
+        if where.topic == SCRATCH:
+            yield from _check_recreated(cluster, model, ledger)
+        if where.topic in (ORDERS, INVOICES):
+            yield from _check_order(model, ledger.sent[where])
+            yield from _check_transactions(model, ledger)
+        # After a loss, a consumer's position may be beyond new records.
+        reused_end = max((batch.end for batch in model.lost), default=0)
+        names = [name_of(record) for record in records if record.offset >= reused_end]
+        if workload.groups.get(AUDIT) == where.topic and (missed := set(names) - ledger.consumed[where]):
+            yield f"the consumers of {model} have missed {sorted(missed)}"
+        if where.topic == ORDERS and BILLING in workload.groups:
+            orders = [record for record in records if record.offset >= reused_end]
+            for number in range(cluster.parameters.partitions[INVOICES]):
+                yield from _check_exactly_once(ledger.log_of(Leader(INVOICES, number)), ledger, orders)
 
 
-def _check_recreated(cluster: Cluster, ledger: Ledger, batches: Batches) -> Iterator[str]:
+def _check_order(model: CommittedLog, sent: list[bytes]) -> Iterator[str]:
+    """Check that the records of the idempotent producer are stored once and in order, as far as they are not deleted.
+
+    A replica that never had a batch cannot recognize its retry, so a record may be stored again after its deletion.
+    """
+    ranks = {name: rank for rank, name in enumerate(sent)}
+    stored = [name for record in model.records(model.deletable) if (name := name_of(record)) in ranks]
+    if stored != sorted(set(stored), key=ranks.get):
+        yield f"{model} has {stored}, but {sent} were sent"
+
+
+def _check_unreplicated_writes(model: CommittedLog, ledger: Ledger) -> Iterator[str]:
+    """Check that a record with acks=1 was lost only with the end of the leader epoch in which it was written."""
+    for record in ledger.unreplicated[model]:
+        for batch in model.between(record.offset, record.offset + 1):
+            if batch.header.partition_leader_epoch == record.leader_epoch and record[:2] not in model.names:
+                yield f"{record} was acknowledged, but {model} has {batch}"
+
+
+def _check_recreated(cluster: Cluster, model: CommittedLog, ledger: Ledger) -> Iterator[str]:
     created_s = cluster.stored.tree.nodes[f"/topics/{SCRATCH}"].ctime_ms / 1000
-    for offset, value in _values(batches).items():
-        if ledger.scratch_acknowledged_s.get(value, created_s) < created_s:
-            yield f"the recreated topic {SCRATCH} has a record of the deleted one at offset {offset}"
+    for record in model.records():
+        if ledger.acknowledged_s.get(name_of(record), created_s) < created_s:
+            yield f"the recreated topic {SCRATCH} has a record of the deleted one at offset {record.offset}"
 
 
-def _check_markers(partition: StoredPartition, batches: Batches) -> Iterator[str]:
-    """Check that a marker separates the transactions of a producer."""
-    open_transactions: dict[int, bytes] = {}
-    for header, batch in batches:
-        if header.is_control:
-            open_transactions.pop(header.producer_id, None)
-            continue
-        name = next(record_batch.records(batch)).value.split()[0]
-        if (earlier := open_transactions.setdefault(header.producer_id, name)) != name:
-            yield f"{partition} has no marker between the transactions {earlier.decode()} and {name.decode()}"
+def _check_transactions(model: CommittedLog, ledger: Ledger) -> Iterator[str]:
+    """Check that each transaction has the outcome that its producer was told, and the same one in every partition."""
+    outcomes = outcomes_of(model.batches)
+    for batch in model.batches:
+        if batch.header.is_transactional and batch.records:
+            transaction = ledger.transactions[transaction_of(batch.records[0])]
+            if transaction.is_excused:
+                continue
+            is_committed = bool(outcomes[batch.header.base_offset])
+            if transaction.is_committed is None:
+                transaction.is_committed = is_committed and transaction.may_commit
+            if transaction.is_committed != is_committed:
+                yield f"{transaction} has the opposite outcome at offset {batch.header.base_offset} of {model}"
 
 
-def _check_exactly_once(partition: StoredPartition, ledger: Ledger, invoices: list[bytes]) -> Iterator[str]:
-    """Check that an output partition has one invoice for each order, from the transactions that were committed."""
-    transactions = {invoice.split()[0] for invoice in invoices}
-    for name, is_committed in ledger.outcomes.items():
-        if is_committed and name not in transactions:
-            yield f"the committed transaction {name.decode()} is missing from {partition}"
-        if not is_committed and name in transactions:
-            yield f"the aborted transaction {name.decode()} is visible in {partition}"
-    counts = Counter(invoice.split()[1] for invoice in invoices)
-    for orders in ledger.sent.values():
-        for order in orders:
-            if counts[order] != 1:
-                yield f"{partition} has {counts[order]} invoices for the order {order.decode()}"
+def _check_exactly_once(invoices: CommittedLog, ledger: Ledger, orders: list[Record]) -> Iterator[str]:
+    """Check that an output partition has no second invoice for any order, and one for each of `orders`."""
+    counts = Counter(name_of(record).partition(b" ")[2] for record in invoices.visible_records())
+    attempts = defaultdict(list)
+    for transaction in ledger.transactions.values():
+        for order in transaction.orders:
+            attempts[order].append(transaction)
+    lost = {name_of(record).partition(b" ")[2] for batch in invoices.lost for record in batch.records}
+    required = {b"%s@%d" % (name_of(order), order.offset) for order in orders}
+    for order in sorted(required | attempts.keys()):
+        is_wrong = counts[order] > 1 or (not counts[order] and order in required and order not in lost)
+        if is_wrong and not any(transaction.is_excused for transaction in attempts[order]):
+            yield f"{invoices} has {counts[order]} invoices for the order {order.decode()}"

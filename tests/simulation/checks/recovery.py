@@ -83,12 +83,20 @@ def _problems_of_broker(cluster: Cluster, broker: BrokerProcess) -> Iterator[str
 
 
 def problems_of_logs(cluster: Cluster) -> Iterator[str]:
-    """Yield the replicas that lack records, or that have an open transaction. The clients must have stopped writing."""
+    """Yield the replicas that lack records or have an open transaction, and the files that no broker needs.
+
+    The clients must have stopped writing.
+    """
+    for broker in cluster.brokers.values():
+        needed = {replica.log.name for replica in broker.replicas if not replica.log.has_deferred_deletion}
+        for directory in broker.disk.path.iterdir():
+            if directory.is_dir() and directory.name not in needed and not directory.name.endswith("-delete"):
+                yield f"{broker.name} keeps files in {directory.name} that it does not need"
     for partition in cluster.stored.partitions.values():
         replicas = replicas_of(cluster, partition)
         end = max((replica.log.log_end_offset for replica in replicas.values()), default=0)
         for broker_id, replica in replicas.items():
             if replica.partition.high_watermark != end:
                 yield f"broker {broker_id} has committed {partition} up to {replica.partition.high_watermark} of {end}"
-            elif (stable := replica.log.last_stable_offset(end)) < end and not cluster.has_lost_records:
+            elif (stable := replica.log.last_stable_offset(end)) < end:
                 yield f"broker {broker_id} has an open transaction at offset {stable} of {partition}"

@@ -1,33 +1,42 @@
-"""Invariants of replication, checked after every step of a broker and after every txn."""
+"""Invariants of replication, checked at every commit, after every step of a broker and after every txn."""
 
+import shutil
 from collections import defaultdict
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from brokerdemo import znodes
 from brokerdemo.broker.replica import Replica
-from brokerdemo.kafka.record_batch import batches
+from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.replication.leader_epochs import NO_EPOCH, EpochStart
 from brokerdemo.replication.partition import Role
-from brokerdemo.settings.definitions import MIN_INSYNC_REPLICAS
+from brokerdemo.storage import power_cuts
 from brokerdemo.storage.log_directory import read_topic_id
-from brokerdemo.znodes import PartitionState
 from tests.simulation.cluster import BrokerProcess, Cluster, Observer
-from tests.simulation.parameters import INVOICES, ORDERS
+from tests.simulation.hooks import before_each_call
 from tests.simulation.stored_state import Key, StoredPartition
+from tests.simulation.system.file_seams import unobserved
 from tests.simulation.system.kernel import kernel
+
+from .committed_log import Batch, CommittedLog, read_log
 
 
 class LogSummary(NamedTuple):
     """The leader epochs and the bounds of a log.
 
     An offset and a leader epoch identify a record and all records before it, so two logs can be compared without
-    reading them. The checks at the end compare the bytes.
+    reading them. `storage_invariants.py` compares the records.
     """
 
     epochs: tuple[EpochStart, ...] = ()
     start: int = 0
     end: int = 0
+
+    @classmethod
+    def of(cls, replica: Replica) -> "LogSummary":
+        log = replica.log
+        return cls(tuple(log.leader_epochs.entries), log.first_offset, log.log_end_offset)
 
     def epoch_at(self, offset: int) -> int:
         return next((epoch for epoch, start in reversed(self.epochs) if start <= offset), NO_EPOCH)
@@ -50,22 +59,52 @@ class ReplicationInvariants(Observer):
     """Tracks which records are committed and which broker has them, and checks these invariants:
 
     * A replica that holds version N of its state znode holds the value of version N.
-    * A committed record never changes, and nothing is committed by a leader that is alone in its ISR.
+    * Log start offset <= last stable offset <= high watermark <= log end offset.
+    * A committed record never changes, and nothing is committed with fewer than `min.insync.replicas` in sync.
     * Every member of a stored ISR has every committed record, unless its disk has lost data since it joined.
-    * A committed record is given up only when the last replica that had it while in the ISR loses its disk, or loses
-      power without `flush.messages=1`. That is the guarantee of docs/storage.md.
+    * A kill loses nothing, and a power cut loses nothing that was synced or that `flush.messages=1` covers.
+    * A committed record is given up only when the last replica that had it while in the ISR has lost it in a power cut
+      or with its disk. That is the guarantee of docs/storage.md.
+
+    Attributes:
+        logs: The committed records of each partition.
+        commit_listeners: Called with a partition's model and its newly committed batches.
+        loss_listeners: Called with a partition's model and the batches that it has just given up.
     """
 
     def __init__(self, cluster: Cluster) -> None:
-        self.committed: dict[Key, LogSummary] = defaultdict(LogSummary)
+        self.logs: dict[Key, CommittedLog] = {}
+        self.commit_listeners: list[Callable[[CommittedLog, list[Batch]], None]] = []
+        self.loss_listeners: list[Callable[[CommittedLog, list[Batch]], None]] = []
         self._cluster = cluster
         self._stored = cluster.stored
         self._stored.listeners.append(self._check_txn)
-        self._logs: dict[int, dict[Key, LogSummary]] = defaultdict(dict)  # on each broker's disk
+        self._committed: dict[Key, LogSummary] = defaultdict(LogSummary)
+        self._on_disk: dict[int, dict[Key, LogSummary]] = defaultdict(dict)  # by broker id
+        self._synced_ends: dict[tuple[int, Key], int] = {}
+        """How far each broker has synced each log, or must have."""
         self._in_sync_ends: dict[Key, dict[int, int]] = defaultdict(dict)
         """For each replica, the end of the committed records that it has had while in the ISR, and still has."""
         self._seen: dict[BrokerProcess, dict[Key, tuple[Any, ...]]] = defaultdict(dict)
         """The fields of each replica after its broker's previous step. Only a replica that has changed is checked."""
+        before_each_call(ReplicaManager, "_acknowledge_and_notify", self._note_commit)
+
+    def _note_commit(self, _manager: ReplicaManager, replica: Replica) -> None:
+        """Enter newly committed records, before their leader can acknowledge, serve or delete them."""
+        partition, model = replica.partition, self.logs[replica.key]
+        if partition.role is not Role.LEADER or partition.high_watermark <= model.end:
+            return
+        new, committed = LogSummary.of(replica).up_to(partition.high_watermark), self._committed[replica.key]
+        if not new.includes(committed):
+            kernel.fail(f"{kernel.current.name} committed {new} of {model}, which contradicts {committed}")
+        was_committed = model.lost and partition.high_watermark <= partition.epoch_start_offset
+        if len(partition.isr) < partition.min_insync_replicas and not was_committed:
+            kernel.fail(f"{kernel.current.name} committed records of {model} with the ISR {partition.isr}")
+        self._committed[replica.key] = new
+        batches = read_log(replica.log, max(model.end, new.start), new.end)
+        model.extend(batches, new.end)
+        for listener in self.commit_listeners:
+            listener(model, batches)
 
     def stepped(self, broker: BrokerProcess) -> None:
         before = self._seen[broker]
@@ -73,10 +112,10 @@ class ReplicationInvariants(Observer):
             (replica.topic_id, replica.number): (
                 replica,
                 replica.partition.high_watermark,
-                replica.partition.role,
                 replica.partition.state,
                 replica.partition.version,
                 replica.partition.log_end_offset,
+                replica.log.flushed_offset,
                 replica.log.truncations,
             )
             for replica in broker.replicas
@@ -84,80 +123,107 @@ class ReplicationInvariants(Observer):
         if after == before:
             return
         for key in before.keys() - after.keys():
-            self._logs[broker.id].pop(key)
+            self._on_disk[broker.id].pop(key)
             self._check_isr(key)
         for key, seen in after.items():
             if seen != before.get(key):
-                _, high_watermark, role, state, *_ = before.get(key, (None, 0, Role.NONE, None))
-                self._replica_changed(broker, seen[0], high_watermark, role, state)
+                self._check_replica(broker, seen[0])
+                self._note_log(broker.id, seen[0])
+                self._check_isr(key)
 
-    def _replica_changed(
-        self, broker: BrokerProcess, replica: Replica, high_watermark: int, role: Role, state: PartitionState | None
-    ) -> None:
-        """Check a replica after a step. The last three arguments are its values from before the step."""
-        partition, log, name = replica.partition, replica.log, f"{replica.topic}/{replica.number}"
+    def _check_replica(self, broker: BrokerProcess, replica: Replica) -> None:
+        partition, log, name = replica.partition, replica.log, self.logs[replica.key]
         stored = self._stored.state_versions.get((replica.key, partition.version))
         if partition.state != stored:
             kernel.fail(f"{broker.name} holds {partition.state} as version {partition.version} of {name}, not {stored}")
-        summary = LogSummary(tuple(log.leader_epochs.entries), log.first_offset, log.log_end_offset)
-        self._logs[broker.id][replica.key] = summary
-        if Role.LEADER in (role, partition.role) and partition.high_watermark > high_watermark:
-            committed, new = self.committed[replica.key], summary.up_to(partition.high_watermark)
-            if not new.includes(committed) and not committed.includes(new):
-                kernel.fail(f"{broker.name} committed {new} of {name}, which contradicts {committed}")
-            if new.end > committed.end:
-                self.committed[replica.key] = new
-                isr_size = max(len(partition.isr), len(state.isr) if state else 0)
-                if isr_size < MIN_INSYNC_REPLICAS.default and replica.topic in (ORDERS, INVOICES):
-                    kernel.fail(f"{broker.name} committed records of {name} with the ISR {partition.isr}")
-        self._check_isr(replica.key)
+        high_watermark = partition.high_watermark
+        offsets = [log.log_start_offset, log.last_stable_offset(high_watermark), high_watermark, log.log_end_offset]
+        if offsets != sorted(offsets) and not log.files.rejection:
+            kernel.fail(f"{broker.name} has the start, stable offset, high watermark and end {offsets} in {name}")
+
+    def _note_log(self, broker_id: int, replica: Replica) -> None:
+        log, in_sync_ends = replica.log, self._in_sync_ends[replica.key]
+        self._on_disk[broker_id][replica.key] = LogSummary.of(replica)
+        self._synced_ends[broker_id, replica.key] = log.flushed_offset
+        if broker_id in in_sync_ends:
+            in_sync_ends[broker_id] = min(in_sync_ends[broker_id], log.log_end_offset)
 
     def _check_txn(self, before: dict[Key, StoredPartition]) -> None:
         for key, partition in self._stored.partitions.items():
+            if key not in self.logs:
+                self.logs[key] = CommittedLog(partition.topic, key[1])
             if partition != before.get(key):
                 self._check_isr(key)
                 for broker_id in self._in_sync_ends[key].keys() - partition.assignment.replicas:
                     del self._in_sync_ends[key][broker_id]
-                self._give_up_lost_records(partition)
+                self._give_up_lost_records(key)
 
     def _check_isr(self, key: Key) -> None:
-        partition, committed = self._stored.partitions.get(key), self.committed[key]
+        partition, committed = self._stored.partitions.get(key), self._committed[key]
         if partition is None or partition.state is None:
             return
         for member, broker_epoch in partition.state.broker_epochs.items():
             process = self._cluster.session_owners[self._stored.sessions[broker_epoch]]
             if process.data_losses < self._cluster.data_losses.get(member, 0):
                 continue
-            log = self._logs[member].get(key, EMPTY)
+            log = self._on_disk[member].get(key, EMPTY)
             if not log.includes(committed) and partition.topic not in self._stored.children(znodes.DELETE_TOPICS):
                 kernel.fail(f"broker {member} is in the ISR of {partition} with {log}, but {committed} is committed")
             self._in_sync_ends[key][member] = committed.end
 
-    def lost_data(self, broker_id: int, *, is_disk_lost: bool) -> None:
-        logs = self._logs[broker_id]
+    def crashing(self, broker: BrokerProcess) -> None:
+        """Take note of the turn that a crash cuts short. A log may be in the middle of a truncation or a deletion."""
+        self._seen.pop(broker, None)
+        logs = self._on_disk[broker.id]
+        for replica in broker.replicas:
+            self._note_log(broker.id, replica)
         for key in logs.keys() & self._stored.partitions.keys():
-            partition, in_sync_ends = self._stored.partitions[key], self._in_sync_ends[key]
-            directory = self._cluster.disks[broker_id].path / f"{partition.topic}-{key[1]}"
-            is_there = read_topic_id(str(directory / "partition.metadata")) == key[0]
-            logs[key] = logs[key].up_to(_stored_end_offset(directory)) if is_there else EMPTY
-            if in_sync_ends.get(broker_id, 0) > logs[key].end:
-                if self._cluster.parameters.syncs_every_record and not is_disk_lost:
-                    kernel.fail(f"broker {broker_id} had not synced committed records of {partition}")
-                in_sync_ends[broker_id] = logs[key].end
-                self._give_up_lost_records(partition)
+            logs[key] = logs[key].up_to(self._recoverable_end(broker.id, key, after_power_cut=False))
+            if broker.id in self._in_sync_ends[key]:
+                self._in_sync_ends[key][broker.id] = min(self._in_sync_ends[key][broker.id], logs[key].end)
+            self._check_isr(key)
 
-    def _give_up_lost_records(self, partition: StoredPartition) -> None:
-        committed = self.committed[partition.key]
-        surviving_end = max(self._in_sync_ends[partition.key].values(), default=0)
-        if surviving_end < committed.end:
-            kernel.note("check", f"no in-sync copy of {partition} is left from offset {surviving_end} on")
-            self.committed[partition.key] = committed.up_to(surviving_end)
-            self._cluster.has_lost_records = True
+    def lost_data(self, broker_id: int, *, is_disk_lost: bool) -> None:
+        logs = self._on_disk[broker_id]
+        for key in sorted(logs.keys() & self._stored.partitions.keys()):
+            in_sync_ends, model = self._in_sync_ends[key], self.logs[key]
+            had_end, end = in_sync_ends.get(broker_id, 0), self._recoverable_end(broker_id, key, after_power_cut=True)
+            logs[key] = logs[key].up_to(end)
+            if had_end <= end:
+                continue
+            is_always_synced = self._cluster.parameters.syncs_every_record(model.topic)
+            promised_end = had_end if is_always_synced else min(had_end, self._synced_ends[broker_id, key])
+            if not is_disk_lost and model.records(max(end, model.deletable))[:1] and end < promised_end:
+                kernel.fail(f"broker {broker_id} has lost the synced offsets from {end} to {promised_end} of {model}")
+            in_sync_ends[broker_id] = end
+            self._give_up_lost_records(key)
 
+    def _recoverable_end(self, broker_id: int, key: Key, *, after_power_cut: bool) -> int:
+        """Return the end offset that a dead broker's log is going to have. Its records are checked when it is opened."""
+        directory = self._cluster.disks[broker_id].path / f"{self.logs[key].topic}-{key[1]}"
+        with unobserved():
+            if read_topic_id(f"{directory}/partition.metadata") != key[0]:
+                return 0
+            if not after_power_cut:
+                return power_cuts.stored_end_offset(directory)
+            copy = Path(shutil.copytree(directory, Path("repaired", directory.name), copy_function=shutil.copyfile))
+            power_cuts.repair_log(copy)
+            end = power_cuts.stored_end_offset(copy)
+            shutil.rmtree(copy.parent)
+        return end
 
-def _stored_end_offset(directory: Path) -> int:
-    """Return the offset after the last complete batch of a log, without trusting its indexes."""
-    last = max(directory.glob("*.log"), default=None)
-    if last is None:
-        return 0
-    return max((header.last_offset + 1 for header, _ in batches(last.read_bytes())), default=int(last.stem))
+    def _give_up_lost_records(self, key: Key) -> None:
+        model, surviving_end = self.logs[key], max(self._in_sync_ends[key].values(), default=0)
+        if surviving_end < model.end:
+            kernel.note("check", f"no in-sync copy of {model} is left from offset {surviving_end} on")
+            kernel.excused.append(f"{model}[{surviving_end}:{model.end}]")
+            self._committed[key] = self._committed[key].up_to(surviving_end)
+            lost = model.give_up(surviving_end)
+            for listener in self.loss_listeners:
+                listener(model, lost)
+
+    def logged(self, broker: BrokerProcess, event: str, fields: dict[str, Any]) -> None:
+        if event == "committed_records_lost":
+            model = self.logs[broker.broker.replicas.replicas[fields["topic"], fields["partition"]].key]
+            if not any(batch.end > fields["from_offset"] for batch in model.lost):
+                kernel.fail(f"{broker.name} has truncated committed records of {model} from {fields['from_offset']} on")

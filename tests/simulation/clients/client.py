@@ -5,18 +5,20 @@ from typing import Any, NamedTuple
 
 import trio
 
+from brokerdemo.broker.timers import wall_ms
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.api.group_membership import FIND_COORDINATOR, FindCoordinatorRequest
 from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest, MetadataRequestTopic
 from brokerdemo.kafka.api.produce import ACKS_ALL, PartitionProduceData, ProduceRequest, TopicProduceData
 from brokerdemo.kafka.client_connection import ClientConnection
+from brokerdemo.kafka.compression import Compression
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from coordination.faults.sockets import TcpStream
+from tests.simulation.checks.committed_log import NAME
 from tests.simulation.cluster import Cluster, port_of
 from tests.simulation.system.kernel import kernel
 from tests.simulation.system.network import network
-from tests.simulation.system.seams import UNIX_TIME_S
 
 CLIENT_HOST = "clients"
 RETRY_FIRST_S, RETRY_MAX_S = 0.05, 0.8
@@ -130,26 +132,42 @@ class Client:
             await self._connections.pop(broker_id)[0].aclose()
         return responses
 
+    def batch(self, names: list[bytes], **producer: int) -> bytes:
+        """Build a batch with a record for each name. `producer` may have the other arguments of `record_batch.build`.
+
+        Most records share a few keys, some are tombstones, and some batches are compressed.
+        """
+        rng = kernel.random
+        records = [
+            record_batch.Record(
+                value=None if rng.random() < 0.15 else b"-" * rng.choice((1, 1, 40)),
+                key=b"%d" % rng.randrange(rng.choice((3, 3, 12))),
+                timestamp_ms=wall_ms(),
+                headers=((NAME, name),),
+            )
+            for name in names
+        ]
+        batch = record_batch.build(records, **producer)
+        if rng.random() < 0.2:
+            header = record_batch.read_header(batch)
+            body = record_batch.body_of(header, batch)
+            kept = list(record_batch.keyed_records(header, body))
+            codec = rng.choice((Compression.LZ4, Compression.SNAPPY, Compression.ZSTD))
+            return record_batch.with_records(header._replace(attributes=header.attributes | codec), body, kept)
+        return batch
+
     def produce_request(
-        self,
-        leader: Leader,
-        values: list[bytes],
-        *,
-        acks: int = ACKS_ALL,
-        transaction: str | None = None,
-        **producer: int,
+        self, batches: dict[Leader, bytes], *, acks: int = ACKS_ALL, transactional_id: str | None = None
     ) -> ProduceRequest:
-        """Build a request with one batch. `producer` may have the id, the epoch and the sequence number."""
-        now_ms = int((UNIX_TIME_S + kernel.now) * 1000)
-        records = [record_batch.Record(value, key=value[-1:], timestamp_ms=now_ms) for value in values]
-        batch = record_batch.build(records, is_transactional=transaction is not None, **producer)
-        partition = PartitionProduceData(index=leader.partition, records=memoryview(batch))
-        return ProduceRequest(
-            transactional_id=transaction,
-            acks=acks,
-            timeout_ms=int(self.timeout_s * 500),
-            topic_data=[TopicProduceData(name=leader.topic, partition_data=[partition])],
-        )
+        topics = [
+            TopicProduceData(
+                name=where.topic,
+                partition_data=[PartitionProduceData(index=where.partition, records=memoryview(batch))],
+            )
+            for where, batch in batches.items()
+        ]
+        timeout_ms = int(self.timeout_s * 500)
+        return ProduceRequest(transactional_id=transactional_id, acks=acks, timeout_ms=timeout_ms, topic_data=topics)
 
     async def think(self) -> None:
         """Wait for a random time between two pieces of work."""

@@ -2,27 +2,37 @@
 
 import uuid
 
-from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api import group_membership as membership
 from brokerdemo.kafka.api import group_offsets as offsets
-from brokerdemo.kafka.api.fetch import FETCH, READ_COMMITTED, FetchPartition, FetchRequest, FetchTopic, PartitionData
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import Record
+from tests.simulation.checks.committed_log import name_of
 from tests.simulation.system.kernel import kernel
 
 from .client import Client, Coordinator, Leader
 from .ledger import Ledger
 from .offsets import commit_request, fetch_and_check_offset
+from .reading import fetch
 
-LOST_MEMBERSHIP = (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH, ErrorCode.GROUP_ID_NOT_FOUND)
+# A static member gets the last two while its previous process, or a delayed request of its own, holds its instance id.
+LOST_MEMBERSHIP = (
+    ErrorCode.UNKNOWN_MEMBER_ID,
+    ErrorCode.FENCED_MEMBER_EPOCH,
+    ErrorCode.FENCED_INSTANCE_ID,
+    ErrorCode.UNRELEASED_INSTANCE_ID,
+)
 STALE_GENERATION = (ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.ILLEGAL_GENERATION, ErrorCode.STALE_MEMBER_EPOCH)
 GROUP_ERRORS = (*LOST_MEMBERSHIP, *STALE_GENERATION)
 
 
 class Member:
-    """A member that subscribes to one topic. `positions` has the next offset of the partitions that it has begun."""
+    """A member that subscribes to one topic. `positions` has the next offset of the partitions that it has begun.
 
-    def __init__(self, client: Client, ledger: Ledger, group: str, topic: str) -> None:
+    A static member has an `instance_id`.
+    """
+
+    def __init__(self, client: Client, ledger: Ledger, group: str, topic: str, instance_id: str | None) -> None:
+        self.instance_id = instance_id
         self.client = client
         self.ledger = ledger
         self.group = group
@@ -43,32 +53,40 @@ class Member:
             kernel.note(self.client.name, f"has {partitions} in generation {generation}")
             self.generation, self.partitions, self.positions = generation, partitions, {}
 
-    async def read(self, number: int) -> tuple[list[Record], int]:
+    async def leave(self) -> None:
+        """Leave the group without waiting for a response. The next `poll` joins it again."""
+        raise NotImplementedError
+
+    async def read(self, number: int, max_bytes: int = 2000) -> tuple[list[Record], int]:
         """Fetch the next committed records of a partition. Return them, and the position after them."""
         where = Leader(self.topic, number)
         if number not in self.positions:
             self.positions[number] = max(0, await fetch_and_check_offset(self.client, self.ledger, self.group, where))
-        wanted = FetchPartition(partition=number, fetch_offset=self.positions[number], partition_max_bytes=2000)
-        request = FetchRequest(
-            max_wait_ms=kernel.random.choice((0, 100)),
-            min_bytes=1,
-            isolation_level=READ_COMMITTED,
-            topics=[FetchTopic(topic=self.topic, partitions=[wanted])],
-        )
-        response = await self.client.call(where, FETCH, request)
-        records, position = _committed_records(response.responses[0].partitions[0], wanted.fetch_offset)
-        for record in records:
-            self.ledger.saw(self.client.name, where, record.offset, record.value)
-            self.ledger.consumed[where].add(record.offset)
-        return records, position
+        return await fetch(self.client, where, self.positions[number], max_bytes=max_bytes)
+
+    async def think(self) -> None:
+        if self.ledger.is_writing and kernel.random.random() < 0.03:
+            await self.leave()
+        await self.client.think()
 
 
 class ClassicMember(Member):
+    async def leave(self) -> None:
+        identity = membership.MemberIdentity(member_id=self.member_id, group_instance_id=self.instance_id)
+        request = membership.LeaveGroupRequest(group_id=self.group, members=[identity])
+        if self.member_id:
+            await self.client.attempt(self.coordinator, membership.LEAVE_GROUP, request)
+        self.member_id = ""
+        self.assign(0, [])
+
     async def poll(self) -> None:
         try:
             if self.generation > 0:
                 request = membership.HeartbeatRequest(
-                    group_id=self.group, generation_id=self.generation, member_id=self.member_id
+                    group_id=self.group,
+                    generation_id=self.generation,
+                    member_id=self.member_id,
+                    group_instance_id=self.instance_id,
                 )
                 await self.client.call(self.coordinator, membership.HEARTBEAT, request)
             else:
@@ -89,6 +107,7 @@ class ClassicMember(Member):
             session_timeout_ms=self.timeout_ms,
             rebalance_timeout_ms=self.timeout_ms,
             member_id=self.member_id,
+            group_instance_id=self.instance_id,
             protocol_type="consumer",
             protocols=[protocol],
         )
@@ -107,13 +126,26 @@ class ClassicMember(Member):
             for index, member in enumerate(joined.members)
         ]
         request = membership.SyncGroupRequest(
-            group_id=self.group, generation_id=joined.generation_id, member_id=self.member_id, assignments=assignments
+            group_id=self.group,
+            generation_id=joined.generation_id,
+            member_id=self.member_id,
+            group_instance_id=self.instance_id,
+            assignments=assignments,
         )
         synced = await self.client.call(self.coordinator, membership.SYNC_GROUP, request)
         self.assign(joined.generation_id, [number for _, number in membership.assigned_partitions(synced.assignment)])
 
 
 class ConsumerProtocolMember(Member):
+    async def leave(self) -> None:
+        epoch = membership.LEAVE if self.instance_id is None else membership.LEAVE_FOR_A_WHILE
+        request = membership.ConsumerGroupHeartbeatRequest(
+            group_id=self.group, member_id=self.member_id, member_epoch=epoch, instance_id=self.instance_id
+        )
+        await self.client.attempt(self.coordinator, membership.CONSUMER_GROUP_HEARTBEAT, request)
+        self.member_id = ""
+        self.assign(membership.JOIN, [])
+
     async def poll(self) -> None:
         self.member_id = self.member_id or str(uuid.uuid4())
         topic_id, _ = self.client.cluster.stored.key_of(self.topic, 0)
@@ -122,6 +154,7 @@ class ConsumerProtocolMember(Member):
             group_id=self.group,
             member_id=self.member_id,
             member_epoch=self.generation,
+            instance_id=self.instance_id,
             rebalance_timeout_ms=self.timeout_ms,
             subscribed_topic_names=[self.topic],
             topic_partitions=owned,
@@ -143,17 +176,19 @@ async def consume(member: Member) -> None:
     while True:
         await member.poll()
         for number in member.partitions:
-            _, position = await member.read(number)
-            if position > member.positions[number]:
+            records, position = await member.read(number)
+            member.ledger.consumed[Leader(member.topic, number)].update(map(name_of, records))
+            if position != member.positions[number]:
                 await _commit(member, number, position)
-        await member.client.think()
+        await member.think()
 
 
 async def _commit(member: Member, number: int, position: int) -> None:
     acknowledge = member.ledger.begin_commit(member.group, Leader(member.topic, number), position)
     lost_responses = member.client.lost_responses
     request = commit_request(member.group, Leader(member.topic, number), position, member.generation, member.member_id)
-    response = await member.client.call(member.coordinator, offsets.OFFSET_COMMIT, request, accept=GROUP_ERRORS)
+    accept = (*GROUP_ERRORS, ErrorCode.GROUP_ID_NOT_FOUND)
+    response = await member.client.call(member.coordinator, offsets.OFFSET_COMMIT, request, accept=accept)
     if member.client.lost_responses > lost_responses:
         member.ledger.begin_commit(member.group, Leader(member.topic, number), position)  # it may still arrive
     if response.topics[0].partitions[0].error_code:
@@ -161,19 +196,3 @@ async def _commit(member: Member, number: int, position: int) -> None:
     else:
         member.positions[number] = position
         acknowledge()
-
-
-def _committed_records(data: PartitionData, position: int) -> tuple[list[Record], int]:
-    """Return the records from `position` on, without those of aborted transactions, and the next position."""
-    records = []
-    aborted = sorted(data.aborted_transactions or [], key=lambda each: each.first_offset)
-    aborting_producers = set()
-    for header, batch in record_batch.batches(data.records or b""):
-        while aborted and aborted[0].first_offset <= header.last_offset:
-            aborting_producers.add(aborted.pop(0).producer_id)
-        if header.is_control:
-            aborting_producers.discard(header.producer_id)
-        elif header.producer_id not in aborting_producers:
-            records += [record for record in record_batch.records(batch) if record.offset >= position]
-        position = header.last_offset + 1
-    return records, position

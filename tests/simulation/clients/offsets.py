@@ -8,7 +8,7 @@ from tests.simulation.parameters import SCRATCH
 from tests.simulation.system.kernel import kernel
 
 from .client import Client, Coordinator, Leader, error_of
-from .ledger import Ledger
+from .ledger import Commit, Ledger
 
 NO_OFFSET = -1
 
@@ -56,7 +56,8 @@ async def commit_to_scratch(client: Client, ledger: Ledger) -> None:
         if not ledger.is_writing:
             return
         topic = current_topic()
-        request = commit_request(group, where, offset)
+        request, commit = commit_request(group, where, offset), Commit(offset, kernel.now)
+        ledger.commits[group, where].append(commit)
         responses = await client.attempt(Coordinator(GROUP, group), offsets.OFFSET_COMMIT, request)
         is_acknowledged = responses and not error_of(responses) and topic is not None and current_topic() == topic
         await client.think()
@@ -65,6 +66,6 @@ async def commit_to_scratch(client: Client, ledger: Ledger) -> None:
         was_deleted = current_topic() != topic
         fetched = await fetch_offset(client, group, where)
         if was_deleted and fetched == offset:
-            ledger.fail(f"the offset {offset} of group {group} has outlived its topic")
-        if current_topic() == topic and fetched != offset and not client.lost_responses:
-            ledger.fail(f"group {group} has the offset {fetched}, although it has committed {offset}")
+            kernel.fail(f"the offset {offset} of group {group} has outlived its topic")
+        if current_topic() == topic and fetched != offset and not (client.lost_responses or commit.is_lost):
+            kernel.fail(f"group {group} has the offset {fetched}, although it has committed {offset}")

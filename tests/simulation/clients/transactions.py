@@ -1,6 +1,5 @@
 """A read-process-write service: for each order, it writes an invoice to every partition of the output topic."""
 
-import itertools
 from collections import Counter
 
 from brokerdemo.kafka.api import group_offsets as offsets
@@ -8,6 +7,7 @@ from brokerdemo.kafka.api import transactions
 from brokerdemo.kafka.api.group_membership import TRANSACTION
 from brokerdemo.kafka.api.produce import PRODUCE
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from tests.simulation.checks.committed_log import name_of
 from tests.simulation.parameters import INVOICES, SCRATCH
 from tests.simulation.system.kernel import kernel
 
@@ -16,7 +16,9 @@ from .members import GROUP_ERRORS, Member
 
 ABORTED_SHARE = 0.2
 TIMED_OUT = (ErrorCode.PRODUCER_FENCED, ErrorCode.INVALID_PRODUCER_EPOCH)
-_numbers = itertools.count()
+FORGOTTEN = (ErrorCode.INVALID_PRODUCER_ID_MAPPING, ErrorCode.INVALID_TXN_STATE)
+"""The errors of a producer whose coordinator has lost its records."""
+FETCHED_BYTES_MAX = 250  # so that a batch of invoices fits into the smallest segment
 
 
 class BillingService:
@@ -28,6 +30,7 @@ class BillingService:
         self._coordinator = Coordinator(TRANSACTION, self._client.name)
         self._producer: dict[str, int] = {}
         self._sequences = Counter[Leader]()
+        self._initialized_s = 0.0
 
     async def run(self) -> None:
         """Process orders until cancelled. After an error that a correct client can get, begin a new producer epoch."""
@@ -40,12 +43,14 @@ class BillingService:
                 for number in member.partitions:
                     await self._process(number)
             except KafkaError as error:
-                if error.code not in (*TIMED_OUT, *GROUP_ERRORS):
+                is_forgotten = member.ledger.lost_coordinator_records_s[self._client.name] > self._initialized_s
+                if error.code not in (*TIMED_OUT, *GROUP_ERRORS, *(FORGOTTEN if is_forgotten else ())):
                     raise
                 self._producer, member.positions = {}, {}
-            await self._client.think()
+            await member.think()
 
     async def _init_producer(self) -> None:
+        self._initialized_s = kernel.now
         request = transactions.InitProducerIdRequest(
             transactional_id=self._client.name, transaction_timeout_ms=2 * self._member.timeout_ms
         )
@@ -56,30 +61,48 @@ class BillingService:
     async def _process(self, number: int) -> None:
         """Process the next orders of a partition in one transaction. Abort some transactions on purpose."""
         member, ledger = self._member, self._member.ledger
-        orders, position = await member.read(number)
-        if not orders:
+        records, position = await member.read(number, FETCHED_BYTES_MAX)
+        if position == member.positions[number]:
             return
-        lost_responses, name = self._client.lost_responses, b"t%d" % next(_numbers)
+        orders = [b"%s@%d" % (name_of(record), record.offset) for record in records]
+        lost_responses, transaction = self._client.lost_responses, ledger.begin_transaction(self._client.name, orders)
         is_committed = not ledger.is_writing or kernel.random.random() > ABORTED_SHARE
+        invoices = [transaction.name + b" " + order for order in orders]
         outputs = [Leader(INVOICES, each) for each in range(self._client.cluster.parameters.partitions[INVOICES])]
-        for output in outputs:
+        for output in outputs if invoices else ():
             await self._client.call(self._coordinator, transactions.ADD_PARTITIONS_TO_TXN, self._add(output))
-            await self._client.call(output, PRODUCE, self._write(output, [name + b" " + each.value for each in orders]))
-        is_clean = await self._write_to_scratch(name)
-        await self._commit_offset(number, position)
+            for start in range(0, len(invoices), 2):
+                await self._send(output, invoices[start : start + 2])
+        is_clean = await self._write_to_scratch(transaction.name)
+        # If its marker is lost, even an aborted transaction's offset can take effect.
+        acknowledge = ledger.begin_commit(member.group, Leader(member.topic, number), position, transaction)
+        await self._commit_offset(number, position, transaction.name)
+        if ledger.is_writing and kernel.random.random() < 0.2:
+            await self._client.think()  # so that faults and other clients often meet an open transaction
 
-        if is_committed:
-            acknowledge = ledger.begin_commit(member.group, Leader(member.topic, number), position)
+        transaction.may_commit = is_committed
         request = transactions.EndTxnRequest(**self._identity, committed=is_committed)
         await self._client.call(self._coordinator, transactions.END_TXN, request)
-        kernel.note(self._client.name, f"has {'committed' if is_committed else 'aborted'} {name.decode()}")
-        ledger.outcomes[name] = is_committed
+        kernel.note(self._client.name, f"has {'committed' if is_committed else 'aborted'} {transaction.name.decode()}")
+        transaction.is_committed = is_committed
         if is_committed:
             member.positions[number] = position
             acknowledge()
         if self._client.lost_responses > lost_responses or not is_clean:
             # In this version of Kafka's protocol, a delayed EndTxn would end the next transaction of the same epoch.
             await self._init_producer()
+
+    async def _send(self, output: Leader, names: list[bytes]) -> None:
+        ledger, is_gap = self._member.ledger, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+        response = await self._client.call(output, PRODUCE, self._write(output, names), accept=[is_gap])
+        if not error_of(response):
+            ledger.acknowledged(
+                self._client.name, output, response.responses[0].partition_responses[0].base_offset, names
+            )
+        elif ledger.may_be_out_of_order(output, self._producer["producer_id"], names):
+            raise KafkaError(ErrorCode.INVALID_PRODUCER_EPOCH)  # a client also aborts, and begins a new epoch
+        else:
+            raise KafkaError(is_gap, f"{self._client.name} got {is_gap.name} for {names}")
 
     async def _write_to_scratch(self, name: bytes) -> bool:
         """Sometimes write to the topic that is being recreated, without retries. Return False if a write failed."""
@@ -92,18 +115,19 @@ class BillingService:
         written = await self._client.attempt(output, PRODUCE, self._write(output, [name]))
         return bool(written) and not error_of(written)
 
-    async def _commit_offset(self, number: int, position: int) -> None:
+    async def _commit_offset(self, number: int, position: int, name: bytes) -> None:
         member = self._member
         request = transactions.AddOffsetsToTxnRequest(**self._identity, group_id=member.group)
         await self._client.call(self._coordinator, transactions.ADD_OFFSETS_TO_TXN, request)
         offset = offsets.TxnOffsetCommitRequestPartition(
-            partition_index=number, committed_offset=position, committed_metadata=""
+            partition_index=number, committed_offset=position, committed_metadata=name.decode()
         )
         request = offsets.TxnOffsetCommitRequest(
             **self._identity,
             group_id=member.group,
             generation_id=member.generation,
             member_id=member.member_id,
+            group_instance_id=member.instance_id,
             topics=[offsets.TxnOffsetCommitRequestTopic(name=member.topic, partitions=[offset])],
         )
         await self._client.call(member.coordinator, offsets.TXN_OFFSET_COMMIT, request)
@@ -116,9 +140,9 @@ class BillingService:
         topic = transactions.AddPartitionsToTxnTopic(name=output.topic, partitions=[output.partition])
         return transactions.AddPartitionsToTxnRequest(**self._identity, topics=[topic])
 
-    def _write(self, output: Leader, values: list[bytes]) -> object:
-        sequence = self._sequences[output]
-        self._sequences[output] += len(values)
-        return self._client.produce_request(
-            output, values, transaction=self._client.name, base_sequence=sequence, **self._producer
+    def _write(self, output: Leader, names: list[bytes]) -> object:
+        batch = self._client.batch(
+            names, is_transactional=True, base_sequence=self._sequences[output], **self._producer
         )
+        self._sequences[output] += len(names)
+        return self._client.produce_request({output: batch}, transactional_id=self._client.name)

@@ -5,7 +5,7 @@ from functools import partial
 
 from brokerdemo.kafka.errors import KafkaError
 from tests.simulation.cluster import Cluster
-from tests.simulation.parameters import INVOICES, ORDERS
+from tests.simulation.parameters import INVOICES, ORDERS, SCRATCH
 from tests.simulation.system.kernel import kernel
 from tests.simulation.system.trio_process import TrioProcess
 
@@ -13,7 +13,7 @@ from .client import CLIENT_HOST, Client, Leader
 from .ledger import Ledger
 from .members import ClassicMember, ConsumerProtocolMember, Member, consume
 from .offsets import commit_to_scratch
-from .producers import produce_idempotently, produce_to_scratch
+from .producers import look_up_and_delete, produce_idempotently, produce_without_retries
 from .transactions import BillingService
 
 BILLING, AUDIT = "billing", "audit"
@@ -36,10 +36,17 @@ class Workload:
         self.members: dict[str, TrioProcess] = {}
 
     def start(self) -> None:
-        for number in range(self._cluster.parameters.partitions[ORDERS]):
-            main = partial(produce_idempotently, ledger=self._ledger, where=Leader(ORDERS, number))
+        ledger, parameters = self._ledger, self._cluster.parameters
+        outputs = [Leader(ORDERS, number) for number in range(parameters.partitions[ORDERS])]
+        if kernel.random.random() < 0.4:
+            outputs.append(Leader(INVOICES, 0))
+        for number, where in enumerate(outputs):
+            main = partial(produce_idempotently, ledger=ledger, where=where)
             self.producers.append(self._spawn(f"producer {number}", main))
-        self.producers.append(self._spawn("scratch", partial(produce_to_scratch, ledger=self._ledger)))
+        self.producers.append(self._spawn("plain", partial(produce_without_retries, ledger=ledger)))
+        purged_topics = [topic for topic in (ORDERS, INVOICES, SCRATCH) if kernel.random.random() < 0.3]
+        main = partial(look_up_and_delete, ledger=ledger, purged_topics=purged_topics)
+        self.producers.append(self._spawn("janitor", main))
         if kernel.random.random() < 0.4:
             self.producers.append(self._spawn("bookmarks", partial(commit_to_scratch, ledger=self._ledger)))
         if kernel.random.random() < 0.6:
@@ -54,9 +61,10 @@ class Workload:
         """Start or restart a group member, with either protocol. A group with both has to migrate between them."""
         group = name.split()[0]
         protocol = kernel.random.choice((ClassicMember, ConsumerProtocolMember))
+        instance_id = name if kernel.random.random() < 0.3 else None
 
         async def main(client: Client) -> None:
-            member: Member = protocol(client, self._ledger, group, self.groups[group])
+            member: Member = protocol(client, self._ledger, group, self.groups[group], instance_id)
             await (BillingService(member).run() if group == BILLING else consume(member))
 
         self.members[name] = self._spawn(name, main)
@@ -66,6 +74,6 @@ class Workload:
             try:
                 await main(Client(self._cluster, name))
             except KafkaError as error:
-                self._ledger.fail(str(error))
+                kernel.fail(str(error))
 
         return TrioProcess(name, CLIENT_HOST, run)

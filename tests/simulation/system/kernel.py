@@ -10,8 +10,11 @@ import itertools
 import math
 import random
 import zlib
+from collections import Counter
 from collections.abc import Callable
 from typing import Any, NamedTuple
+
+import greenlet
 
 START_S = 1000.0
 
@@ -37,6 +40,10 @@ class Kernel:
         self.trace: list[str] = []
         self.checksum = 0
         self.failure = ""
+        self.excused: list[str] = []
+        """The losses that the faults made unavoidable."""
+        self.situations = Counter[str]()
+        """How often each rare situation has occurred; see `situations.py`."""
         self._events: list[tuple[float, int, Callable[..., object], tuple[object, ...]]] = []
         self._order = itertools.count()
 
@@ -125,6 +132,12 @@ class Process:
         for socket in list(self.sockets):
             socket.release()
 
+    def abandon_turn(self) -> None:
+        """Return to the kernel from the middle of a turn or a thread, for ever. The process must have been killed."""
+        current = greenlet.getcurrent()
+        self.threads.append(current)  # an unreferenced greenlet would be unwound
+        current.parent.switch(math.inf)
+
     def _run(self, function: Callable[[], object]) -> None:
         if self._pauses:
             self._postponed.append(function)
@@ -135,7 +148,7 @@ class Process:
     def _take_turn(self) -> None:
         self._is_scheduled = False
         self.steps += 1
-        timeout_s = self.step()
+        timeout_s = greenlet.greenlet(self.step).switch()  # see `abandon_turn`
         if timeout_s == 0:
             self.wake()
         elif timeout_s < math.inf:

@@ -1,15 +1,20 @@
 """Connects the product to the simulated system, by replacing the names through which it reaches the real one.
 
-This is the complete list of what differs from production. The product itself has no branch for the simulation.
+With `file_seams.py`, this is the complete list of what differs from production.
+The product itself has no branch for the simulation.
 """
 
+import datetime
 import gc
+import itertools
 import os
 import random
 import select
 import socket
 import sys
+import threading
 import time
+import traceback
 import uuid
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -17,11 +22,13 @@ from typing import Any
 
 import trio
 
-from . import threads, trio_process
+from . import file_seams, threads, trio_process
 from .kernel import kernel
 from .network import Pipe, Socket, network
 
 UNIX_TIME_S = 1_700_000_000
+# The CPU time that passes between two readings of `time.perf_counter`, with which code measures its own work.
+STOPWATCH_STEP_S = 0.00003
 
 
 def install() -> None:
@@ -29,9 +36,10 @@ def install() -> None:
     assert "coordination.client" not in sys.modules, "the product has already bound the real clock and sockets"
     trio_process.make_trio_deterministic()
     _replace_clocks_and_randomness()
+    _forbid_other_clocks_and_randomness()
     _replace_sockets()
     _replace_threads()
-    _replace_disks()
+    file_seams.install()
     _replace_addresses()
 
 
@@ -40,10 +48,36 @@ def _replace_clocks_and_randomness() -> None:
     time.monotonic_ns = lambda: int(kernel.now * 1e9)
     time.time = lambda: UNIX_TIME_S + kernel.now
     time.time_ns = lambda: UNIX_TIME_S * 10**9 + int(kernel.now * 1e9)
-    uuid.uuid4 = lambda: uuid.UUID(int=kernel.random.getrandbits(128), version=4)
-    # kazoo uses these for its jitter and the order of hosts.
-    random.random, random.randint = kernel.random.random, kernel.random.randint
-    random.uniform, random.shuffle = kernel.random.uniform, kernel.random.shuffle
+    readings = itertools.count()
+    time.perf_counter = lambda: kernel.now + next(readings) * STOPWATCH_STEP_S
+    time.perf_counter_ns = lambda: int(time.perf_counter() * 1e9)
+    os.urandom = random._urandom = kernel.random.randbytes  # also for `uuid` and `secrets`
+    for name, function in vars(random).items():
+        if isinstance(getattr(function, "__self__", None), random.Random) and name in random.__all__:
+            setattr(random, name, getattr(kernel.random, name))
+
+
+def _forbid_other_clocks_and_randomness() -> None:
+    """Fail a history that uses anything else that would keep it from replaying."""
+
+    def forbidden(function: Callable[..., Any], unless: Callable[..., bool] = lambda *_: False) -> Callable[..., Any]:
+        def call(*arguments: Any, **options: Any) -> Any:
+            if kernel.current is not None and not unless(*arguments):
+                kernel.fail(f"{function.__name__} is not simulated\n{''.join(traceback.format_stack(limit=6))}")
+            return function(*arguments, **options)
+
+        return call
+
+    for name in ("clock_gettime", "process_time", "thread_time"):
+        for variant in (name, f"{name}_ns"):
+            setattr(time, variant, forbidden(getattr(time, variant)))
+    for name in ("gmtime", "localtime"):
+        setattr(time, name, forbidden(getattr(time, name), unless=lambda seconds=None: seconds is not None))
+    time.sleep, os.times, uuid.uuid1 = forbidden(time.sleep), forbidden(os.times), forbidden(uuid.uuid1)
+    threading.Thread.start = forbidden(threading.Thread.start)
+    random.Random.seed = forbidden(random.Random.seed, unless=lambda _self, seed=None, *_: seed is not None)
+    clocks = {name: staticmethod(forbidden(getattr(datetime.datetime, name))) for name in ("now", "today", "utcnow")}
+    datetime.datetime = type("datetime", (datetime.datetime,), clocks)
 
 
 def _replace_sockets() -> None:
@@ -74,25 +108,6 @@ def _replace_threads() -> None:
     kazoo_handler.select = SimpleNamespace(poll=threads.Poll, POLLIN=select.POLLIN, POLLOUT=select.POLLOUT)
     kazoo_sockets.select = kazoo_handler.select
     kazoo_sockets.socket = SimpleNamespace(**{**vars(socket), "socketpair": lambda: (Pipe(),) * 2})
-
-
-def _replace_disks() -> None:
-    from brokerdemo.broker import data_directory
-    from coordination import durable_file
-    from coordination.faults import disk
-
-    def failing(call: str, function: Callable[..., Any]) -> Callable[..., Any]:
-        def call_or_fail(*arguments: object) -> Any:
-            if hasattr(kernel.current, "disk"):
-                kernel.current.disk.before(call)
-            return function(*arguments)
-
-        return call_or_fail
-
-    os.fsync = durable_file.fsync = lambda fd: kernel.current.disk.sync(fd)
-    os.scandir, os.pread = failing("open", os.scandir), failing("read", os.pread)
-    disk.before_write = failing("write", disk.before_write)
-    data_directory.boot_id = lambda: str(kernel.current.disk.boot)
 
 
 def _replace_addresses() -> None:

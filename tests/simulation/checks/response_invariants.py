@@ -1,0 +1,103 @@
+"""Checks what a leader tells its consumers against the committed records, at the moment of each response."""
+
+from collections.abc import Iterator
+from typing import Any
+
+from brokerdemo.broker.replica import Replica
+from brokerdemo.kafka.api.fetch import FETCH, READ_COMMITTED, PartitionData
+from brokerdemo.kafka.api.list_offsets import EARLIEST, LATEST, LIST_OFFSETS, OFFSET_FOR_LEADER_EPOCH
+from brokerdemo.kafka.api.topics import DELETE_RECORDS
+from brokerdemo.kafka.server_connection import Request
+from tests.simulation.clients.reading import committed_batches
+from tests.simulation.cluster import BrokerProcess, Cluster, Observer
+from tests.simulation.system.file_seams import unobserved
+from tests.simulation.system.kernel import kernel
+
+from .committed_log import CommittedLog, decode, outcomes_of, read_log
+from .replication_invariants import ReplicationInvariants
+
+
+class ResponseInvariants(Observer):
+    """Checks the responses to Fetch, ListOffsets, OffsetForLeaderEpoch and DeleteRecords."""
+
+    def __init__(self, cluster: Cluster, replication: ReplicationInvariants) -> None:
+        self._cluster = cluster
+        self._logs = replication.logs
+
+    def responded(self, broker: BrokerProcess, request: Request, response: Any) -> None:
+        if request.api is FETCH and request.body.replica.replica_id < 0:
+            check, topics = _problems_of_fetch, response.responses
+        elif request.api is LIST_OFFSETS:
+            check, topics = _problems_of_listed_offset, response.topics
+        elif request.api is OFFSET_FOR_LEADER_EPOCH:
+            check, topics = _problems_of_epoch_end, response.topics
+        elif request.api is DELETE_RECORDS:
+            check, topics = self._problems_of_deletion, response.topics
+        else:
+            return
+        for asked_topic, topic in zip(request.body.topics, topics, strict=False):
+            name = getattr(topic, "topic", None) or topic.name
+            for asked, answer in zip(asked_topic.partitions, topic.partitions, strict=True):
+                number = asked.partition if hasattr(asked, "partition") else asked.partition_index
+                replica = broker.broker.replicas.replicas.get((name, number))
+                if replica is not None and not answer.error_code:
+                    for problem in check(replica, self._logs[replica.key], request.body, asked, answer):
+                        kernel.fail(f"{broker.name}'s response to {request.api.name} {problem}")
+
+    def _problems_of_deletion(
+        self, replica: Replica, model: CommittedLog, _body: Any, asked: Any, answer: Any
+    ) -> Iterator[str]:
+        if answer.low_watermark < asked.offset:
+            yield f"has the low watermark {answer.low_watermark} for {model}, instead of {asked.offset}"
+        for broker in self._cluster.brokers.values():
+            is_member = self._cluster.stored.sessions.get(replica.partition.state.broker_epochs.get(broker.id))
+            if is_member and broker.session is not None and broker.session[0] == is_member:
+                for log in (each.log for each in broker.replicas if each.key == replica.key):
+                    if log.log_start_offset < asked.offset:
+                        yield f"is premature: {broker.name} still has offset {log.log_start_offset} of {model}"
+
+
+def _problems_of_fetch(
+    replica: Replica, model: CommittedLog, body: Any, asked: Any, data: PartitionData
+) -> Iterator[str]:
+    with unobserved():
+        batches = decode(data.records.read_bytes()) if data.records else []
+    if not batches:
+        return
+    if batches[-1].end > model.end:
+        yield f"has {model} up to offset {batches[-1].end}, but only {model.end} is committed"
+    yield from model.problems_of_copy(batches, asked.fetch_offset, batches[-1].end, replica.log.settings)
+    if body.isolation_level == READ_COMMITTED:
+        # After a restart, a leader does not wait for a marker to be replicated. Its decision is final anyway.
+        uncommitted = read_log(replica.log, min(model.end, replica.log.log_end_offset), replica.log.log_end_offset)
+        outcomes, delivered = outcomes_of([*model.batches, *uncommitted]), committed_batches(batches, data)
+        for batch in (batch for batch in batches if batch.records):
+            offset = batch.header.base_offset
+            if outcomes.get(offset) is not (batch in delivered):
+                verb = "delivers" if batch in delivered else "skips"
+                yield f"{verb} offset {offset} of {model}, whose transaction has the outcome {outcomes.get(offset)}"
+
+
+def _problems_of_listed_offset(
+    replica: Replica, model: CommittedLog, _body: Any, asked: Any, answer: Any
+) -> Iterator[str]:
+    log = replica.log
+    if answer.offset > (model.deletable if asked.timestamp == EARLIEST else model.end):
+        yield f"has the offset {answer.offset} for {asked.timestamp} in {model}, which is too high"
+    if asked.timestamp not in (EARLIEST, LATEST):
+        batches = read_log(log, log.log_start_offset, replica.partition.high_watermark)
+        times = [(record.offset, record.timestamp_ms) for batch in batches for record in batch.records]
+        times += [(batch.end - 1, batch.header.max_timestamp_ms) for batch in batches if batch.header.is_control]
+        first = min((offset for offset, ms in times if offset >= log.log_start_offset and ms >= asked.timestamp), default=-1)
+        if answer.offset != first:
+            yield f"has the offset {answer.offset} for the timestamp {asked.timestamp} in {model}, instead of {first}"
+
+
+def _problems_of_epoch_end(replica: Replica, model: CommittedLog, _body: Any, asked: Any, answer: Any) -> Iterator[str]:
+    """Check that a consumer whose position is anywhere in the epoch sees no truncation, and that a later one does."""
+    log = replica.log
+    batches = model.between(log.log_start_offset, replica.partition.high_watermark)
+    within = [batch.end for batch in batches if batch.header.partition_leader_epoch <= asked.leader_epoch]
+    later = [batch.header.base_offset for batch in batches if batch.header.partition_leader_epoch > asked.leader_epoch]
+    if within and answer.end_offset >= 0 and not within[-1] <= answer.end_offset <= min(later, default=1 << 62):
+        yield f"ends epoch {asked.leader_epoch} of {model} at offset {answer.end_offset}, instead of {within[-1]}"

@@ -1,0 +1,147 @@
+"""Invariants of the logs: what a replica may delete, and that its state is what its batches imply."""
+
+from collections.abc import Iterator
+from typing import Any
+
+from brokerdemo.broker.replica import Replica
+from brokerdemo.broker.request_handlers import topics
+from brokerdemo.broker.timers import wall_ms
+from brokerdemo.broker.transaction_coordinator_service import TransactionCoordinatorService
+from brokerdemo.coordinator import transaction
+from brokerdemo.internal_topics import INTERNAL_TOPICS, TRANSACTIONS_TOPIC
+from brokerdemo.kafka.record_batch import NO_SEQUENCE
+from brokerdemo.replication.producer_state_manager import last_sequence
+from brokerdemo.storage.partition_log import PartitionLog
+from tests.simulation.cluster import BrokerProcess, Observer
+from tests.simulation.hooks import before_each_call
+from tests.simulation.system.kernel import kernel
+
+from .committed_log import Batch, CommittedLog, outcomes_of, read_log
+from .replication_invariants import ReplicationInvariants
+
+
+class StorageInvariants(Observer):
+    """Checks these invariants:
+
+    * A log start offset advances only as far as retention or a DeleteRecords request allows.
+    * A coordinator's log deletes the latest record of a key only after it has synced a copy.
+    * A transaction coordinator acts only on a state that has been committed.
+    * A replica passes `problems_of_replica` whenever it takes a role, and after each compaction.
+    """
+
+    def __init__(self, replication: ReplicationInvariants) -> None:
+        self._logs = replication.logs
+        self._committed_states: set[transaction.Stored] = set()
+        replication.commit_listeners.append(self._note_transactions)
+        before_each_call(PartitionLog, "cleanable_segments", self._note_policy)
+        before_each_call(PartitionLog, "_advance_start", self._check_deletion)
+        before_each_call(topics, "_delete_from", self._note_request)
+        before_each_call(TransactionCoordinatorService, "process_outputs", self._check_coordinator)
+
+    def emitted(self, broker: BrokerProcess, event: dict[str, Any]) -> None:
+        if event["event"] in ("leader_started", "follower_started"):
+            self._check_replica(broker, event)
+
+    def logged(self, broker: BrokerProcess, event: str, fields: dict[str, Any]) -> None:
+        if event == "log_compacted":
+            self._check_replica(broker, fields)
+
+    def _check_replica(self, broker: BrokerProcess, fields: dict[str, Any]) -> None:
+        replica = broker.broker.replicas.replicas[fields["topic"], fields["partition"]]
+        for problem in problems_of_replica(replica, self._logs[replica.key]):
+            kernel.fail(f"{broker.name} {problem}")
+
+    def _model_of(self, log: PartitionLog) -> CommittedLog:
+        return self._logs[log.files.topic_id, int(log.name.rpartition("-")[2])]
+
+    def _note_policy(self, log: PartitionLog, *_arguments: int) -> None:
+        self._model_of(log).is_compacted |= log.settings.compact
+
+    def _note_request(self, _apis: object, topic: str, offset: int, _timeout_s: float, result: Any) -> None:
+        for model in self._logs.values():
+            if (model.topic, model.number) == (topic, result.partition_index):
+                model.deletable = max(model.deletable, offset)
+
+    def _check_deletion(self, log: PartitionLog, offset: int) -> None:
+        broker, model = kernel.current, self._model_of(log)
+        if model.topic in INTERNAL_TOPICS and offset < log.log_end_offset:
+            latest = {record.key: record for record in model.visible_records() if record.offset < log.flushed_offset}
+            for record in latest.values():
+                if record.value is not None and log.log_start_offset <= record.offset < offset:
+                    kernel.fail(f"{broker.name} deletes offset {record.offset} of {model} without a synced copy")
+        elif offset > model.deletable and not _has_expired(log, offset):
+            kernel.fail(f"{broker.name} deletes {model} up to {offset}, but only {model.deletable} is allowed")
+        model.deletable = max(model.deletable, offset)
+
+    def _note_transactions(self, model: CommittedLog, batches: list[Batch]) -> None:
+        if model.topic == TRANSACTIONS_TOPIC:
+            states = (transaction.read(record)[1] for batch in batches for record in batch.records)
+            self._committed_states.update(state._replace(changed_ms=-1) for state in states)
+
+    def _check_coordinator(self, _service: object, _shard: object, current: transaction.Transaction) -> None:
+        if current.stored is not None and current.stored._replace(changed_ms=-1) not in self._committed_states:
+            kernel.fail(f"the coordinator on {kernel.current.name} acts on {current.stored}, which is not committed")
+
+
+def _has_expired(log: PartitionLog, offset: int) -> bool:
+    """Return True if the topic's retention allows the deletion of the records before `offset`."""
+    settings = log.settings
+    if 0 <= settings.retention_bytes <= log.size_bytes_from(offset):
+        return True
+    newest_ms = max((batch.header.max_timestamp_ms for batch in read_log(log, log.first_offset, offset)), default=0)
+    return 0 <= settings.retention_ms < wall_ms() - newest_ms
+
+
+def problems_of_replica(replica: Replica, model: CommittedLog) -> Iterator[str]:
+    """Yield how a replica differs from the committed records, and its state from what its own batches imply.
+
+    The replica may be behind, or end with records that were never committed.
+    """
+    log = replica.log
+    if log.files.rejection or not log.log_end_offset:
+        return
+    batches = read_log(log, log.first_offset, log.log_end_offset)
+    if log.log_start_offset > model.deletable:
+        yield f"starts {model} at offset {log.log_start_offset}, but only {model.deletable} is allowed"
+    committed = {(batch.end, batch.header.partition_leader_epoch) for batch in model.batches}
+    matching = [batch.end for batch in batches if (batch.end, batch.header.partition_leader_epoch) in committed]
+    yield from model.problems_of_copy(batches, log.log_start_offset, max(matching, default=0), log.settings)
+    yield from _problems_of_transactions(log, batches, model)
+    yield from _problems_of_sequences(log, batches, model)
+
+
+def _problems_of_transactions(log: PartitionLog, batches: list[Batch], model: CommittedLog) -> Iterator[str]:
+    outcomes = outcomes_of(batches)
+    aborted = log.aborted_transactions(log.first_offset, log.log_end_offset)
+    first_offsets: dict[int, int] = {}  # of the open transactions, by producer id
+    for header in (batch.header for batch in batches if batch.header.is_transactional and batch.commits is None):
+        offset, outcome = header.base_offset, outcomes[header.base_offset]
+        ranges = (range(each.first_offset, each.last_offset) for each in aborted if each[0] == header.producer_id)
+        if any(offset in each for each in ranges) != (outcome is False):
+            yield f"has the aborted transactions {aborted} in {model}, but the outcome of offset {offset} is {outcome}"
+        if outcome is None:
+            first_offsets.setdefault(header.producer_id, offset)
+    known = {id_: producer.transaction_offset for id_, producer in log.producers.with_open_transaction().items()}
+    ended = {batch.header.producer_id for batch in batches if batch.header.is_control}
+    for producer_id in known.keys() | first_offsets.keys():
+        offset = known.get(producer_id)
+        if offset is not None and offset < log.first_offset and producer_id not in ended:
+            # Its first records were deleted, so only the committed history shows whether it is still open.
+            is_right = outcomes_of(model.between(0, log.first_offset)).get(offset, False) is None or model.lost
+        else:
+            is_right = offset == first_offsets.get(producer_id)
+        if not is_right:
+            yield f"has the open transactions {known} in {model}, but its batches imply {first_offsets}"
+
+
+def _problems_of_sequences(log: PartitionLog, batches: list[Batch], model: CommittedLog) -> Iterator[str]:
+    implied: dict[int, tuple[int, int]] = {}  # the epoch and the last sequence number, by producer id
+    for header in (batch.header for batch in batches):
+        if header.base_sequence != NO_SEQUENCE:
+            implied[header.producer_id] = header.producer_epoch, last_sequence(header)
+        elif header.producer_id in implied and implied[header.producer_id][0] != header.producer_epoch:
+            implied[header.producer_id] = header.producer_epoch, NO_SEQUENCE
+    for producer_id, (epoch, sequence) in implied.items():
+        producer = log.producers.producers.get(producer_id)
+        if producer is None or (producer.epoch, log.producers.last_sequence(producer_id, epoch)) != (epoch, sequence):
+            yield f"has {producer} for producer {producer_id} in {model}, but its batches imply {epoch, sequence}"

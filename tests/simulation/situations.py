@@ -1,0 +1,90 @@
+"""Counts the rare situations that a history reaches. A check proves nothing about one that no seed has reached."""
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from brokerdemo.broker.log_cleaner import Cleaner
+from brokerdemo.storage import log_loader, power_cuts, segments
+from brokerdemo.storage.log_directory import read_offset
+from brokerdemo.storage.partition_log import PartitionLog
+
+from .cluster import BrokerProcess, Observer
+from .hooks import before_each_call
+from .system.disk import Disk
+from .system.file_seams import unobserved
+from .system.kernel import kernel
+
+
+def _lost_its_start(directory: Any) -> bool:
+    return power_cuts.stored_end_offset(directory) < read_offset(f"{directory}/log-start-offset-checkpoint")
+
+
+def _is_expired_tombstone(cleaner: Cleaner, record: Any, header: Any) -> bool:
+    return record.is_tombstone and (header.delete_horizon_ms or 1 << 62) <= cleaner._now_ms
+
+
+CALLS: dict[str, tuple[Any, str, Callable[..., object]]] = {
+    "a truncation": (PartitionLog, "truncate_to", lambda log, offset: offset < log.log_end_offset),
+    "a truncation below a snapshot": (
+        PartitionLog, "truncate_to", lambda log, offset: offset < max(log._producers.offsets, default=0)
+    ),
+    "a truncation with an open transaction": (
+        PartitionLog, "truncate_to", lambda log, _: log.producers.with_open_transaction()
+    ),
+    "a follower is behind the log start": (PartitionLog, "restart_at", lambda log, at: at > log.log_end_offset),
+    "a follower's records cannot be verified": (PartitionLog, "restart_at", lambda log, at: at == log.log_end_offset),
+    "a follower's log is left over": (PartitionLog, "restart_at", lambda log, at: at < log.log_end_offset),
+    "a deletion within an open transaction": (
+        PartitionLog, "_advance_start", lambda log, offset: any(each.transaction_offset < offset for each in log.producers.with_open_transaction().values())
+    ),
+    "a coordinator's log is compacted": (PartitionLog, "delete_after_sync", lambda log, at: at > log.first_offset),
+    "a compaction merges segments": (segments.Segments, "replace", lambda _, old, _new: len(old) > 1),
+    "a tombstone expires": (
+        Cleaner, "_stays", lambda cleaner, *rest: _is_expired_tombstone(cleaner, *rest) and cleaner.may_remove_tombstones
+    ),
+    "a tombstone waits for a replica": (
+        Cleaner, "_stays", lambda cleaner, *rest: _is_expired_tombstone(cleaner, *rest) > cleaner.may_remove_tombstones
+    ),
+    "a kill while a compaction copies": (log_loader, "finish_replacement", lambda _, name: name.endswith(".cleaned")),
+    "a kill while a compaction swaps": (log_loader, "finish_replacement", lambda _, name: name.endswith(".swap")),
+    "a power cut within a compaction": (power_cuts, "finish_replacement", lambda *_: True),
+    "a log ends before its start offset": (power_cuts, "repair_log", _lost_its_start),
+    "a disk is full": (Disk, "fail", lambda disk, *_: disk.is_full),
+}  # fmt: skip
+"""The situations that a call reveals: its class or module, its name, and a condition on its arguments."""
+
+LOG_EVENTS = {
+    "committed_records_lost": "a follower truncates committed records",
+    "earlier_topic_discarded": "a log of an earlier topic is found",
+    "hanging_transaction_aborted": "a hanging transaction is aborted",
+    "stray_log_deleted": "a stray log is deleted",
+    "torn_tail_removed": "a torn tail is removed",
+}
+"""The situations that an entry of a broker's log reveals."""
+
+
+class Situations(Observer):
+    """Counts the situations of one history in `kernel.situations`."""
+
+    def __init__(self) -> None:
+        for situation, (owner, name, condition) in CALLS.items():
+            before_each_call(owner, name, _counter(situation, condition))
+
+    def logged(self, _broker: BrokerProcess, event: str, _fields: dict[str, Any]) -> None:
+        if event in LOG_EVENTS:
+            kernel.situations[LOG_EVENTS[event]] += 1
+
+
+def _counter(situation: str, condition: Callable[..., object]) -> Callable[..., None]:
+    def count(*arguments: object) -> None:
+        if kernel.current is not None:  # not a check's own call
+            with unobserved():
+                kernel.situations[situation] += bool(condition(*arguments))
+
+    return count
+
+
+def table(counts: Mapping[str, int]) -> str:
+    """Return a line for each situation, the rarest first."""
+    rows = sorted((counts.get(situation, 0), situation) for situation in (*CALLS, *LOG_EVENTS.values()))
+    return "\n".join(f"{count:8}  {situation}" for count, situation in rows)
