@@ -138,7 +138,7 @@ def owner_of(start: StartSettings) -> str:
         return str(uuid.uuid4())
     path = Path(start.data_dir) / OWNER_FILE
     try:
-        kept = path.read_text().strip()
+        kept = path.read_text(errors="replace").strip()  # a power cut may have left garbage, which serves as well
     except FileNotFoundError:
         kept = ""
     if kept:

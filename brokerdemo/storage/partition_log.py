@@ -257,6 +257,7 @@ class PartitionLog:
         try:
             self.files.write_epochs(self.leader_epochs.entries)
             if segment.size_bytes and self._must_roll(segment, size, headers[-1][0]):
+                self._sync_first_name()
                 segment = self._roll()
             segment.write(parts, size)
         except OSError as error:
@@ -284,6 +285,11 @@ class PartitionLog:
             or last.max_timestamp_ms - segment.first_timestamp_ms > self.settings.segment_ms
             or last.last_offset - segment.base_offset > RELATIVE_OFFSET_MAX
         )
+
+    def _sync_first_name(self) -> None:
+        """Make the name of the first segment durable before there is a second, which would pass for the whole log."""
+        if not self.flushed_offset and self._segments.last.base_offset == self.first_offset:
+            sync_files([self.directory])
 
     def _roll(self) -> Segment:
         self._save()
@@ -447,6 +453,7 @@ class PartitionLog:
         self.truncations += 1
         self._start_after_sync = 0
         with self.files.no_way_back():
+            self._sync_first_name()
             self._lower_checkpoints(offset)
             self._producers.drop_behind(offset)
             self._segments.truncate(offset)

@@ -1,4 +1,7 @@
-"""A log compared with a simple model, a list of batches, under random appends, truncations, kills and restarts."""
+"""A log compared with a simple model, a list of batches, under random appends, truncations, kills and restarts.
+
+The second test adds replication, compaction, power cuts, and crashes between any two file operations.
+"""
 
 import os
 import tempfile
@@ -15,7 +18,8 @@ from brokerdemo.kafka.record_batch import BatchHeader, Record, TxnMarker, batche
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.storage.segment import LogSlice
-from tests.brokerdemo.histories import examples
+from tests.brokerdemo.histories import examples, seeds
+from tests.brokerdemo.storage.replicated_log import History, simulated_disks
 
 TOPIC_ID = bytes(range(16))
 FOREVER_MS = 1 << 60
@@ -311,3 +315,15 @@ class LogMachine(RuleBasedStateMachine):
 
 TestLog = LogMachine.TestCase
 TestLog.settings = examples(20, steps=30)
+
+
+@pytest.mark.parametrize("seed", seeds(40))
+async def test_three_replicas_keep_every_committed_record(seed: int, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("brokerdemo.storage.partition_log._UNSAVED_BATCHES_MAX", 7)
+    monkeypatch.setattr("brokerdemo.storage.segment.INDEX_INTERVAL_BYTES", 200)
+    with simulated_disks():
+        history = History(seed, tmp_path)
+        try:
+            history.run()
+        finally:
+            print(*history.trace, sep="\n")
