@@ -6,7 +6,7 @@ batch is never followed by a later one. Every replica derives the same state fro
 where the old one stopped.
 
 An unknown producer may start at any sequence number, because its earlier batches may have been rejected as invalid, or
-deleted by retention or with a recreated topic.
+deleted by retention or with a recreated topic. So may a producer of whose current epoch the log has only a marker.
 
 A transaction is open in a log from its first batch to its marker. Consumers with read_committed stop at the first open
 transaction (the last stable offset), and skip the batches of aborted transactions.
@@ -139,8 +139,10 @@ class ProducerStateManager:
                 ErrorCode.INVALID_TXN_STATE,
                 f"producer {header.producer_id} has a transaction open, and wrote outside it",
             )
-        if header.producer_epoch > producer.epoch or not producer.batches:
+        if header.producer_epoch > producer.epoch:
             expected = 0
+        elif not producer.batches:
+            return None
         else:
             last = last_sequence(header)
             for batch in producer.batches:

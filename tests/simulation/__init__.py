@@ -15,8 +15,9 @@ place to start reading.
     burst.py, moments.py     which of them a seed chooses, and the moments at which it aims them
     stored_state.py          the committed znodes, against which the brokers are checked
     checks/                  the invariants of every step, and the checks at the end
+    situations.py            counts the rare situations that a history reaches
     breakages.py             bugs that the simulation must find, as a test of the simulation itself
 
 Not simulated: the supervisor, the server's own loop and log files, ensembles, TLS and request faults. A process is
-paused or killed between two turns of its event loop, never within one.
+paused between two turns of its event loop, and killed there or between two file operations.
 """

@@ -7,10 +7,14 @@ from typing import NamedTuple
 
 
 class Breakage(NamedTuple):
-    """Replacements in the source of one module, each of a text that occurs exactly once."""
+    """Replacements in the source of one module, each of a text that occurs exactly once.
+
+    If a fix spans several modules, `also` breaks the next one.
+    """
 
     module: str
     replacements: dict[str, str]
+    also: "Breakage | None" = None
 
     def apply_to(self, source: str) -> str:
         for old, new in self.replacements.items():
@@ -35,6 +39,8 @@ class Breakage(NamedTuple):
                 return spec
 
         sys.meta_path.insert(0, Finder())
+        if self.also is not None:
+            self.also.install()
 
 
 BREAKAGES = {
@@ -65,5 +71,60 @@ BREAKAGES = {
     ),
     "counts-failed-marker": Breakage(
         "brokerdemo.broker.transaction_coordinator_service", {"if one.error_code in MARKED:": "if True:"}
+    ),
+    "ends-before-its-start": Breakage(
+        "brokerdemo.storage.power_cuts",
+        {"if stored_end_offset(directory) < start_offset:": "if False:"},
+        also=Breakage(
+            "brokerdemo.storage.log_loader",
+            {"if offset > segments.last.base_offset and": "if False and"},
+            also=Breakage(
+                "brokerdemo.storage.partition_log",
+                {
+                    "files.start_path: self._deleted_before,": "files.start_path: 0,",
+                    ", self._deleted_before = (": ", _ = (",
+                    "first_offset, self._deleted_before)": "first_offset, min(self._deleted_before, self.log_end_offset))",
+                },
+            ),
+        ),
+    ),
+    "deletes-before-copies-are-synced": Breakage(
+        "brokerdemo.storage.partition_log",
+        {"self._start_after_sync = self._segments.holding(offset)[0].base_offset": "self.delete_records(offset)"},
+    ),
+    "uses-snapshot-before-log-start": Breakage(
+        "brokerdemo.storage.producer_snapshots",
+        {"offset >= segments.start_offset and ": ""},
+        also=Breakage(
+            "brokerdemo.storage.partition_log",
+            {"replay(self._segments)\n        self._save()": "replay(self._segments)"},
+        ),
+    ),
+    "stable-offset-above-high-watermark": Breakage(
+        "brokerdemo.storage.partition_log", {"min(high_watermark, max(self.log_start": "(max(self.log_start"}
+    ),
+    "loads-uncommitted-transactions": Breakage(
+        "brokerdemo.broker.transaction_coordinator_service", {"_committed_log = True": "_committed_log = False"}
+    ),
+    "acknowledges-after-starting-over": Breakage(
+        "brokerdemo.broker.replica_fetcher", {"replica.partition.fail_unacknowledged()": "pass"}
+    ),
+    "keeps-unverified-records": Breakage(
+        "brokerdemo.broker.replica_fetcher", {"if _is_unverifiable(replica, data.log_start_offset):": "if False:"}
+    ),
+    "keeps-stray-logs": Breakage("brokerdemo.broker.stray_logs", {"    if is_stray:": "    if False:"}),
+    "dates-epoch-from-gap": Breakage(
+        "brokerdemo.broker.log_cleaner",
+        {"self._kept_batches.add(header.base_offset)": "pass"},
+        also=Breakage("brokerdemo.storage.partition_log", {"max(end_offset, next(later, end_offset))": "end_offset"}),
+    ),
+    "keeps-hanging-transactions": Breakage(
+        "brokerdemo.broker.hanging_transactions", {"self._abort(transaction)": "pass"}
+    ),
+    "compacts-latest-record": Breakage(
+        "brokerdemo.broker.log_cleaner", {"-1) > record.offset:": "-1) >= record.offset:"}
+    ),
+    "forgets-aborted-transactions": Breakage(
+        "brokerdemo.storage.producer_snapshots", {"self.aborted.write(segments.ends)": "pass"}
     ),
 }

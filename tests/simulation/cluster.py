@@ -1,5 +1,6 @@
 """The simulated cluster: broker processes, their disks and the coordination server. It starts and kills them."""
 
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -98,7 +99,7 @@ class BrokerProcess(TrioProcess):
 
     def step(self) -> float:
         timeout_s = super().step()
-        for observer in self._cluster.observers:
+        for observer in self._cluster.step_observers:
             observer.stepped(self)
         return timeout_s
 
@@ -179,6 +180,11 @@ class Cluster:
         self.server = CoordinationServer(self._txn_log, self.stored.applied)
         network.has_small_buffers = parameters.has_small_socket_buffers
         before_each_call(PendingResponse, "answer", self._responded)
+
+    @cached_property
+    def step_observers(self) -> list[Observer]:
+        """The observers that implement `stepped`. Calling the others would take 3% of a history's time."""
+        return [observer for observer in self.observers if type(observer).stepped is not Observer.stepped]
 
     def _responded(self, pending: PendingResponse, response: Any) -> None:
         for observer in self.observers:

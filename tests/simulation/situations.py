@@ -19,7 +19,11 @@ def _lost_its_start(directory: Any) -> bool:
     return power_cuts.stored_end_offset(directory) < read_offset(f"{directory}/log-start-offset-checkpoint")
 
 
-def _is_expired_tombstone(cleaner: Cleaner, record: Any, header: Any) -> bool:
+def _begins_before(log: PartitionLog, offset: int) -> bool:
+    return any(producer.transaction_offset < offset for producer in log.producers.with_open_transaction().values())
+
+
+def _has_expired(cleaner: Cleaner, record: Any, header: Any) -> bool:
     return record.is_tombstone and (header.delete_horizon_ms or 1 << 62) <= cleaner._now_ms
 
 
@@ -34,16 +38,14 @@ CALLS: dict[str, tuple[Any, str, Callable[..., object]]] = {
     "a follower is behind the log start": (PartitionLog, "restart_at", lambda log, at: at > log.log_end_offset),
     "a follower's records cannot be verified": (PartitionLog, "restart_at", lambda log, at: at == log.log_end_offset),
     "a follower's log is left over": (PartitionLog, "restart_at", lambda log, at: at < log.log_end_offset),
-    "a deletion within an open transaction": (
-        PartitionLog, "_advance_start", lambda log, offset: any(each.transaction_offset < offset for each in log.producers.with_open_transaction().values())
-    ),
+    "a deletion within an open transaction": (PartitionLog, "_advance_start", _begins_before),
     "a coordinator's log is compacted": (PartitionLog, "delete_after_sync", lambda log, at: at > log.first_offset),
     "a compaction merges segments": (segments.Segments, "replace", lambda _, old, _new: len(old) > 1),
     "a tombstone expires": (
-        Cleaner, "_stays", lambda cleaner, *rest: _is_expired_tombstone(cleaner, *rest) and cleaner.may_remove_tombstones
+        Cleaner, "_stays", lambda cleaner, *rest: _has_expired(cleaner, *rest) and cleaner.may_remove_tombstones
     ),
     "a tombstone waits for a replica": (
-        Cleaner, "_stays", lambda cleaner, *rest: _is_expired_tombstone(cleaner, *rest) > cleaner.may_remove_tombstones
+        Cleaner, "_stays", lambda cleaner, *rest: _has_expired(cleaner, *rest) and not cleaner.may_remove_tombstones
     ),
     "a kill while a compaction copies": (log_loader, "finish_replacement", lambda _, name: name.endswith(".cleaned")),
     "a kill while a compaction swaps": (log_loader, "finish_replacement", lambda _, name: name.endswith(".swap")),

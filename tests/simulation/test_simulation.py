@@ -38,16 +38,18 @@ def test_a_failure_shows_its_last_events_and_a_command_that_replays_it() -> None
 @pytest.mark.parametrize("name", BREAKAGES)
 def test_the_breakage_still_applies_to_the_source(name: str) -> None:
     breakage = BREAKAGES[name]
-    source = (ROOT / f"{breakage.module.replace('.', '/')}.py").read_text()
-    assert breakage.apply_to(source) != source
+    while breakage is not None:
+        source = (ROOT / f"{breakage.module.replace('.', '/')}.py").read_text()
+        assert breakage.apply_to(source) != source
+        breakage = breakage.also
 
 
 @pytest.mark.long
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("first_seed", range(1, 1001, 250))
-def test_a_thousand_seeds_pass(first_seed: int) -> None:
-    run = simulate(f"{first_seed}-{first_seed + 249}")
+@pytest.mark.timeout(4 * 3600)
+def test_a_thousand_seeds_pass_and_reach_every_rare_situation() -> None:
+    run = simulate("1-1000")
     assert run.returncode == 0, run.stdout + run.stderr
+    assert [line for line in run.stderr.splitlines() if line.split()[0] == "0"] == []
 
 
 @pytest.mark.long

@@ -119,6 +119,12 @@ def test_a_late_marker_ends_nothing(epoch: int, coordinator_epoch: int, error: E
         assert caught.value.code == error
 
 
+def test_a_producer_may_continue_on_a_replica_that_has_only_its_marker() -> None:
+    states = ProducerStateManager()
+    states.update(batch(-1, transactional=True, control=True), TxnMarker(True, 0))
+    assert states.check(batch(7, transactional=True)) is None
+
+
 def test_idle_producers_expire_and_may_continue() -> None:
     states = after(batch(0, now_ms=10), batch(0, producer=6, now_ms=20), batch(0, producer=7, transactional=True))
     states.expire(before_ms=15)

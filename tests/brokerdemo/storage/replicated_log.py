@@ -11,6 +11,7 @@ import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -49,7 +50,9 @@ STEPS = 150
 
 @contextmanager
 def simulated_disks() -> Iterator[None]:
-    originals = {module: dict(vars(module)) for module in (builtins, io, os, shutil, data_directory, durable_file, disk)}
+    originals = {
+        module: dict(vars(module)) for module in (builtins, io, os, shutil, data_directory, durable_file, disk)
+    }
     file_seams.install()
     try:
         yield
@@ -66,7 +69,7 @@ class Broker:
         self.id, self.name, self.disk = broker_id, f"broker {broker_id}", Disk(path)
         self.live = LiveSettings({}, broker_id)
         self.live.put(topic_config_path("t"), {"min.insync.replicas": 1, **settings})
-        self.epoch = 0
+        self.epoch = self.isolated_until = 0
         self._abandoned: list[object] = []  # referenced, so that no `finally` block runs
 
     def start(self, state: PartitionState, version: int, *, has_lost_power: bool) -> None:
@@ -79,7 +82,9 @@ class Broker:
         metadata = MetadataCache()
         metadata.put_topic("t", TOPIC_ID, {0: ASSIGNMENT})
         channel, nursery = (SimpleNamespace(emit=_ignore, log=_ignore, start_soon=_ignore),) * 2
-        self.manager = ReplicaManager(self.id, str(self.disk.path), channel, metadata, self.live, nursery, may_serve=_yes)
+        self.manager = ReplicaManager(
+            self.id, str(self.disk.path), channel, metadata, self.live, nursery, may_serve=_yes
+        )
         self.manager.isr_writer.write = _ignore
         self.manager.disk_failed = Mock(side_effect=AssertionError)
         self.epoch += 1
@@ -117,9 +122,11 @@ class History:
         self.random = rng = kernel.random
         rng.seed(seed)
         self.trace: list[str] = []
+        self._numbers = count()
+        self._crash_chance = rng.choice((0, 0.05, 0.2))
         settings = {
             "cleanup.policy": rng.choice(("delete", "compact", "compact,delete")),
-            "segment.bytes": rng.choice((200, 500, 100_000)),
+            "segment.bytes": rng.choice((130, 130, 300, 100_000, 100_000)),
             "retention.bytes": rng.choice((-1, 0, 600)),
             "delete.retention.ms": 0,
         }
@@ -136,11 +143,11 @@ class History:
 
     def run(self) -> None:
         rng = self.random
-        weights = {self.append: 25, self.append_marker: 8, self.delete_records: 3}
+        weights = {self.append: 25, self.append_marker: 8, self.delete_records: 5}
         at_leader = set(weights)
         weights |= {self.replicate: 50, self.clean: 12, self.apply_retention: 4, self.flush: 5, self.tidy_up: 2}
-        weights |= {self.leave_isr: 2, self.elect: 4, self.kill: 3, self.cut_power: 2, self.cut_power_to_all: 0.7}
-        weights = {operation: weight * rng.choice((0.2, 1, 1, 2)) for operation, weight in weights.items()}
+        weights |= {self.isolate: 3, self.elect: 4, self.kill: 3, self.cut_power: 2, self.cut_power_to_all: 0.7}
+        weights = {operation: weight * rng.choice((0.1, 1, 1, 2)) for operation, weight in weights.items()}
         for operation in rng.choices(list(weights), list(weights.values()), k=STEPS):
             broker = self.leader if operation in at_leader else self.brokers[rng.randint(1, 3)]
             self.trace.append(f"{operation.__name__}({broker.id}) {self._describe()}")
@@ -152,12 +159,14 @@ class History:
             self._check(broker)
 
     def _describe(self) -> str:
-        logs = [(b.log.log_start_offset, b.partition.high_watermark, b.log.log_end_offset) for b in self.brokers.values()]
+        logs = [
+            (b.log.log_start_offset, b.partition.high_watermark, b.log.log_end_offset) for b in self.brokers.values()
+        ]
         return f"leader={self.state.leader} epoch={self.state.leader_epoch} isr={self.state.isr} logs={logs}"
 
     def _attempt(self, broker: Broker, function: Callable[[], object]) -> None:
         """Let a broker call a function, and sometimes crash between two of its file operations."""
-        if self.random.random() < 0.15:
+        if self.random.random() < self._crash_chance:
             broker.disk.crash = Crash(lambda *_: True, self.random.randrange(self.random.choice((4, 30))), _ignore)
         if not broker.call(function):
             self.trace.append("  crashes")
@@ -180,13 +189,18 @@ class History:
 
     def append(self, leader: Broker) -> None:
         rng, log = self.random, leader.log
-        name, producer_id = b"%d" % len(self.trace), rng.choice((-1, 1, 2, 3))
+        number = next(self._numbers)
+        name, producer_id = b"%d" % number, rng.choice((-1, 1, 2, 3))
         records = [
             Record(rng.choice((None, b"v", b"v", b"v")), b"%d" % rng.randrange(5), wall_ms(), ((NAME, name),))
             for _ in range(rng.randint(1, 2))
         ]
-        producer = {"producer_epoch": 0, "base_sequence": log.producers.last_sequence(producer_id, 0) + 1}
-        batch = build(records, producer_id=producer_id, is_transactional=producer_id > 1, **(producer if producer_id > 0 else {}))
+        # A producer that the leader has forgotten does not begin with 0 again.
+        sequence = log.producers.last_sequence(producer_id, 0) + 1 or 1000 * number
+        producer = {"producer_epoch": 0, "base_sequence": sequence}
+        batch = build(
+            records, producer_id=producer_id, is_transactional=producer_id > 1, **(producer if producer_id > 0 else {})
+        )
 
         def write() -> None:
             written = log.append_as_leader(memoryview(batch), self.state.leader_epoch)
@@ -217,9 +231,16 @@ class History:
     # --- each broker's background tasks
 
     def replicate(self, follower: Broker) -> None:
+        truncations = follower.log.truncations
         for _ in range(self.random.choice((1, 2, 8))):
+            if follower is not self.leader and follower.isolated_until <= len(self.trace):
+                self._fetch(follower, self.leader)
+        if follower.log.truncations > truncations and self.random.random() < 0.4:
+            # A truncation begins a segment, after which a deletion can remove everything that was saved before it.
+            self.delete_records(self.leader)
             if follower is not self.leader:
                 self._fetch(follower, self.leader)
+            self.kill(follower)
 
     def _fetch(self, follower: Broker, leader: Broker) -> None:
         asked, responses = question(follower.replica), []
@@ -284,9 +305,13 @@ class History:
             if broker not in dead:
                 broker.manager.become_leader_or_follower("t", TOPIC_ID, 0, ASSIGNMENT, self.state, self.version)
 
-    def leave_isr(self, broker: Broker) -> None:
-        if broker is not self.leader:
-            self._set_state(leader=self.leader.id, isr=tuple(each for each in self.state.isr if each != broker.id))
+    def isolate(self, broker: Broker) -> None:
+        """Keep a broker from fetching for a while. A leader first accepts some records that nobody else gets."""
+        for _ in range(self.random.randrange(8) if broker is self.leader else 0):
+            self.append(self.leader)
+        if others := tuple(each for each in self.state.isr if each != broker.id):
+            broker.isolated_until = len(self.trace) + self.random.choice((0, 15, 30))
+            self._set_state(leader=self.random.choice(others), isr=others)
 
     def elect(self, broker: Broker) -> None:
         if broker.id in self.state.isr:

@@ -317,7 +317,7 @@ TestLog = LogMachine.TestCase
 TestLog.settings = examples(20, steps=30)
 
 
-@pytest.mark.parametrize("seed", seeds(40))
+@pytest.mark.parametrize("seed", seeds(60))
 async def test_three_replicas_keep_every_committed_record(seed: int, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("brokerdemo.storage.partition_log._UNSAVED_BATCHES_MAX", 7)
     monkeypatch.setattr("brokerdemo.storage.segment.INDEX_INTERVAL_BYTES", 200)

@@ -199,7 +199,7 @@ class ReplicationInvariants(Observer):
             self._give_up_lost_records(key)
 
     def _recoverable_end(self, broker_id: int, key: Key, *, after_power_cut: bool) -> int:
-        """Return the end offset that a dead broker's log is going to have. Its records are checked when it is opened."""
+        """Return the end offset that a dead broker's log will have. Its records are checked when it is opened."""
         directory = self._cluster.disks[broker_id].path / f"{self.logs[key].topic}-{key[1]}"
         with unobserved():
             if read_topic_id(f"{directory}/partition.metadata") != key[0]:

@@ -88,7 +88,9 @@ def _problems_of_listed_offset(
         batches = read_log(log, log.log_start_offset, replica.partition.high_watermark)
         times = [(record.offset, record.timestamp_ms) for batch in batches for record in batch.records]
         times += [(batch.end - 1, batch.header.max_timestamp_ms) for batch in batches if batch.header.is_control]
-        first = min((offset for offset, ms in times if offset >= log.log_start_offset and ms >= asked.timestamp), default=-1)
+        first = min(
+            (offset for offset, ms in times if offset >= log.log_start_offset and ms >= asked.timestamp), default=-1
+        )
         if answer.offset != first:
             yield f"has the offset {answer.offset} for the timestamp {asked.timestamp} in {model}, instead of {first}"
 

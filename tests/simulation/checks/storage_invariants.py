@@ -1,6 +1,7 @@
 """Invariants of the logs: what a replica may delete, and that its state is what its batches imply."""
 
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import Any
 
 from brokerdemo.broker.replica import Replica
@@ -11,6 +12,7 @@ from brokerdemo.coordinator import transaction
 from brokerdemo.internal_topics import INTERNAL_TOPICS, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.record_batch import NO_SEQUENCE
 from brokerdemo.replication.producer_state_manager import last_sequence
+from brokerdemo.storage.log_directory import read_offset
 from brokerdemo.storage.partition_log import PartitionLog
 from tests.simulation.cluster import BrokerProcess, Observer
 from tests.simulation.hooks import before_each_call
@@ -103,9 +105,16 @@ def problems_of_replica(replica: Replica, model: CommittedLog) -> Iterator[str]:
     batches = read_log(log, log.first_offset, log.log_end_offset)
     if log.log_start_offset > model.deletable:
         yield f"starts {model} at offset {log.log_start_offset}, but only {model.deletable} is allowed"
+    if read_offset(log.files.start_path) > log.log_end_offset:
+        yield f"has stored a start offset beyond the end of {model}, which is going to hide new records"
     committed = {(batch.end, batch.header.partition_leader_epoch) for batch in model.batches}
     matching = [batch.end for batch in batches if (batch.end, batch.header.partition_leader_epoch) in committed]
-    yield from model.problems_of_copy(batches, log.log_start_offset, max(matching, default=0), log.settings)
+    matching_end = max(matching, default=0)
+    yield from model.problems_of_copy(batches, log.log_start_offset, matching_end, log.settings)
+    for last, first in pairwise(model.between(log.log_start_offset, matching_end)):
+        epoch = last.header.partition_leader_epoch
+        if epoch != first.header.partition_leader_epoch and log.leader_epochs.end_offset_for(epoch, -1)[1] != last.end:
+            yield f"has the epochs {log.leader_epochs.entries} in {model}, but epoch {epoch} ends at offset {last.end}"
     yield from _problems_of_transactions(log, batches, model)
     yield from _problems_of_sequences(log, batches, model)
 
@@ -127,7 +136,8 @@ def _problems_of_transactions(log: PartitionLog, batches: list[Batch], model: Co
         offset = known.get(producer_id)
         if offset is not None and offset < log.first_offset and producer_id not in ended:
             # Its first records were deleted, so only the committed history shows whether it is still open.
-            is_right = outcomes_of(model.between(0, log.first_offset)).get(offset, False) is None or model.lost
+            is_open = outcomes_of(model.between(0, log.first_offset)).get(offset, False) is None
+            is_right = is_open or any(batch.header.base_offset == offset for batch in model.lost)
         else:
             is_right = offset == first_offsets.get(producer_id)
         if not is_right:

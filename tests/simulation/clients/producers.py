@@ -5,7 +5,7 @@ import itertools
 import trio
 
 from brokerdemo.kafka.api import topics
-from brokerdemo.kafka.api.list_offsets import LATEST
+from brokerdemo.kafka.api.list_offsets import LATEST, LIST_OFFSETS
 from brokerdemo.kafka.api.produce import ACKS_ALL, ACKS_LEADER, PRODUCE, ProduceRequest
 from brokerdemo.kafka.api.transactions import INIT_PRODUCER_ID, InitProducerIdRequest
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
@@ -14,7 +14,7 @@ from tests.simulation.system.kernel import kernel
 
 from .client import ANY_BROKER, RETRY_FIRST_S, RETRY_MAX_S, Client, Leader, error_of, is_retriable
 from .ledger import Ledger, UnreplicatedWrite
-from .reading import list_offset, look_up_offsets
+from .reading import list_request, look_up_offsets
 
 BATCHES_IN_FLIGHT = (1, 1, 2, 5)
 
@@ -106,8 +106,8 @@ async def look_up_and_delete(client: Client, ledger: Ledger, purged_topics: list
         await look_up_offsets(client, where)
         if purged_topics:
             where = _some_partition(client, *purged_topics)
-            with trio.move_on_after(client.timeout_s):  # the topic may have been deleted
-                latest = await list_offset(client, where, LATEST)
+            for response in await client.attempt(where, LIST_OFFSETS, list_request(where, LATEST)):
+                latest = response.topics[0].partitions[0].offset
                 await delete_records(client, where, max(0, latest - kernel.random.choice((0, 0, 1, 5))))
         await client.think()
 

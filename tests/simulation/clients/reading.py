@@ -66,11 +66,11 @@ async def read_everything(client: Client, where: Leader, end: int) -> list[Recor
 
 
 async def list_offset(client: Client, where: Leader, timestamp: int) -> int:
-    response = await client.call(where, offsets.LIST_OFFSETS, _list_request(where, timestamp))
+    response = await client.call(where, offsets.LIST_OFFSETS, list_request(where, timestamp))
     return response.topics[0].partitions[0].offset
 
 
-def _list_request(where: Leader, *timestamps: int) -> offsets.ListOffsetsRequest:
+def list_request(where: Leader, *timestamps: int) -> offsets.ListOffsetsRequest:
     asked = [offsets.ListOffsetsPartition(partition_index=where.partition, timestamp=each) for each in timestamps]
     return offsets.ListOffsetsRequest(topics=[offsets.ListOffsetsTopic(name=where.topic, partitions=asked)])
 
@@ -78,7 +78,7 @@ def _list_request(where: Leader, *timestamps: int) -> offsets.ListOffsetsRequest
 async def look_up_offsets(client: Client, where: Leader) -> None:
     """Ask once for the offsets of some timestamps and for the ends of all epochs. `ResponseInvariants` checks them."""
     timestamps = [wall_ms() - kernel.random.randrange(limit_ms) for limit_ms in (2000, 10_000, 30_000)]
-    request = _list_request(where, offsets.EARLIEST, offsets.LATEST, *timestamps)
+    request = list_request(where, offsets.EARLIEST, offsets.LATEST, *timestamps)
     for response in await client.attempt(where, offsets.LIST_OFFSETS, request):
         epochs = range(response.topics[0].partitions[0].leader_epoch + 1)
         asked = [offsets.OffsetForLeaderPartition(partition=where.partition, leader_epoch=epoch) for epoch in epochs]

@@ -1,4 +1,4 @@
-"""Replaces the functions that change files, so that each reports to the `Disk` of the current process, if it has one."""
+"""Replaces the functions that change files, so that each reports to the `Disk` of the current process."""
 
 import builtins
 import errno
@@ -7,7 +7,7 @@ import os
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Self
 
 from .disk import Disk
 from .kernel import kernel
@@ -130,7 +130,7 @@ def _scan(disk: Disk, real: Callable[..., Any], path: Any) -> "_Entries":
 
 
 class _Entries(list):
-    def __enter__(self) -> "_Entries":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_error: object) -> None:
