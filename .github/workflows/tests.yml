@@ -15,5 +15,6 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: "3.12"
+      - run: make check
       # What a shell on a Mac allows; the runners allow far more.
       - run: ulimit -Sn 256 && make test

@@ -83,7 +83,7 @@ BREAKAGES = {
                 {
                     "files.start_path: self._deleted_before,": "files.start_path: 0,",
                     ", self._deleted_before = (": ", _ = (",
-                    "first_offset, self._deleted_before)": "first_offset, min(self._deleted_before, self.log_end_offset))",
+                    "t_offset, self._deleted_before)": "t_offset, min(self._deleted_before, self.log_end_offset))",
                 },
             ),
         ),

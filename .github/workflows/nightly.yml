@@ -1,0 +1,40 @@
+# The long tests, and the simulation on seeds that no earlier run has tried.
+name: nightly
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+jobs:
+  long:
+    runs-on: ubuntu-latest
+    timeout-minutes: 360
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the upgrade tests check out earlier releases
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.12"
+      - run: make test-long
+
+  new-seeds:
+    runs-on: ubuntu-latest
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.12"
+      - name: Simulate 2,000 new seeds
+        shell: bash # with pipefail
+        run: |
+          first=$((100000 + 2000 * GITHUB_RUN_NUMBER))
+          echo "commit $GITHUB_SHA" > simulation.txt
+          make simulate SEEDS="$first-$((first + 1999))" 2>&1 | tee -a simulation.txt
+      # A seed replays only on the commit on which it failed.
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: failing-seeds-${{ github.sha }}
+          path: simulation.txt
