@@ -457,7 +457,9 @@ class PartitionLog:
             self._lower_checkpoints(offset)
             self._producers.drop_behind(offset)
             self._segments.truncate(offset)
+            # The log may now end before `offset`.
             self._lower_checkpoints(self.log_end_offset)
+            self._producers.drop_behind(self.log_end_offset)
             sync_files([self.directory])
             self.leader_epochs.truncate_to(self.log_end_offset)
             self._producers.replay(self._segments)

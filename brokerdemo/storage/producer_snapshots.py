@@ -73,12 +73,11 @@ class StoredProducers:
         A snapshot from before the first segment is unusable: the deleted batches after it may have included the marker
         of a transaction that the snapshot shows as open.
         """
-        self.drop_behind(segments.end_offset)
         self.aborted.truncate_to(segments.end_offset)
         begin = segments.start_offset
         self.state = ProducerStateManager()
         for offset in reversed(self.offsets):
-            if offset >= segments.start_offset and self.resume_at(offset):
+            if segments.start_offset <= offset <= segments.end_offset and self.resume_at(offset):
                 begin = offset
                 break
         for header, marker in segments.headers(begin, segments.end_offset):

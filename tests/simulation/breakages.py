@@ -94,7 +94,7 @@ BREAKAGES = {
     ),
     "uses-snapshot-before-log-start": Breakage(
         "brokerdemo.storage.producer_snapshots",
-        {"offset >= segments.start_offset and ": ""},
+        {"segments.start_offset <= ": ""},
         also=Breakage(
             "brokerdemo.storage.partition_log",
             {"replay(self._segments)\n        self._save()": "replay(self._segments)"},
