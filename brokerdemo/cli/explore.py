@@ -22,9 +22,9 @@ if TYPE_CHECKING:
     from brokerdemo.explore.progress import Progress
 
 BAR_WIDTH = 24
-_SECRET = re.compile(
-    r"(://[^\s:/]*:|(?:pass|secret|token)[\w.-]*=|--\S*(?:pass|secret|token)\S* )[^\s@]+", re.IGNORECASE
-)
+_SECRET_NAME = r"(?:pass|secret|token)[\w.-]*"
+_SECRET = re.compile(rf"(://[^\s:/]*:(?=\S+@)|{_SECRET_NAME}=|--[\w-]*{_SECRET_NAME} )[^\s@]+", re.IGNORECASE)
+"""A password in a URL, in an assignment or after an option."""
 _STARTING = "running the program without a fault ..."
 _STOPPED = "\nStopped; the program and its clusters are gone."
 

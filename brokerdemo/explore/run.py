@@ -226,19 +226,23 @@ class Run:
 
     def _feed_or_wait(self, now_ns: int) -> Step:
         wants_input = self.kafka.wants_input(now_ns, is_triggered=self.is_triggered)
-        return Step.FEED if wants_input and not self._is_too_early_for_probe(now_ns) else Step.WAIT
+        return Step.FEED if wants_input and not self._is_writing_around_probe(now_ns) else Step.WAIT
 
-    def _is_too_early_for_probe(self, now_ns: int) -> bool:
-        """Return whether the probe is the next input, while the program is still writing the committed input before it.
+    def _is_writing_around_probe(self, now_ns: int) -> bool:
+        """Return whether a program that commits before it writes has yet to write the probe, or the input before it.
 
-        The requests of that write would be counted as those of the probe. A program that polls its destination is never
-        silent, so the wait has a limit.
+        More input would mix the requests of two writes, so that a point would not hit the write of the probe. A program
+        that polls its destination is never silent, so the wait has a limit.
         """
         destination, committed_ns = self.destination, self.kafka.history.reads.committed_ns
-        if not self.baseline.writes_after_commit or not 0 < destination.probe == self.kafka.records_fed:
+        if not destination.probe or destination.struck or not committed_ns:
             return False
+        if self.kafka.records_fed == destination.probe + 1:
+            commits_first = all(request.sent_ns > committed_ns for request in destination.probe_requests)
+        else:
+            commits_first = self.kafka.records_fed == destination.probe and self.baseline.writes_after_commit
         is_silent = committed_ns < destination.last_request_ns < now_ns - RETRY_NS // 2
-        return not is_silent and self.kafka.idle_ns(now_ns) < self.kafka.retry_wait_ns
+        return commits_first and not is_silent and self.kafka.idle_ns(now_ns) < self.kafka.retry_wait_ns
 
     def _time_out(self, what: str, waited_ns: int) -> Event:
         self.timeout = Timeout(what, waited_ns)

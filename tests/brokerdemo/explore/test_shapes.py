@@ -306,7 +306,7 @@ def test_a_write_that_one_branch_of_a_sink_makes_after_its_commit_gets_a_crash(e
     assert list(map(str, early_commit_points_at_destination(sink.history, sink.run.destination, 0))) == points
 
 
-def test_the_probe_is_not_fed_while_a_sink_that_commits_first_has_yet_to_write():
+def test_the_probe_stays_alone_while_a_sink_that_commits_first_has_yet_to_write():
     sink = Sink(sink_runs(commits_first=True, commits=False), "Destination#1:before:kill_client=1s")
     sink.read(0, 6)
     sink.commit(6)
@@ -314,6 +314,10 @@ def test_the_probe_is_not_fed_while_a_sink_that_commits_first_has_yet_to_write()
     assert sink.run.next_step(sink.now_ns) is Step.WAIT
     assert all(sink.request() for _ in range(8))
     assert (sink.wait(), sink.run.next_instalment, sink.run.destination.struck) == (Step.FEED, range(6, 7), None)
+    sink.feed_next()
+    sink.read(6, 7)
+    sink.commit(7)
+    assert sink.run.next_step(sink.now_ns + NS_PER_S) is Step.WAIT
 
 
 def test_a_program_that_bypasses_the_proxy_is_not_judged():
