@@ -40,6 +40,15 @@ def sync_directory(directory: Path) -> None:
         os.close(fd)
 
 
+def make_directory(directory: Path) -> None:
+    """Create a directory and its missing parents, durably. Do nothing if it exists."""
+    if not directory.is_dir():
+        make_directory(directory.parent)
+        directory.mkdir(exist_ok=True)
+        with suppress(PermissionError):  # the parent may be writable but not readable
+            sync_directory(directory.parent)
+
+
 def rename(source: Path, target: Path) -> None:
     """Rename a file within its directory, replacing `target` if it exists, and fsync the directory."""
     source.replace(target)

@@ -10,6 +10,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
+from coordination.durable_file import make_directory
 from coordination.storage.errors import DirectoryLockedError, StorageError
 
 LOCK_FILE = "coordination.lock"
@@ -25,7 +26,7 @@ class DirectoryLock:
     def __init__(self, directory: Path, name: str = LOCK_FILE) -> None:
         self.path = directory / name
         try:
-            directory.mkdir(parents=True, exist_ok=True)
+            make_directory(directory)
             self._fd = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
         except OSError as error:
             raise StorageError(

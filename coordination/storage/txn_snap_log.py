@@ -22,7 +22,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Self
 
-from coordination.durable_file import replace_file
+from coordination.durable_file import replace_file, sync_directory
 from coordination.storage.directory_lock import DirectoryLock
 from coordination.storage.errors import LogDamagedError, SnapshotDamagedError, StorageError
 from coordination.storage.log_file import Repair, log_files
@@ -143,7 +143,11 @@ class TxnSnapLog:
                 locks.callback(DirectoryLock(directory).release)
             snap_directory = data_dir / VERSION_DIRECTORY
             try:
-                snap_directory.mkdir(parents=True, exist_ok=True)
+                for directory in dict.fromkeys((data_dir, log_dir)):
+                    (directory / VERSION_DIRECTORY).mkdir(exist_ok=True)
+                    # Also if it existed: a killed server may have left names that are not durable yet.
+                    sync_directory(directory / VERSION_DIRECTORY)
+                    sync_directory(directory)
                 if log_dir.absolute() != data_dir.absolute():
                     _check_kinds(snap_directory, log_dir / VERSION_DIRECTORY)
                 _check_zxids(snap_directory, log_dir / VERSION_DIRECTORY)

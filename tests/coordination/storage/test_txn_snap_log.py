@@ -1,10 +1,12 @@
 """`TxnSnapLog`: recovery from snapshot and log, purging, and files written by a later release."""
 
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from coordination import durable_file
 from coordination.server.snapshots_and_recovery import check_history
 from coordination.storage import DirectoryLockedError, LogDamagedError, NewerFormatError, StorageError, TxnSnapLog
 from coordination.storage.purge import purge
@@ -291,3 +293,15 @@ def test_tools_neither_call_a_newer_format_damaged_nor_truncate_it(
     assert log_command.run(["truncate", "--after", "1", "--yes", str(newer.parent.parent)]) != 0
     assert "format version 3" in capsys.readouterr().err
     assert digests(newer.parent.parent) == before
+
+
+def test_the_names_of_the_directories_survive_a_power_cut(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A name is durable once its parent has been synced. A restart syncs the names that a killed server has left."""
+    synced = set()
+    monkeypatch.setattr(durable_file, "fsync", lambda fd: synced.add(os.fstat(fd).st_ino))
+    data, logs = tmp_path / "new" / "data", tmp_path / "logs"
+    own = [data, logs, data / "version-2", logs / "version-2"]
+    for expected in ([tmp_path, data.parent, *own], own):
+        TxnSnapLog.open(data, logs).close()
+        assert synced == {directory.stat().st_ino for directory in expected}
+        synced.clear()
