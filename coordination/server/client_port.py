@@ -24,7 +24,7 @@ from contextlib import suppress
 
 from coordination.auth.acl import java_text
 from coordination.faults.sockets import network, source_of
-from coordination.processors.connection import Connection
+from coordination.processors.connection import REVALIDATING, Connection
 from coordination.processors.pipeline import Pipeline
 from coordination.server.client_listeners import Acceptor, ConnectionLimits, TlsHandshakes
 from coordination.server.client_sockets import (
@@ -82,6 +82,11 @@ class FairQueue:
 
 
 WAITING_MAX = 2000
+
+
+def _awaits_reply(connection: Connection) -> bool:
+    """Return True if the connection's deferred requests must wait for a commit or for the leader."""
+    return bool(connection.waiting) or connection.phase is REVALIDATING
 
 
 class ClientPort:
@@ -239,7 +244,7 @@ class ClientPort:
             if client.unsent_next:
                 out.insert(0, bytes(client.unsent_next))
                 client.unsent_next.clear()
-            if not out and connection.stalled and not connection.waiting and not client.in_fair_queue:
+            if not out and connection.stalled and not _awaits_reply(connection) and not client.in_fair_queue:
                 begin = time.perf_counter_ns()
                 self._pipeline.resume(connection)
                 self.fair_queue.add_if_expensive(client, time.perf_counter_ns() - begin)
