@@ -65,6 +65,7 @@ class LearnerRequests:
     def _create_session(self, learner: int, session_id: int, record: bytes) -> CreateSessionTxn:
         timeout_ms, _ = get_int(record, 0, len(record))
         session = self._context.sessions.track(session_id, timeout_ms, self._context.now_ms)
+        session.is_committed = False
         self._session_manager.assign_to_learner(session, learner)
         return CreateSessionTxn(timeout_ms)
 

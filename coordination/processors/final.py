@@ -77,6 +77,8 @@ class Final:
                 changes.clear()
                 if proposal.request_opcode == opcodes.CLOSE_SESSION:
                     self._session_manager.closed(proposal)
+                elif header.type == opcodes.CREATE_SESSION and (session := context.sessions.get(header.client_id)):
+                    session.is_committed = True
             took_ms = now_ms - proposal.received_ms
             if took_ms != same_ms:
                 if same_count:

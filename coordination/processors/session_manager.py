@@ -85,8 +85,6 @@ class SessionManager:
         self._throttle = ConnectionThrottle(
             settings.connect_tokens, settings.connect_fill_ms, settings.connect_fill_count, context.now_ms
         )
-        self._local_ids: list[int] = []
-        """The ids of the local sessions created in read-only mode. They end when that mode ends."""
         self._reported_ms: dict[int, int] = {}
         """On a leader, the time at which each learner last reported its active sessions."""
         self._revalidating: deque[_Revalidation] = deque()
@@ -128,9 +126,9 @@ class SessionManager:
 
     def _create(self, connection: Connection, protocol_version: int, timeout_ms: int) -> None:
         session = self._sessions.track(self._sessions.new_id(), timeout_ms, self._context.now_ms)
+        session.is_committed = False
         self._attach(connection, session)
         if self._context.role is READ_ONLY:
-            self._local_ids.append(session.id)
             self.send_connect_response(connection)
             return
         if self._context.role is LEARNER:
@@ -273,15 +271,14 @@ class SessionManager:
         self._prep.proposals.add(connection, session_id, xid, opcodes.CLOSE_SESSION, body)
 
     def stop(self) -> None:
-        """Detach all sessions when the server's role ends, and drop the local sessions of read-only mode."""
+        """Detach all sessions when the server's role ends, and drop those that have not been committed."""
         self._revalidating.clear()
         self._reported_ms.clear()
-        for session_id in self._local_ids:
-            self._sessions.forget(session_id)
-        self._local_ids.clear()
-        for session in self._sessions.by_id.values():
+        for session in list(self._sessions.by_id.values()):
             session.closing = False
             session.connection = session.learner = None
+            if not session.is_committed:
+                self._sessions.forget(session.id)
 
     def closed(self, proposal: Proposal) -> None:
         """Remove a session whose closeSession has committed. Disconnect its client, unless that requested the close."""

@@ -34,7 +34,7 @@ _PASSWORD_SEED = 0xB3415C00
 
 
 class Session:
-    __slots__ = ("bucket_ms", "closing", "connection", "id", "learner", "timeout_ms", "touched_ms")
+    __slots__ = ("bucket_ms", "closing", "connection", "id", "is_committed", "learner", "timeout_ms", "touched_ms")
 
     def __init__(self, id_: int, timeout_ms: int, now_ms: int) -> None:
         self.id = id_
@@ -50,6 +50,8 @@ class Session:
         unknown.
         """
         self.closing = False
+        self.is_committed = True
+        """False until the session's createSession txn commits. A local session of read-only mode never has one."""
 
     def __repr__(self) -> str:
         return f"<session 0x{self.id:x} {self.timeout_ms} ms{' closing' if self.closing else ''}>"
@@ -68,6 +70,10 @@ class SessionTracker:
 
     def get(self, id_: int) -> Session | None:
         return self.by_id.get(id_)
+
+    def committed_timeouts(self) -> dict[int, int]:
+        """Return the timeout in ms of each session that belongs in a snapshot, by id."""
+        return {session.id: session.timeout_ms for session in self.by_id.values() if session.is_committed}
 
     def new_id(self) -> int:
         id_ = self._next_id

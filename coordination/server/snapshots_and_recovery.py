@@ -305,7 +305,7 @@ class Snapshotter:
         await trio.to_thread.run_sync(self._store.log.prepare)
         tree = self._pipeline.tree
         zxid = tree.last_zxid
-        sessions = {session.id: session.timeout_ms for session in self._pipeline.sessions.by_id.values()}
+        sessions = self._pipeline.sessions.committed_timeouts()
         try:
             snapshot = self._store.begin_snapshot(
                 zxid, sessions, tree.acl_table(), tree.dump(), self._pipeline.zxid_digest
@@ -367,9 +367,8 @@ LEARNER_SLICE_NODES = 300
 def snapshot_for_learner(pipeline: Pipeline) -> Iterator[bytes]:
     """Yield a snapshot of the tree for a learner, in chunks. Changes made during the transfer follow as txns."""
     tree = pipeline.tree
-    sessions = {session.id: session.timeout_ms for session in pipeline.sessions.by_id.values()}
     acls = tree.acl_table()
-    head, closed_acl = encode_head(sessions, acls)
+    head, closed_acl = encode_head(pipeline.sessions.committed_timeouts(), acls)
     yield head[len(HEADER_BYTES) :]
     known_acls, nodes = {OPEN_ACL_ID, *acls}, tree.dump()
     while piece := encode_nodes(islice(nodes, LEARNER_SLICE_NODES), known_acls, closed_acl):

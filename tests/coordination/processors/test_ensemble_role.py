@@ -168,6 +168,20 @@ def test_clients_of_a_lost_learner_have_time_to_move() -> None:
     assert SESSION not in leader.pipeline.sessions.by_id
 
 
+@pytest.mark.parametrize("origin", ["leader", "forwarded", "learner"])
+def test_a_session_whose_txn_never_commits_is_in_no_snapshot_and_ends_with_the_role(origin: str) -> None:
+    leader, learner = leader_and_learner()
+    machine = learner if origin == "learner" else leader
+    pipeline, committed = machine.pipeline, set(machine.pipeline.sessions.by_id)
+    if origin == "forwarded":
+        pipeline.ensemble.learner_requests.decide(LEARNER, 99, 0, opcodes.CREATE_SESSION, pack_int(4000), ())
+    else:
+        pipeline.receive(pipeline.opened(99, "127.0.0.1"), frame(ConnectRequest(0, 0, 4000, 0, bytes(16)).encode()))
+    assert set(pipeline.sessions.committed_timeouts()) == committed
+    pipeline.ensemble.stop_serving()
+    assert set(pipeline.sessions.by_id) == committed
+
+
 # --- digests
 
 
