@@ -62,6 +62,8 @@ class Context:
     def __init__(self, settings: Settings, wall_ms: int) -> None:
         self.settings = settings
         self.role = LEADER
+        self.has_quorum = False
+        """True while this server leads or follows in an ensemble."""
         self.now_ms = 0
         """The current monotonic time in ms, for deadlines.
 

@@ -136,7 +136,7 @@ class EnsembleRole:
         context = self._context
         if self.is_read_only:
             self.stop_serving()
-        context.role = role
+        context.role, context.has_quorum = role, True
         if role is LEARNER:
             context.sessions.stop_expiring()
         # Advance to the new epoch's zxid, or a client that has already read from the new leader would be rejected.
@@ -155,7 +155,7 @@ class EnsembleRole:
     def stop_serving(self) -> None:
         """Leave the current role: disconnect the clients and discard all pending requests."""
         context = self._context
-        context.role = LOOKING
+        context.role, context.has_quorum = LOOKING, False
         for connection in self._connections.values():
             if connection.phase is not NEW:  # a NEW connection may be sending a four letter word
                 connection.waiting.clear()
@@ -185,7 +185,7 @@ class EnsembleRole:
             self._final.commit(self._proposals.last_zxid)
 
     def synced(self) -> None:
-        """Reply to the oldest forwarded `sync`, which the leader has now confirmed."""
+        """Reply to the oldest pending `sync`, which the leader has now confirmed."""
         if (sync := self.forwarding.synced()) is not None:
             self._final.answer_sync(*sync)
 

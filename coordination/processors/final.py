@@ -123,7 +123,7 @@ class Final:
                 connection.record_latency(took_ms, answered)
 
     def answer_sync(self, proposal: Proposal, path: str) -> None:
-        """Reply to a forwarded `sync` that the leader has confirmed, then to the reads queued behind it."""
+        """Reply to a `sync` that the leader has confirmed, then to the reads queued behind it."""
         connection = proposal.connection
         if connection is None or connection.phase is GONE or not connection.waiting:
             return

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from coordination.auth.acl import Identities
 from coordination.errors import SessionExpiredError
 from coordination.processors.connection import Connection
-from coordination.processors.context import Context
+from coordination.processors.context import LEADER, Context
 from coordination.processors.proposals import Proposal
 from coordination.tree.txn import ErrorTxn, TxnBody, TxnHeader
 from coordination.wire import opcodes
@@ -51,6 +51,8 @@ class Forwarding:
         self._open: dict[tuple[int, int], Proposal] = {}
         """Forwarded writes whose txns have not arrived yet, keyed by (session id, cxid)."""
         self._syncs: deque[tuple[Proposal, str]] = deque()
+        self.local_syncs: list[int] = []
+        """On a leader, the zxid of the latest proposal at the arrival of each new `sync` from its own clients."""
 
     def forward(self, connection: Connection, request: Write) -> None:
         """Forward a client's write to the leader, or reject it if its session has expired."""
@@ -75,10 +77,13 @@ class Forwarding:
         self._open[session_id, cxid] = self._await(connection, session_id, xid, opcode)
         self._requests.append(Forwarded(session_id, cxid, opcode, record, identities))
 
-    def sync(self, connection: Connection, request: Sync) -> None:
-        """Forward a client's `sync`. The leader replies to it without creating a txn."""
+    def sync(self, connection: Connection, request: Sync, last_proposed_zxid: int) -> None:
+        """Queue a client's `sync` for the leader, which may be this member. It replies without creating a txn."""
         proposal = self._await(connection, connection.session_id, request.xid, opcodes.SYNC)
         self._syncs.append((proposal, request.path))
+        if self._context.role is LEADER:
+            self.local_syncs.append(last_proposed_zxid)
+            return
         record = put_fields(request)
         self._requests.append(
             Forwarded(connection.session_id, request.xid, opcodes.SYNC, record, connection.identities)
@@ -92,8 +97,8 @@ class Forwarding:
 
     @property
     def has_requests(self) -> bool:
-        """True if there are requests or revalidations to send to the leader."""
-        return bool(self._requests or self.revalidations)
+        """True if there are requests, syncs or revalidations for the leader."""
+        return bool(self._requests or self.revalidations or self.local_syncs)
 
     def take(self) -> tuple[list[Forwarded], list[tuple[int, int]]]:
         """Return and clear the queued requests, in order, and the sessions to revalidate."""
@@ -121,3 +126,4 @@ class Forwarding:
         self.revalidations.clear()
         self._open.clear()
         self._syncs.clear()
+        self.local_syncs.clear()

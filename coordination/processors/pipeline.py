@@ -35,7 +35,7 @@ from coordination.processors.ensemble_role import EnsembleRole
 from coordination.processors.final import Final
 from coordination.processors.forwarding import Forwarding
 from coordination.processors.prep import WRITES, Prep
-from coordination.processors.reads import HANDLERS, LEARNER_HANDLERS, SEARCH_COST_BYTES, SEARCHES, ReplyTooLargeError
+from coordination.processors.reads import HANDLERS, MEMBER_HANDLERS, SEARCH_COST_BYTES, SEARCHES, ReplyTooLargeError
 from coordination.processors.session_manager import SessionManager
 from coordination.tree.tree_digest import TreeDigest, ZxidDigest
 from coordination.tree.txn import (
@@ -83,7 +83,7 @@ class Pipeline:
         self._final = Final(context, self._proposals, self._session_manager)
         self._handlers: dict[type, Callable[[Connection, Any], None]] = {
             **dict.fromkeys(WRITES, self._write),
-            requests.Sync: self._forwarding.sync,
+            requests.Sync: self._sync,
             requests.CloseSession: self._session_manager.close,
             requests.Auth: self._authentication.auth,
             requests.Sasl: self._authentication.sasl,
@@ -93,7 +93,7 @@ class Pipeline:
             UnknownOperation: self._unknown_operation,
             Violation: self._violation,
         }
-        """The handlers for all requests except reads. `sync` counts as a read except on a learner."""
+        """The handlers for all requests except reads. `sync` counts as a read except on a leader or learner."""
         self.ensemble = EnsembleRole(
             context, self._prep, self._forwarding, self._session_manager, self._final, self.connections
         )
@@ -227,7 +227,7 @@ class Pipeline:
         if not out:
             self._responses.to_send.append(connection)
         append, context, zxid = out.append, self._context, self.tree.last_zxid
-        reads = LEARNER_HANDLERS if context.role is LEARNER else HANDLERS
+        reads = MEMBER_HANDLERS if context.has_quorum else HANDLERS
         answered = 0
         connection.last_zxid, connection.last_reply_ms = zxid, now_ms
         bytes_left = REPLIES_BYTES_MAX
@@ -301,6 +301,9 @@ class Pipeline:
         proposals.add(connection, session_id, request.xid, request.opcode, body)
         if self._audit is not None:
             self._audit.proposed(request)
+
+    def _sync(self, connection: Connection, request: requests.Sync) -> None:
+        self._forwarding.sync(connection, request, self._proposals.last_zxid)
 
     def _four_letter_word(self, connection: Connection, word: FourLetterWord) -> None:
         self._four_letter_words.append((connection, word))

@@ -130,7 +130,7 @@ def get_ephemerals(context: Context, connection: Connection, request: requests.G
 
 
 def sync(context: Context, connection: Connection, request: requests.Sync) -> bytes:
-    # A leader or standalone server is always up to date. The reply follows those to the client's earlier writes.
+    # A standalone server is always up to date. The reply follows those to the client's earlier writes.
     return put_string(request.path)
 
 
@@ -279,8 +279,8 @@ HANDLERS: dict[type, Callable[[Context, Connection, Any], bytes]] = {
     requests.CheckWatches: check_watches,
     requests.RemoveWatches: remove_watches,
 }
-LEARNER_HANDLERS = {type_: handler for type_, handler in HANDLERS.items() if type_ is not requests.Sync}
-"""The read handlers of a learner. They exclude `sync`, which is forwarded to the leader."""
+MEMBER_HANDLERS = {type_: handler for type_, handler in HANDLERS.items() if type_ is not requests.Sync}
+"""The read handlers of a leader or learner. They exclude `sync`, which needs the confirmation of a quorum."""
 SEARCHES: dict[type, Callable[[Context, Connection], int]] = {
     requests.GetAllChildrenNumber: lambda context, connection: len(context.tree.nodes),
     requests.GetEphemerals: lambda context, connection: len(context.tree.ephemerals.get(connection.session_id, ())),

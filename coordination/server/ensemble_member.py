@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
+from operator import itemgetter
 
 import trio
 
@@ -424,8 +425,11 @@ class MemberPipeline:
         if leader is not None and self.role is leader:
             if txns:
                 leader.propose(txns)
-            for connection, zxid in self._syncs:
-                leader.sync(connection, zxid)
+            local_syncs = self._pipeline.ensemble.forwarding.local_syncs
+            if self._syncs or local_syncs:
+                for connection, zxid in sorted([*self._syncs, *((None, z) for z in local_syncs)], key=itemgetter(1)):
+                    leader.sync(connection, zxid)
+                local_syncs.clear()
         elif learner is not None and self.role is learner:
             requests, sessions = self._pipeline.ensemble.forwarding.take()
             for request in requests:

@@ -30,6 +30,7 @@ from coordination.zab.peer_output import (
     SaveAcceptedEpoch,
     SaveCurrentEpoch,
     SessionsHeard,
+    Synced,
     Txn,
 )
 
@@ -43,10 +44,16 @@ BACKLOG_BYTES_MAX = 128 << 20
 
 
 class _PendingSync(NamedTuple):
-    """A learner's `sync`, which is answered once all proposals up to `zxid` are committed."""
+    """A `sync`. It is answered once `zxid` is committed, and a quorum has shown that it still follows this leader.
+
+    Otherwise a leader that has been replaced without noticing would pass off its state as current.
+    """
 
     zxid: int
-    learner: LearnerHandler
+    learner: LearnerHandler | None
+    """The learner that forwarded it, or None if it is from a client of the leader."""
+    ping_round: int
+    """The first round of pings that is sent after its arrival."""
 
 
 class Leader:
@@ -92,6 +99,7 @@ class Leader:
         self._syncs: deque[_PendingSync] = deque()
         self._began_ms = now_ms
         self._ping_at_ms = now_ms
+        self._ping_round = 0
         self.proposal_sizes = -1, -1, -1
         """The size in bytes of the latest, the smallest and the largest proposal; -1 before the first one."""
         self._reconfig_enabled = reconfig_enabled
@@ -315,6 +323,7 @@ class Leader:
         else:
             return
         zxid = min(zxid, self.outstanding[-1].zxid)
+        self._answer_syncs(zxid)
         while first <= zxid:
             # Split the commits at each pending `sync`, so that its reply keeps its place among the txns.
             last = min(zxid, max(first, self._syncs[0].zxid)) if self._syncs else zxid
@@ -322,11 +331,11 @@ class Leader:
                 last = max(first, proposed.version - 1)
                 if first == proposed.version:
                     self._commit_reconfig(proposed)
-                    self._answer_syncs()
+                    self._answer_syncs(zxid)
                     first += 1
                     continue
             self._commit_through(first, last)
-            self._answer_syncs()
+            self._answer_syncs(zxid)
             first = last + 1
 
     def _commit_reconfig(self, configuration: Configuration) -> None:
@@ -360,20 +369,33 @@ class Leader:
             elif learner.receives:
                 learner.send(commits)
 
-    def sync(self, connection: int, zxid: int) -> None:
-        """Queue a learner's `sync`. The reply is sent after the commit of `zxid` and before any later commit.
+    def sync(self, connection: int | None, zxid: int) -> None:
+        """Queue a `sync`. The reply follows the commit of `zxid` and precedes any later commit.
 
-        `zxid` is the latest proposal at the time the `sync` arrived. The learner relies on this order.
+        `zxid` is the latest proposal at the time the `sync` arrived. The pipelines rely on this order. `connection` is
+        that of the learner that forwarded it. If it is None, the reply is delivered here as `Synced`.
         """
-        learner = self.learners.get(connection)
-        if learner is not None:
-            self._syncs.append(_PendingSync(zxid, learner))
+        learner = None if connection is None else self.learners.get(connection)
+        if connection is None or learner is not None:
+            self._syncs.append(_PendingSync(zxid, learner, self._ping_round + 1))
             self._answer_syncs()
 
-    def _answer_syncs(self) -> None:
-        while self._syncs and (not self.outstanding or self._syncs[0].zxid < self.outstanding[0].zxid):
-            learner = self._syncs.popleft().learner
-            if learner.connection in self.learners:
+    def _answer_syncs(self, acked_zxid: int = 0) -> None:
+        """Answer the syncs that are due. A quorum has just acked `acked_zxid`, which confirms all earlier syncs."""
+        while self._syncs:
+            zxid, learner, ping_round = self._syncs[0]
+            if self.outstanding and zxid >= self.outstanding[0].zxid:
+                return
+            following = {each.server_id for each in self.learners.values() if each.answered_ping_round >= ping_round}
+            following |= {self._my_id} if learner is None else {self._my_id, learner.server_id}
+            if acked_zxid <= zxid and not self._membership.has_quorum(following):
+                if ping_round > self._ping_round:
+                    self._ping(each for each in self.learners.values() if not each.observes)
+                return
+            self._syncs.popleft()
+            if learner is None:
+                self._out.deliver.append(Synced())
+            elif learner.connection in self.learners:
                 learner.send(encode(packets.SYNC, 0))
 
     def _receive_broadcast(self, learner: LearnerHandler, packet: Packet) -> None:
@@ -385,6 +407,9 @@ class Leader:
             if learner.observes:
                 learner.confirmed_zxid = max(learner.confirmed_zxid, packet.zxid)
             self._out.requests.append(SessionsHeard(connection, packets.decode_sessions(packet.data)))
+            if learner.unanswered_pings:
+                learner.answered_ping_round = learner.unanswered_pings.popleft()
+                self._answer_syncs()
         elif packet.type == packets.REVALIDATE:
             ((session_id, timeout_ms),) = packets.decode_sessions(packet.data)
             self._out.requests.append(RevalidateReceived(connection, session_id, timeout_ms))
@@ -411,11 +436,17 @@ class Leader:
         for learner in list(self.learners.values()):
             if reason := self._reason_to_drop(learner, now_ms):
                 self._disconnect(learner, reason)
-            elif learner.phase is Phase.BROADCAST:
-                learner.send(encode(packets.PING, self.last_zxid))
+        self._ping(self.learners.values())
         self._check_quorum()
         if self.last_zxid & COUNTER_MASK > COUNTER_MAX:
             self.ended = "the zxids of this epoch are used up"
+
+    def _ping(self, learners: Iterable[LearnerHandler]) -> None:
+        self._ping_round += 1
+        for learner in learners:
+            if learner.phase is Phase.BROADCAST:
+                learner.unanswered_pings.append(self._ping_round)
+                learner.send(encode(packets.PING, self.last_zxid))
 
     def _reason_to_drop(self, learner: LearnerHandler, now_ms: int) -> str | None:
         """Return why a learner is too slow to keep, or None. Its clients read stale data, and its backlog grows."""

@@ -49,6 +49,9 @@ class LearnerHandler:
 
         An observer sends no acks. It confirms by echoing the zxid of a PING, which was queued behind the earlier txns.
         """
+        self.unanswered_pings: deque[int] = deque()
+        """The round of each PING that the learner has not answered yet. It answers them in order."""
+        self.answered_ping_round = 0
         self._awaited_zxid = 0
         self._awaited_since_ms = now_ms
 

@@ -116,7 +116,7 @@ class Revalidated(NamedTuple):
 
 
 class Synced(NamedTuple):
-    """The oldest forwarded `sync` has completed: all txns committed before it have been delivered."""
+    """The oldest `sync` of this member's clients has completed: all txns committed before it have been delivered."""
 
 
 Delivery = (
