@@ -20,7 +20,7 @@ from coordination.server.ensemble_config import EnsembleSettings
 from coordination.server.server_config import Config
 from coordination.server.server_log import ServerLog
 from coordination.server.tls_socket import MemberTls, TlsSocket, failure_reason
-from coordination.zab.leader_election import Notification, NotificationReader, Opening, decode_opening
+from coordination.zab.leader_election import Notification, NotificationReader, Opening, ServerState, decode_opening
 from coordination.zab.membership import Address
 from coordination.zab.quorum_peer import QuorumPeer
 
@@ -301,7 +301,8 @@ class ElectionPort:
     """Maintains one connection to each other member, for election notifications.
 
     Of two members, the one with the larger id opens the connection that is kept. The other one requests it by opening a
-    short-lived connection of its own.
+    short-lived connection of its own. A connection is replaced if it stays silent during an election for `timeout_ms`,
+    because a firewall may have forgotten it.
 
     ZooKeeper counterpart: QuorumCnxManager.
     """
@@ -320,16 +321,29 @@ class ElectionPort:
         """The latest notification for each member that is not connected yet."""
         self._addresses: dict[int, Address] = {}
         """The election addresses that members announced on connecting. Used for members that are not configured."""
+        self._silent_since: dict[int, tuple[int, int]] = {}
+        """The election round and the time in ms of the first vote to which each member has sent nothing back."""
         sockets.listen(listener, self._accept)
 
     def notify(self, member: int, notification: Notification) -> None:
         """Send a notification, now or as soon as there is a connection."""
+        if notification.state is ServerState.LOOKING:
+            self._close_if_silent(member, notification.round)
         connection = self._connections.get(member)
         if connection is not None:
             connection.send(notification.encode())
         else:
             self._unsent[member] = notification
             self._connect(member)
+
+    def _close_if_silent(self, member: int, round_: int) -> None:
+        now_ms = self._peer.now_ms
+        silent_round, since_ms = self._silent_since.get(member, (None, now_ms))
+        if silent_round != round_:
+            self._silent_since[member] = round_, now_ms
+        elif now_ms - since_ms >= self._timeout_ms and (connection := self._connections.get(member)) is not None:
+            connection.close()
+            self._lost(member, connection)
 
     def _connect(self, member: int) -> None:
         known = self._peer.membership.find(member)
@@ -397,9 +411,11 @@ class ElectionPort:
         if older := self._connections.get(member):
             older.close()
         self._connections[member] = connection
+        self._silent_since.pop(member, None)
         reader = NotificationReader()
 
         def receive(data: bytes) -> None:
+            self._silent_since.pop(member, None)
             try:
                 for notification in reader.receive_data(data):
                     self._peer.notified(member, notification)

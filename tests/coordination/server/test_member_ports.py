@@ -1,11 +1,16 @@
-"""The sockets of the quorum port."""
+"""The sockets of the quorum port and the election port."""
 
+import select
 import socket
 from contextlib import closing
+from unittest.mock import Mock
+
+import pytest
 
 from coordination.server.client_sockets import Poller
-from coordination.server.member_ports import MemberSockets, QuorumPort
+from coordination.server.member_ports import ElectionPort, MemberSockets, QuorumPort
 from coordination.server.server_log import ServerLog
+from coordination.zab.leader_election import Opening
 from tests.coordination.zab.scripted_peers import looking
 
 BACKLOG_BYTES = 32 << 20
@@ -24,3 +29,28 @@ def test_closing_a_quorum_connection_discards_its_backlog():
             port.close(1)
             with learner.makefile("rb") as stream:
                 assert len(stream.read()) == BACKLOG_BYTES - unsent_bytes
+
+
+@pytest.mark.parametrize("answers", [False, True])
+def test_an_election_connection_that_stays_silent_is_replaced(answers):
+    """If a firewall drops everything on it, the member would never hear from the leader that it has to join."""
+    peer, timeout_ms = looking(1), 5000
+    vote = peer.election.notification()
+    with closing(Poller()) as poller, socket.create_server(("127.0.0.1", 0)) as listener:
+        sockets = MemberSockets(poller, None, lambda: None, None, ServerLog("off"))
+        sockets.connect = Mock()
+        port = ElectionPort(peer, listener, sockets, ServerLog("off"), timeout_ms)
+        with socket.create_connection(listener.getsockname(), timeout=5) as other:
+            other.sendall(Opening(2, "h:12").encode())
+            while peer.missing_voters:
+                sockets.receive(poller.ready())
+            port.notify(2, vote)
+            if answers:
+                other.sendall(vote.encode())
+                select.select([poller], [], [])
+                sockets.receive(poller.ready())
+            peer.now_ms += timeout_ms
+            port.notify(2, vote)
+            assert sockets.connect.called != answers
+            for connection in list(port._connections.values()):
+                connection.close()
