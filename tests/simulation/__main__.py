@@ -8,6 +8,7 @@ import gc
 import io
 import json
 import os
+import random
 import resource
 import signal
 import sys
@@ -18,14 +19,22 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import FrameType
 
-from .breakages import BREAKAGES
+from . import breakages
+from .ensemble import breakages as server_breakages
 from .system import seams
 from .system.kernel import START_S, kernel
 
+BREAKAGES = breakages.BREAKAGES | server_breakages.BREAKAGES
+KINDS = BROKERS, SERVERS = "brokers", "servers"
+"""The kinds of histories: a whole cluster, or only the coordination servers and their clients."""
 LAST_EVENTS = 40
 # A history takes a few seconds. This limit only ends one in which a process loops without yielding, or spins.
 CPU_LIMIT_S = 60
 PYTHON = os.path.relpath(sys.executable)
+
+
+def kind_of(seed: int) -> str:
+    return SERVERS if random.Random(f"kind {seed}").random() < 1 / 3 else BROKERS
 
 
 def parse_seeds(text: str) -> list[int]:
@@ -45,7 +54,12 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--first", action="store_true", help="stop at the first seed that fails")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="how many seeds run at once")
     parser.add_argument("--breakage", choices=BREAKAGES, help="run with a known bug, to test the simulation")
-    return parser.parse_args()
+    parser.add_argument("--only", choices=KINDS, help="skip the seeds whose histories are of the other kind")
+    options = parser.parse_args()
+    options.seeds = [seed for seed in options.seeds if options.only in (None, kind_of(seed))]
+    if not options.seeds:
+        parser.error(f"none of these seeds is a history of {options.only}; give more seeds")
+    return options
 
 
 def compile_codecs() -> None:
@@ -78,7 +92,8 @@ def report_of(seed: int, options: argparse.Namespace) -> str:
 
 def run_in_child(seed: int, report: Path, options: argparse.Namespace) -> None:
     """Run one seed, write its report and exit, without running the finalizers of the simulated processes."""
-    from .history import simulate
+    from . import history
+    from .ensemble import history as server_history
 
     def finish() -> None:
         kernel.current = None
@@ -96,7 +111,7 @@ def run_in_child(seed: int, report: Path, options: argparse.Namespace) -> None:
     signal.setitimer(signal.ITIMER_PROF, CPU_LIMIT_S)
     try:
         os.chdir(report.parent)  # so that the directory's random name is in no message
-        simulate(seed)
+        (history if kind_of(seed) == BROKERS else server_history).simulate(seed)
     except BaseException:
         kernel.fail(f"the simulation crashed\n{traceback.format_exc()}")
     finally:
@@ -143,8 +158,10 @@ def main() -> int:
         BREAKAGES[options.breakage].install()
     seams.install()
     from . import history, situations  # noqa: F401 - once for all children
+    from .ensemble import history as server_history  # noqa: F401
 
-    compile_codecs()
+    if BROKERS in map(kind_of, options.seeds):
+        compile_codecs()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the children are ended too
     failures, counts = 0, Counter[str]()
     for has_passed, report, occurred in run_all(options):

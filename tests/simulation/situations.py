@@ -69,24 +69,31 @@ class Situations(Observer):
     """Counts the situations of one history in `kernel.situations`."""
 
     def __init__(self) -> None:
-        for situation, (owner, name, condition) in CALLS.items():
-            before_each_call(owner, name, _counter(situation, condition))
+        count_calls(CALLS)
+        kernel.situations.update(dict.fromkeys(LOG_EVENTS.values(), 0))
 
     def logged(self, _broker: BrokerProcess, event: str, _fields: dict[str, Any]) -> None:
         if event in LOG_EVENTS:
             kernel.situations[LOG_EVENTS[event]] += 1
 
 
+def count_calls(calls: Mapping[str, tuple[Any, str, Callable[..., object]]]) -> None:
+    """Count the situations of a table like `CALLS`. Each is listed in the result, even if it never occurs."""
+    for situation, (owner, name, condition) in calls.items():
+        kernel.situations[situation] += 0
+        before_each_call(owner, name, _counter(situation, condition))
+
+
 def _counter(situation: str, condition: Callable[..., object]) -> Callable[..., None]:
-    def count(*arguments: object) -> None:
+    def count(*arguments: object, **options: object) -> None:
         if kernel.current is not None:  # not a check's own call
             with unobserved():
-                kernel.situations[situation] += bool(condition(*arguments))
+                kernel.situations[situation] += bool(condition(*arguments, **options))
 
     return count
 
 
 def table(counts: Mapping[str, int]) -> str:
     """Return a line for each situation, the rarest first."""
-    rows = sorted((counts.get(situation, 0), situation) for situation in (*CALLS, *LOG_EVENTS.values()))
+    rows = sorted((count, situation) for situation, count in counts.items())
     return "\n".join(f"{count:8}  {situation}" for count, situation in rows)

@@ -17,8 +17,11 @@ def install() -> None:
     from brokerdemo.broker import data_directory
     from coordination import durable_file
     from coordination.faults import disk
+    from coordination.storage import snapshot, txn_log
 
-    os.fsync = os.fdatasync = durable_file.fsync = durable_file.datasync = _sync
+    os.fsync = os.fdatasync = _sync
+    for module in (durable_file, snapshot, txn_log):
+        module.fsync = module.datasync = _sync
     os.open = _on_disk(_open, os.open)
     io.open = builtins.open = _on_disk(_open_file, io.open)
     os.mkdir = _on_disk(_make_directory, os.mkdir)

@@ -2,7 +2,7 @@
 
 Nothing runs except from `Kernel.run`, one event at a time, and an event takes no simulated time. A process runs only
 when the kernel calls it. So SIGSTOP postpones its calls, SIGKILL drops them without running any `finally` block, and a
-busy machine makes them late.
+busy machine makes them late. Its event loop runs in a greenlet, so that a turn can block like a thread.
 """
 
 import heapq
@@ -82,16 +82,20 @@ kernel = Kernel()
 class Process:
     """A process with an event loop. A subclass implements `step`. `host` names the process's end of a network link."""
 
+    send_buffer_bytes: float = math.inf
+    """How much each socket of this process can send that its peer has not read yet."""
+
     def __init__(self, name: str, host: str) -> None:
         self.name = name
         self.host = host
         self.is_alive = True
         self.steps = 0
         self.sockets: dict[Any, None] = {}
-        self.threads: list[Any] = []
+        self._suspended: set[greenlet.greenlet] = set()  # an unreferenced greenlet would be unwound
+        self._turns: greenlet.greenlet | None = None
         self._pauses = 0
         self._postponed: list[Callable[[], object]] = []
-        self._is_scheduled = False
+        self._is_woken = self._is_in_turn = False
         kernel.processes.append(self)
         self.wake()
 
@@ -112,9 +116,10 @@ class Process:
 
     def wake(self) -> None:
         """Schedule a turn of the event loop."""
-        if not self._is_scheduled:
-            self._is_scheduled = True
-            self.schedule(self._take_turn)
+        if not self._is_woken:
+            self._is_woken = True
+            if not self._is_in_turn:
+                self.schedule(self._start_turn)
 
     def pause(self) -> None:
         self._pauses += 1
@@ -132,11 +137,30 @@ class Process:
         for socket in list(self.sockets):
             socket.release()
 
+    def block(self, timeout_s: float | None, *waitables: Any) -> None:
+        """Suspend the current turn or thread until a waitable calls its `wake_reader`, or until the timeout."""
+        current, is_waiting = greenlet.getcurrent(), True
+
+        def wake() -> None:
+            nonlocal is_waiting
+            if is_waiting:
+                is_waiting = False
+                self.schedule(current.switch)
+
+        readers = [(waitable, waitable.wake_reader) for waitable in waitables]
+        for waitable in waitables:
+            waitable.wake_reader = wake
+        if timeout_s is not None:
+            kernel.call_later(timeout_s, wake)
+        self._suspended.add(current)
+        current.parent.switch()
+        self._suspended.remove(current)
+        for waitable, wake_reader in readers:
+            waitable.wake_reader = wake_reader
+
     def abandon_turn(self) -> None:
-        """Return to the kernel from the middle of a turn or a thread, for ever. The process must have been killed."""
-        current = greenlet.getcurrent()
-        self.threads.append(current)  # an unreferenced greenlet would be unwound
-        current.parent.switch(math.inf)
+        """Return to the kernel from the middle of a turn or a thread, for ever."""
+        self.block(None)
 
     def _run(self, function: Callable[[], object]) -> None:
         if self._pauses:
@@ -145,12 +169,23 @@ class Process:
             kernel.current = self
             function()
 
+    def _start_turn(self) -> None:
+        self._turns = self._turns or greenlet.greenlet(self._take_turns)  # its parent must be the kernel's greenlet
+        self._turns.switch()
+
+    def _take_turns(self) -> None:
+        while True:
+            self._take_turn()
+            self._turns.parent.switch()
+
     def _take_turn(self) -> None:
-        self._is_scheduled = False
         self.steps += 1
-        timeout_s = greenlet.greenlet(self.step).switch()  # see `abandon_turn`
-        if timeout_s == 0:
-            self.wake()
+        self._is_woken, self._is_in_turn = False, True
+        timeout_s = self.step()
+        self._is_in_turn = False
+        if self._is_woken or timeout_s == 0:
+            self._is_woken = True
+            self.schedule(self._start_turn)
         elif timeout_s < math.inf:
             kernel.call_later(math.ceil(timeout_s * 1000) / 1000, self._time_out, self.steps)  # as epoll rounds
 

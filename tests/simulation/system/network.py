@@ -18,6 +18,7 @@ from .kernel import Process, kernel
 
 CUT = math.inf
 ANY_HOST = "*"
+LOCALHOST = "127.0.0.1"
 SYN_RETRY_S = 0.05
 FIN, RESET = b"", None
 """The segments that end a connection. Any other segment is data."""
@@ -44,13 +45,14 @@ class Socket:
         self.is_silent = False
         """If True, this socket neither sends nor receives any more, and its peer is not told."""
         self.has_small_buffer = False
-        self.port = 0
+        self.ip, self.port = LOCALHOST, 0
         self._fd = len(network.sockets)
         network.sockets.append(self)
         self._received = bytearray()
         self._unsent: deque[bytes | None] = deque()
         self._backlog: deque[Socket] = deque()
         self._last_arrival_s = 0.0
+        self._unread_bytes = 0  # sent, but not yet read by the peer
         self._error = 0
         self._is_at_end = self._is_closed = self._discards_on_close = False
 
@@ -58,30 +60,40 @@ class Socket:
     def is_readable(self) -> bool:
         return bool(self._received or self._backlog or self._is_at_end)
 
+    @property
+    def has_failed(self) -> bool:
+        return bool(self._error)
+
+    @property
+    def free_bytes(self) -> float:
+        """The room in the send buffer. A closed peer discards everything."""
+        is_discarded = self._error or self.remote is None or self.remote._is_closed
+        return math.inf if is_discarded else self.process.send_buffer_bytes - self._unread_bytes
+
     # --- connecting
 
-    def listen_on(self, port: int) -> Self:
-        self.port = port
-        network.listeners[port] = self
+    def listen_on(self, port: int, ip: str = LOCALHOST) -> Self:
+        self.ip, self.port = ip, port
+        network.listeners[ip, port] = self
         return self
 
     def accept(self) -> tuple["Socket", tuple[str, int]]:
         if not self._backlog:
             raise BlockingIOError
         connection = self._backlog.popleft()
-        return connection, ("127.0.0.1", connection.fileno())
+        return connection, (LOCALHOST, connection.fileno())
 
     def connect_ex(self, address: tuple[str, int]) -> int:
-        self._send_syn(address[1])
+        self._send_syn(*address)
         return errno.EINPROGRESS if self.remote is None and not self._error else self._error
 
-    def _send_syn(self, port: int) -> None:
+    def _send_syn(self, ip: str, port: int) -> None:
         if self._is_closed or self._is_at_end:
             return
-        here, there = self.process.host, network.hosts.get(port, "")
+        here, there = self.process.host, network.hosts.get(port if ip == LOCALHOST else ip, "")
         if CUT in (network.delay_s(here, there), network.delay_s(there, here)):
-            kernel.call_later(SYN_RETRY_S, self._send_syn, port)
-        elif (listener := network.listeners.get(port)) is None:
+            kernel.call_later(SYN_RETRY_S, self._send_syn, ip, port)
+        elif (listener := network.listeners.get((ip, port))) is None:
             self._end(errno.ECONNREFUSED)
         else:
             self.remote = Socket(process=listener.process)
@@ -95,10 +107,13 @@ class Socket:
     def send(self, data: bytes | bytearray | memoryview, _flags: int = 0) -> int:
         self._raise_if_failed()
         data = bytes(data)
+        size = min(len(data), self.free_bytes)
         if self.has_small_buffer and kernel.random.random() < 0.1:
-            data = data[: kernel.random.choice((0, len(data) // 2))]
-            if not data:
-                raise BlockingIOError
+            size = kernel.random.choice((0, size // 2))
+        if not size:
+            raise BlockingIOError
+        data = data[:size]
+        self._unread_bytes += size
         kernel.record(data)
         for listener in network.send_listeners:
             listener(self, data)
@@ -155,7 +170,15 @@ class Socket:
             del self._received[:size]
             for listener in network.receive_listeners:
                 listener(self, data)
+            if self.remote is not None:
+                self.remote._was_read(len(data))
         return data
+
+    def _was_read(self, size: int) -> None:
+        was_full = not self.free_bytes
+        self._unread_bytes -= size
+        if was_full:
+            self.wake_reader()  # only a `Poller` waits for room
 
     def recv_into(self, buffer: memoryview) -> int:
         data = self.recv(len(buffer))
@@ -177,8 +200,8 @@ class Socket:
         if self._discards_on_close:
             self._unsent.clear()
         self._transmit(RESET if self._discards_on_close else FIN)
-        if network.listeners.get(self.port) is self:
-            del network.listeners[self.port]
+        if network.listeners.get((self.ip, self.port)) is self:
+            del network.listeners[self.ip, self.port]
         for connection in self._backlog:
             connection.release()
 
@@ -214,7 +237,7 @@ class Socket:
             raise OSError(errno.ENOTCONN, os.strerror(errno.ENOTCONN))
 
     def getsockname(self) -> tuple[str, int]:
-        return "127.0.0.1", self.port
+        return self.ip, self.port
 
     def getsockopt(self, _level: int, _so_error: int) -> int:
         return self._error
@@ -246,8 +269,8 @@ class Network:
 
     def __init__(self) -> None:
         self.sockets: list[Socket] = []  # by file descriptor
-        self.listeners: dict[int, Socket] = {}  # by port
-        self.hosts: dict[int, str] = {}  # by port
+        self.listeners: dict[tuple[str, int], Socket] = {}  # by address
+        self.hosts: dict[str | int, str] = {}  # by IP address, or by port for those that share LOCALHOST
         self.stalled: dict[Socket, None] = {}
         self.has_small_buffers = False
         self.send_listeners: list[Callable[[Socket, bytes], None]] = []
@@ -283,6 +306,15 @@ class Network:
         except BaseException:
             connection.close()
             raise
+        return connection
+
+    def dial(self, host: str, port: int, timeout_s: float) -> Socket:
+        connection = self.accepted(Socket(), host, port)
+        if connection.connect_ex((host, port)) == errno.EINPROGRESS:
+            kernel.current.block(timeout_s, connection)
+        if connection.remote is None:
+            connection.close()
+            raise ConnectionRefusedError if connection.has_failed else TimeoutError
         return connection
 
     def prepare(self, *_socket_and_address: object) -> None:

@@ -1,6 +1,6 @@
 """Connects the product to the simulated system, by replacing the names through which it reaches the real one.
 
-With `file_seams.py`, this is the complete list of what differs from production.
+With `file_seams.py` and `server_seams.py`, this is the complete list of what differs from production.
 The product itself has no branch for the simulation.
 """
 
@@ -22,7 +22,7 @@ from typing import Any
 
 import trio
 
-from . import file_seams, threads, trio_process
+from . import file_seams, server_seams, threads, trio_process
 from .kernel import kernel
 from .network import Pipe, Socket, network
 
@@ -40,6 +40,7 @@ def install() -> None:
     _replace_sockets()
     _replace_threads()
     file_seams.install()
+    server_seams.install()
     _replace_addresses()
 
 
@@ -115,8 +116,7 @@ def _replace_addresses() -> None:
 
     A class that already has instances, such as `Api`, keeps its hash, because they may be keys of a dictionary.
     """
-    import coordination.client.client
-    import coordination.processors.pipeline  # noqa: F401
+    import coordination.client.client  # noqa: F401
 
     serials: dict[int, int] = {}
     hashed = []  # keeps the objects alive, so that no other object gets the same id

@@ -28,9 +28,7 @@ class Thread(greenlet.greenlet):
         super().__init__()
         self._target = target
         self._process = kernel.current
-        self._process.threads.append(self)
         self._ended = Event()
-        self._waits = 0
         while self.parent.parent is not None:
             self.parent = self.parent.parent  # the greenlet of the kernel
 
@@ -43,21 +41,6 @@ class Thread(greenlet.greenlet):
 
     def join(self) -> None:
         self._ended.wait()
-
-    def block(self, timeout_s: float | None, *waitables: Any) -> None:
-        """Suspend this thread until one of the waitables calls its `wake_reader`, or until the timeout."""
-        this_wait = self._waits
-
-        def wake() -> None:
-            if self._waits == this_wait:
-                self._waits += 1
-                self._process.schedule(self.switch)
-
-        for waitable in waitables:
-            waitable.wake_reader = wake
-        if timeout_s is not None:
-            kernel.call_later(timeout_s, wake)
-        self.parent.switch()
 
 
 class Event:
@@ -78,11 +61,10 @@ class Event:
         self.wake_reader()
 
     def wait(self, timeout: float | None = None) -> bool:
-        thread = greenlet.getcurrent()
         if not self._is_set:
-            thread.block(timeout, self)
-        elif isinstance(thread, Thread):
-            thread.block(TIME_SLICE_S)  # nothing else could preempt a thread that loops around this call
+            kernel.current.block(timeout, self)
+        elif isinstance(greenlet.getcurrent(), Thread):
+            kernel.current.block(TIME_SLICE_S)  # nothing else could preempt a thread that loops around this call
         return self._is_set
 
 
@@ -97,7 +79,7 @@ class Poll:
 
     def poll(self, timeout_ms: float) -> list[tuple[int, int]]:
         if timeout_ms > 0 and not self._ready():
-            greenlet.getcurrent().block(math.ceil(timeout_ms) / 1000, *self._masks)
+            kernel.current.block(math.ceil(timeout_ms) / 1000, *self._masks)
         return self._ready()
 
     def _ready(self) -> list[tuple[int, int]]:
@@ -114,13 +96,12 @@ async def run_in_thread(function: Callable[..., Any], *arguments: object, abando
     token, finished, results = trio.lowlevel.current_trio_token(), trio.Event(), []
 
     def work() -> None:
-        thread.block(kernel.random.expovariate(1 / BLOCKING_CALL_S))
+        kernel.current.block(kernel.random.expovariate(1 / BLOCKING_CALL_S))
         results.append(outcome.capture(function, *arguments))
         with suppress(trio.RunFinishedError):  # the call was abandoned
             token.run_sync_soon(finished.set)
 
-    thread = Thread(work)
-    thread.start()
+    Thread(work).start()
     with trio.CancelScope(shield=not abandon_on_cancel):
         await finished.wait()
     return results[0].unwrap()

@@ -23,7 +23,7 @@ import trio.testing
 from trio._core import _entry_queue, _run
 
 from .kernel import Process, kernel
-from .network import Pipe, Socket
+from .network import Pipe, Socket, network
 
 TRIO_VERSION = "0.35"
 SOCKET_DRAINS_S = 0.001
@@ -95,6 +95,12 @@ class TrioProcess(Process):
             self.exited(self._runner.main_task_outcome)
             return math.inf
 
+    def block(self, timeout_s: float | None, *waitables: Any) -> None:
+        context = vars(_run.GLOBAL_RUN_CONTEXT)  # the current runner and task, which other processes overwrite
+        saved = dict(context)
+        super().block(timeout_s, *waitables)
+        context.update(saved)
+
     def exited(self, result: outcome.Outcome) -> None:
         """Handle the end of `main`. An exception fails the history."""
         if isinstance(result, outcome.Error):
@@ -119,7 +125,9 @@ class TrioProcess(Process):
 
     # --- trio's I/O manager
 
-    async def wait_readable(self, socket: Socket) -> None:
+    async def wait_readable(self, socket: Socket | int) -> None:
+        if isinstance(socket, int):
+            socket = network.sockets[socket]
         if socket.fileno() < 0:
             raise OSError(errno.EBADF, "the socket is closed")
         if socket in self._readers:

@@ -1,0 +1,187 @@
+"""A history without brokers: start the servers and their clients, inject bursts of faults, and check the recovery."""
+
+import random
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import ExitStack
+from functools import partial
+
+import trio
+
+from coordination.wire.requests import Reconfig
+from tests.simulation.director import direct, expect
+from tests.simulation.impairments import paused, public_methods
+from tests.simulation.parameters import LOADS
+from tests.simulation.situations import count_calls
+from tests.simulation.system.kernel import Load, kernel
+from tests.simulation.system.network import network
+from tests.simulation.system.trio_process import TrioProcess
+
+from .clients import SESSION_S, Client, contend_for_lock
+from .faults import ServerFaults
+from .invariants import ServerInvariants
+from .moments import MOMENTS, NEWLEADER_ACK, Moments
+from .parameters import ServiceParameters
+from .service import Service, member_of
+from .situations import CALLS
+
+# A member may need initLimit to notice that an attempt has failed, and cnxTimeout for a connection.
+RECOVER_WITHIN_S = 20
+Action = Callable[[int], Awaitable[None]]
+
+
+def simulate(seed: int) -> None:
+    """Run the history of a seed, with the servers' data in the current directory. The result is in `kernel`."""
+    kernel.random.seed(seed)
+    rng = random.Random(f"service {seed}")
+    parameters = ServiceParameters.draw(rng, voters=rng.choice((1, 3, 3, 3, 3, 3, 5, 5)))
+    direct(lambda: History(Service(parameters)).run())
+
+
+class History:
+    """The course of one history, and the checks at its end."""
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._commits = service.commits
+        self._random = rng = kernel.random
+        self._faults = ServerFaults(service, SESSION_S)
+        self._moments = Moments()
+        ServerInvariants(service)
+        count_calls(CALLS)
+        network.has_small_buffers = rng.random() < 0.3
+        self._clients = [Client(service, f"client {number}", rng.choice((0.08, 0.25))) for number in (1, 2, 3)]
+        self._contenders = [
+            TrioProcess(name, name, partial(contend_for_lock, service))
+            for name in rng.choice(((), (), (), ("contender 1", "contender 2")))
+        ]
+
+    async def run(self) -> None:
+        await trio.sleep(self._random.choice((0, 0.5, 1)))
+        # The service must recover after each burst, because a later fault could repair what an earlier one has broken.
+        for _ in range(self._random.randint(1, 2)):
+            await self._inject_faults()
+            await self._expect_recovery()
+        await self._check_sessions()
+        await self._expect("all trees are equal", self._problems_of_trees)
+        for server in list(self._service.servers.values()):
+            self._random.choice((self._service.kill, self._service.cut_power))(server)
+            self._service.start(server.id)
+        await self._expect("all trees are equal after a restart", self._problems_of_trees)
+
+    # --- faults
+
+    async def _inject_faults(self) -> None:
+        """Run overlapping faults of only a few kinds (swarm testing), at random times and at chosen moments."""
+        rng, faults = self._random, self._faults
+        actions = public_methods(faults)
+        # Some actions are listed more than once, because they alone lead to some code paths.
+        actions += [self._pause_client, faults.crash_between_file_operations]
+        actions += [self._reconfigure, self._cut_off_while_idle, faults.hang_disk_of_writer_thread] * 4
+        actions = rng.sample(actions, rng.randint(2, 5))
+        kernel.load = rng.choice(LOADS)
+        async with trio.open_nursery() as nursery, trio.open_nursery() as aiming:
+            for moment in (NEWLEADER_ACK, *rng.sample(MOMENTS, 3)):
+                aiming.start_soon(self._aim, nursery, moment, rng.choice((actions, [faults.kill, faults.cut_power])))
+            for _ in range(rng.randint(2, 6)):
+                self._start(nursery, rng.choice(actions), self._service.some_server())
+                await trio.sleep(rng.expovariate(1 / rng.choice((0.01, 0.1, 0.6))) * SESSION_S)
+            await trio.sleep(SESSION_S)  # most moments occur only during the recovery
+            aiming.cancel_scope.cancel()
+        kernel.load = Load()
+
+    async def _aim(self, nursery: trio.Nursery, moment: str, actions: list[Action]) -> None:
+        """At some occurrences of a moment, reset the connection or start an action on one of its ends."""
+        while True:
+            socket = await self._moments.next(moment)
+            if (choice := self._random.random()) < 0.3:
+                kernel.note("history", f"resets a connection of {socket.process.name} at {moment}")
+                socket.reset()
+            elif choice < 0.6:
+                await trio.sleep(self._random.choice((0, 0, 0.0003, 0.003)))
+                server = self._random.choice((socket, socket.remote)).process
+                self._start(nursery, self._random.choice(actions), server.id, f" at {moment}")
+            if choice < 0.6 and self._random.random() < 0.6:
+                return
+
+    def _start(self, nursery: trio.Nursery, action: Action, server_id: int, moment: str = "") -> None:
+        kernel.note("history", f"{action.__name__.lstrip('_')}({server_id}){moment}")
+        nursery.start_soon(action, server_id)
+
+    async def _pause_client(self, _server_id: int) -> None:
+        with paused(self._random.choice([*self._clients, *self._contenders])):
+            await trio.sleep(self._random.uniform(0.5, 1.5) * SESSION_S)
+
+    async def _cut_off_while_idle(self, server_id: int) -> None:
+        """Pause the clients soon after a member is cut off. Its log is then ahead when it returns, and gets a TRUNC."""
+        with ExitStack() as pauses:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._faults.cut_off_from_members, server_id)
+                await trio.sleep(self._random.uniform(0.1, 0.4))
+                for client in (*self._clients, *self._contenders):
+                    pauses.enter_context(paused(client))
+            await trio.sleep(0.4)
+
+    async def _reconfigure(self, server_id: int) -> None:
+        """Have a client ask to add or remove a member, or to change its role."""
+        service = self._service
+        if not service.is_ensemble or not (serving := [each for each in service.servers.values() if each.serves]):
+            return
+        current = serving[0].server._member.peer.configuration
+        if server_id in current.voters and len(current.voters) <= (3 if service.may_lose_disk else 2):
+            return
+        if server_id in current.members and self._random.random() < 0.3:
+            request = Reconfig(0, None, str(server_id), None, current.version)
+        else:
+            member = member_of(server_id, observes=server_id not in current.observers)
+            request = Reconfig(0, str(member), None, None, current.version)
+        self._random.choice(self._clients).planned.append(request)
+
+    # --- checks
+
+    async def _expect(self, goal: str, problems: Callable[[], Iterator[str]]) -> None:
+        await expect(goal, problems, RECOVER_WITHIN_S)
+
+    async def _expect_recovery(self) -> None:
+        began_s = kernel.now
+
+        def problems() -> Iterator[str]:
+            yield from self._problems_of_roles()
+            yield from (f"{client.name} gets no reply" for client in self._clients if client.answered_s < began_s)
+
+        await self._expect("the service recovers", problems)
+
+    async def _check_sessions(self) -> None:
+        """Check that reads alone keep a session open, and that the sessions of dead clients expire."""
+        reader, *others = self._clients
+        reader.is_writing = False
+        await self._expect_recovery()
+        for process in (*others, *self._contenders):
+            process.kill()
+        session_id = reader.session.session_id
+        await trio.sleep(1.3 * SESSION_S)
+        await self._expect(
+            "the sessions of dead clients expire",
+            lambda: (f"session {each:#x} is open" for each in self._commits.sessions if each != session_id),
+        )
+        if session_id not in self._commits.sessions:
+            kernel.fail(f"the session of {reader.name} has expired, although it kept reading")
+
+    def _problems_of_roles(self) -> Iterator[str]:
+        members = [self._service.servers[each] for each in self._commits.configuration.members]
+        yield from (f"{server.name} does not serve" for server in members if not server.serves)
+        if (leaders := sum(server.leads for server in members)) != 1:
+            yield f"there are {leaders} leaders"
+
+    def _problems_of_trees(self) -> Iterator[str]:
+        yield from self._problems_of_roles()
+        commits = self._commits
+        for server in map(self._service.servers.get, commits.configuration.members):
+            pipeline, member = server.server._loop._pipeline, server.server._member
+            if commits.last_txn(pipeline.tree.last_zxid) != commits.tree.last_zxid:
+                yield f"{server.name} is at {pipeline.tree.last_zxid:#x}, not at {commits.tree.last_zxid:#x}"
+            if member is not None and member.peer.configuration.members != commits.configuration.members:
+                yield f"{server.name} has the configuration {member.peer.configuration}"
+            yield from (
+                f"on {server.name}, {each}"
+                for each in commits.differences(pipeline.tree, pipeline.sessions.committed_timeouts())
+            )
