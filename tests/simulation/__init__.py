@@ -1,23 +1,28 @@
-"""A deterministic simulation of a whole cluster in one process: real brokers, simulated time, network and faults.
+"""A deterministic simulation of a whole cluster in one process: real brokers and coordination servers, and
+simulated time, network, disks and faults.
 
     make simulate SEEDS=1-200
     python -m tests.simulation 17 --verbose
+    python -m tests.simulation 1-600 --only servers
 
 A seed decides every parameter, fault, delay and scheduling decision, so a history replays exactly. `history.py` is the
 place to start reading.
 
     system/                  what the operating system provides: clock, processes, threads, TCP and disks
     cluster.py               starts `Broker.run`, unchanged, in simulated processes
-    coordination_server.py   runs the coordination server's real request pipeline
+    ensemble/                runs the coordination servers, and has the histories without brokers
+    coordination_server.py   chooses the servers for a history with brokers
+    director.py              the process that runs a history
     parameters.py            the sizes, limits and timeouts of a seed
     clients/                 producers, group members and a transactional service
     faults.py, operations.py what goes wrong, and what an operator does meanwhile
+    impairments.py           the faults that brokers and servers share
     burst.py, moments.py     which of them a seed chooses, and the moments at which it aims them
     stored_state.py          the committed znodes, against which the brokers are checked
     checks/                  the invariants of every step, and the checks at the end
     situations.py            counts the rare situations that a history reaches
     breakages.py             bugs that the simulation must find, as a test of the simulation itself
 
-Not simulated: the supervisor, the server's own loop and log files, ensembles, TLS and request faults. A process is
-paused between two turns of its event loop, and killed there or between two file operations.
+Not simulated: the supervisor, TLS, read-only mode and request faults. A process is paused or killed between two turns
+of its event loop, or between two file operations. Only the disks of the coordination servers take time.
 """

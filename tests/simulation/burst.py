@@ -6,6 +6,7 @@ import trio
 
 from .cluster import Cluster
 from .faults import Faults
+from .impairments import public_methods
 from .moments import LOG_END_REQUEST, MOMENTS, Moments
 from .operations import Operations
 from .system.kernel import kernel
@@ -37,6 +38,8 @@ class Burst:
         """Start all actions. A burst uses only a few kinds, so that those often overlap each other (swarm testing)."""
         actions = self._some_of(faults, self._random.randint(1, 4))
         actions += self._some_of(operations, self._random.randint(0, 2))
+        if self._cluster.service.is_ensemble:
+            actions += [faults.fail_coordination] * 2
         interruptions = [faults.kill, faults.pause, faults.expire_session, faults.cut_link_to_coordination]
         async with trio.open_nursery() as aiming:
             # A later report makes up for a lost one, so the last broker that is asked must be hit too.
@@ -65,9 +68,8 @@ class Burst:
 
     def _some_of(self, provider: object, count: int) -> list[Action]:
         """Choose among the public methods of `provider`."""
-        names = [name for name in dir(provider) if not name.startswith("_")]
-        weights = [WEIGHTS.get(name, 1) for name in names]
-        return [getattr(provider, name) for name in self._random.choices(names, weights, k=count)]
+        actions = public_methods(provider)
+        return self._random.choices(actions, [WEIGHTS.get(action.__name__, 1) for action in actions], k=count)
 
     def _some_broker(self) -> int:
         master = self._cluster.stored.master

@@ -1,4 +1,4 @@
-"""The simulated cluster: broker processes, their disks and the coordination server. It starts and kills them."""
+"""The simulated cluster: broker processes, their disks and the coordination service. It starts and kills them."""
 
 from functools import cached_property
 from pathlib import Path
@@ -18,7 +18,7 @@ from brokerdemo.settings.startup import StartSettings
 from coordination.client.close_session import CloseOutcome, close_session
 
 from . import coordination_server
-from .coordination_server import CoordinationServer
+from .ensemble.service import Service
 from .hooks import before_each_call
 from .parameters import Parameters
 from .stored_state import StoredState
@@ -167,17 +167,16 @@ class _TracedChannel(Channel):
 class Cluster:
     """The machines of one history. `brokers` has the latest process of each member, whether it is alive or not."""
 
-    def __init__(self, parameters: Parameters) -> None:
+    def __init__(self, parameters: Parameters, service: Service) -> None:
         self.parameters = parameters
-        self.stored = StoredState()
+        self.service = service
+        self.stored = StoredState(service.commits)
         self.brokers: dict[int, BrokerProcess] = {}
         self.disks: dict[int, Disk] = {}
         self.data_losses: dict[int, int] = {}
         self.session_owners: dict[int, BrokerProcess] = {}
         self.last_event_s = kernel.now
         self.observers: list[Observer] = []
-        self._txn_log: list[bytes] = []
-        self.server = CoordinationServer(self._txn_log, self.stored.applied)
         network.has_small_buffers = parameters.has_small_socket_buffers
         before_each_call(PendingResponse, "answer", self._responded)
 
@@ -221,11 +220,6 @@ class Cluster:
         self.data_losses[broker.id] = self.data_losses.get(broker.id, 0) + 1
         for observer in self.observers:
             observer.lost_data(broker.id, is_disk_lost=is_disk_lost)
-
-    def start_server(self) -> None:
-        if not self.server.is_alive:
-            kernel.note(self.server.name, "starts")
-            self.server = CoordinationServer(self._txn_log, self.stored.applied)
 
     def certify_death(self, broker: BrokerProcess) -> None:
         if self.parameters.has_death_certificates:

@@ -1,21 +1,17 @@
 """The faults. Each public method of `Faults` takes a broker id, and returns when it has undone what it can."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from functools import partial
 
 import trio
 
-from . import coordination_server
 from .clients.workload import Workload
 from .cluster import Cluster, host_of
-from .system.disk import Crash
-from .system.kernel import Load, Process, kernel
-from .system.network import ANY_HOST, CUT, LinkFault, Socket, network
+from .ensemble.faults import ServerFaults
+from .impairments import Impairments, paused, public_methods
+from .system.kernel import Load, kernel
+from .system.network import ANY_HOST, CUT, LinkFault
 from .system.trio_process import until
 
-DURATIONS = (0.01, 0.1, 0.4, 0.75, 0.75, 1.3, 1.3, 2.2)
-"""In session timeouts. A broker is fenced after two thirds of one, and loses its session after one."""
 STOP_WITHIN_S = 10
 CRASH_TRIGGERS = (
     ("", ""),
@@ -30,17 +26,15 @@ CRASH_TRIGGERS = (
 """The calls with which a series of file operations begins, and the ends of their paths. An empty text matches all."""
 
 
-class Faults:
+class Faults(Impairments):
     """The faults of one history."""
 
     def __init__(self, cluster: Cluster, workload: Workload) -> None:
+        super().__init__(cluster.parameters.session_s)
         self._cluster = cluster
         self._workload = workload
-        self._session_s = cluster.parameters.session_s
-        self._random = kernel.random
-
-    async def _wait(self) -> None:
-        await trio.sleep(self._random.choice(DURATIONS) * self._session_s * self._random.uniform(0.9, 1.1))
+        self._server_faults = ServerFaults(cluster.service, self._session_s)
+        self._server_hosts = [server.host for server in cluster.service.servers.values()]
 
     def _another(self, broker_id: int) -> int:
         return self._random.choice([other for other in self._cluster.brokers if other != broker_id])
@@ -66,17 +60,17 @@ class Faults:
         self._cluster.start(broker_id)
 
     async def pause(self, broker_id: int) -> None:
-        with _paused(self._cluster.brokers[broker_id]):
+        with paused(self._cluster.brokers[broker_id]):
             await self._wait()
 
     async def pause_until_expiry(self, broker_id: int) -> None:
-        with _paused(self._cluster.brokers[broker_id]):
+        with paused(self._cluster.brokers[broker_id]):
             await trio.sleep(1.2 * self._session_s)
 
     async def starve(self, broker_id: int) -> None:
         """Let a broker run only for an instant between pauses, each of which almost costs it its session."""
         for _ in range(3):
-            with _paused(self._cluster.brokers[broker_id]):
+            with paused(self._cluster.brokers[broker_id]):
                 await trio.sleep(self._random.uniform(0.67, 0.75) * self._session_s)
             await trio.sleep(self._random.uniform(0, 0.0015))
             if broker_id not in self._cluster.brokers:
@@ -95,7 +89,7 @@ class Faults:
 
     async def pause_member(self, _broker_id: int) -> None:
         if members := self._workload.members:
-            with _paused(self._random.choice(list(members.values()))):
+            with paused(self._random.choice(list(members.values()))):
                 await trio.sleep(self._random.uniform(1, 5) * self._session_s)
 
     # --- disks
@@ -130,8 +124,7 @@ class Faults:
 
     async def crash_between_file_operations(self, _broker_id: int) -> None:
         """Kill the first broker that gets to some point in a series of file operations, or cut its power there."""
-        cluster, crashed = self._cluster, []
-        call, suffix = self._random.choice(CRASH_TRIGGERS)
+        cluster = self._cluster
         stop = self._random.choice((cluster.kill, cluster.cut_power))
 
         def crash(broker_id: int) -> None:
@@ -139,27 +132,11 @@ class Faults:
             for observer in cluster.observers:
                 observer.crashing(broker)
             stop(broker)
-            crashed.append(broker_id)
-            disarm()
 
-        def is_trigger(name: str, path: str) -> bool:
-            return call in (name, "") and path.endswith(suffix)
-
-        def disarm() -> None:
-            for disk, armed in crashes.items():
-                if disk.crash is armed:
-                    disk.crash = None
-
-        skipped = self._random.randrange(8)
-        crashes = {cluster.disks[each]: Crash(is_trigger, skipped, partial(crash, each)) for each in cluster.brokers}
-        for disk, armed in crashes.items():
-            disk.crash = armed
-        with trio.move_on_after(2 * self._session_s):
-            await until(lambda: crashed)
-        disarm()
-        for broker_id in crashed:
-            await self._impair(LinkFault(ANY_HOST, host_of(broker_id), CUT))
-            cluster.start(broker_id)
+        disks = {each: cluster.disks[each] for each in cluster.brokers}
+        if crashed := await self._crash_first(disks, self._random.choice(CRASH_TRIGGERS), crash):
+            await self._impair(LinkFault(ANY_HOST, host_of(crashed), CUT))
+            cluster.start(crashed)
 
     # --- the coordination service
 
@@ -167,76 +144,51 @@ class Faults:
         self._cluster.close_session(self._cluster.brokers[broker_id])
 
     async def pause_coordination(self, _broker_id: int) -> None:
-        with _paused(self._cluster.server):
-            await self._wait()
+        await self._server_faults.pause(self._cluster.service.some_server())
 
-    async def restart_coordination(self, _broker_id: int) -> None:
-        self._cluster.server.kill()
-        await self._wait()
-        self._cluster.start_server()
+    async def fail_coordination(self, broker_id: int) -> None:
+        """Inject any fault into a coordination server. Sometimes kill a broker too, which must fail over meanwhile."""
+        faults = self._server_faults
+        fault = self._random.choice((faults.kill, self._random.choice(public_methods(faults))))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(fault, self._cluster.service.some_server())
+            if self._random.random() < 0.3:
+                await self.kill(broker_id)
 
     # --- the network
 
     async def isolate(self, broker_id: int) -> None:
-        await self._impair_link(host_of(broker_id), ANY_HOST, CUT)
+        await self._impair_link(host_of(broker_id), [ANY_HOST], CUT)
 
     async def cut_link_to_broker(self, broker_id: int) -> None:
-        await self._impair_link(host_of(broker_id), host_of(self._another(broker_id)), CUT)
+        await self._impair_link(host_of(broker_id), [host_of(self._another(broker_id))], CUT)
 
     async def cut_link_to_coordination(self, broker_id: int) -> None:
-        await self._impair_link(host_of(broker_id), coordination_server.HOST, CUT)
+        await self._impair_link(host_of(broker_id), self._server_hosts, CUT)
 
     async def slow_down_link_to_broker(self, broker_id: int) -> None:
         delay_s = self._random.choice((0.02, 0.1, 0.4)) * self._session_s
-        await self._impair_link(host_of(broker_id), host_of(self._another(broker_id)), delay_s, rounds=2)
+        await self._impair_link(host_of(broker_id), [host_of(self._another(broker_id))], delay_s, rounds=2)
 
     async def slow_down_link_to_coordination(self, broker_id: int) -> None:
         delay_s = self._random.choice((0.02, 0.06, 0.12)) * self._session_s
-        await self._impair_link(host_of(broker_id), coordination_server.HOST, delay_s, rounds=4)
+        await self._impair_link(host_of(broker_id), self._server_hosts, delay_s, rounds=4)
 
     async def churn_behind_slow_link(self, broker_id: int) -> None:
         """Keep the other brokers leaving and joining ISRs, while this one's ISR writes queue behind a slow link."""
         delay_s = self._random.choice((0.02, 0.05, 0.1)) * self._session_s
-        slow_link = LinkFault(host_of(broker_id), coordination_server.HOST, delay_s)
+        slow_links = [LinkFault(host_of(broker_id), host, delay_s) for host in self._server_hosts]
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(partial(self._impair, slow_link, rounds=6))
+            nursery.start_soon(partial(self._impair, *slow_links, rounds=6))
             for _ in range(6):
                 await self.expire_session(self._another(broker_id))
                 await trio.sleep(self._random.uniform(0, 6) * delay_s)
 
     async def reset_connections(self, broker_id: int) -> None:
-        for socket in self._some_connections(broker_id):
+        for socket in self._some_connections(self._cluster.brokers[broker_id]):
             socket.reset()
 
     async def black_hole_connections(self, broker_id: int) -> None:
         """Drop everything on some connections for ever, as a firewall does when it has forgotten them."""
-        for socket in self._some_connections(broker_id):
+        for socket in self._some_connections(self._cluster.brokers[broker_id]):
             socket.is_silent = True
-
-    def _some_connections(self, broker_id: int) -> list[Socket]:
-        sockets = self._cluster.brokers[broker_id].sockets
-        return [socket for socket in sockets if socket.remote is not None and self._random.random() < 0.4]
-
-    async def _impair_link(self, one: str, other: str, delay_s: float, rounds: int = 1) -> None:
-        """Delay or cut a link, in one direction or in both."""
-        there, back = LinkFault(one, other, delay_s), LinkFault(other, one, delay_s)
-        await self._impair(*self._random.choice(((there,), (back,), (there, back), (there, back))), rounds=rounds)
-
-    async def _impair(self, *faults: LinkFault, rounds: int = 1) -> None:
-        for fault in faults:
-            kernel.note("network", f"delays {fault.source} -> {fault.target} by {fault.delay_s:.3f} s")
-            network.add_fault(fault)
-        for _ in range(rounds):
-            await self._wait()
-        for fault in faults:
-            kernel.note("network", f"heals {fault.source} -> {fault.target}")
-            network.remove_fault(fault)
-
-
-@contextmanager
-def _paused(process: Process) -> Iterator[None]:
-    kernel.note(process.name, "is paused")
-    process.pause()
-    yield
-    kernel.note(process.name, "is resumed")
-    process.resume()

@@ -10,7 +10,7 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.config_znodes import change_config
 
-from . import operations
+from . import coordination_server, operations
 from .burst import Burst
 from .checks import recovery
 from .checks.fence_invariants import FenceInvariants
@@ -24,17 +24,16 @@ from .clients.ledger import Ledger
 from .clients.offsets import fetch_and_check_offset
 from .clients.workload import Workload
 from .cluster import Cluster
+from .director import direct, expect
 from .faults import Faults
 from .moments import Moments
 from .operations import Operations
 from .parameters import Parameters
 from .situations import Situations
 from .system.kernel import Load, kernel
-from .system.trio_process import TrioProcess
 
 # The longest timeout of a broker is 30 s, and one may follow another.
 RECOVER_WITHIN_S = 90
-POLL_S = 0.25
 QUIET_S = 2
 # An idle broker takes about 50 steps per second, for its timers, pings and fetches.
 IDLE_STEPS_PER_S_MAX = 300
@@ -47,17 +46,7 @@ def simulate(seed: int) -> None:
     parameters.apply_limits()
     kernel.note("history", str(parameters))
 
-    async def main() -> None:
-        await History(Cluster(parameters)).run()
-
-    kernel.run(_Director("history", "operator", main))
-
-
-class _Director(TrioProcess):
-    """The process that injects the faults. It never waits for a CPU, so that it hits the moments that it aims at."""
-
-    def latency_s(self) -> float:
-        return 0.0
+    direct(lambda: History(Cluster(parameters, coordination_server.start(seed))).run())
 
 
 class History:
@@ -158,10 +147,4 @@ class History:
                 yield group, Leader(topic, number)
 
     async def _expect(self, goal: str, problems: Callable[[], Iterable[str]]) -> None:
-        """Wait until there are no problems. Fail the history if that takes too long."""
-        deadline_s = kernel.now + RECOVER_WITHIN_S
-        while (problem := next(iter(problems()), None)) is not None:
-            if kernel.now > deadline_s:
-                kernel.fail(f"expected that {goal} within {RECOVER_WITHIN_S} s, but: {problem}")
-            await trio.sleep(POLL_S)
-        kernel.note("history", goal)
+        await expect(goal, problems, RECOVER_WITHIN_S)

@@ -1,4 +1,4 @@
-"""The cluster's znodes, decoded, as the coordination server has committed them. Faults and checks read them here."""
+"""The cluster's znodes, decoded, as the coordination service has committed them. Faults and checks read them here."""
 
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
@@ -6,8 +6,8 @@ from typing import NamedTuple
 from brokerdemo import znodes
 from brokerdemo.broker.metadata_cache import topic_id_bytes
 from brokerdemo.znodes import Master, PartitionState, ReplicaAssignment, Topic
-from coordination.tree.data_tree import DataTree
 
+from .ensemble.commits import Commits
 from .system.kernel import kernel
 
 Key = tuple[bytes, int]
@@ -30,9 +30,8 @@ class StoredState:
     `listeners` are called after each txn that changes a znode, with the topics and the partitions as they were before.
     """
 
-    def __init__(self) -> None:
-        self.tree = DataTree()
-        self.zxid = 0
+    def __init__(self, commits: Commits) -> None:
+        self.tree = commits.tree
         self.changed_s = kernel.now
         self.topics: dict[str, Topic] = {}
         self.topic_history = [self.topics]
@@ -42,7 +41,7 @@ class StoredState:
         self.sessions: dict[int, int] = {}
         """The session that created each registration, by broker epoch."""
         self.listeners: list[Callable[[dict[Key, StoredPartition]], None]] = []
-        self._paths = set(self.tree.nodes)
+        commits.listeners.append(self._committed)
 
     def children(self, path: str) -> list[str]:
         node = self.tree.nodes.get(path)
@@ -61,19 +60,12 @@ class StoredState:
     def key_of(self, topic: str, number: int) -> Key:
         return topic_id_bytes(self.topics[topic].topic_id), number
 
-    def applied(self, tree: DataTree) -> None:
-        """Take note of the txn that the server has just applied. Skip the txns that a restarted server replays."""
-        if tree.last_zxid < self.zxid:
+    def _committed(self, paths: list[str]) -> None:
+        if not paths:
             return
-        self.tree = tree
-        if tree.last_zxid == self.zxid:
-            return
-        self.zxid = tree.last_zxid
-        changed = [path for path, node in tree.nodes.items() if node.mzxid == self.zxid]
-        deleted = sorted(self._paths - tree.nodes.keys())
-        if not changed and not deleted:
-            return
-        self._paths, self.changed_s = set(tree.nodes), kernel.now
+        tree, self.changed_s = self.tree, kernel.now
+        changed = [path for path in dict.fromkeys(paths) if path in tree.nodes]
+        deleted = sorted(set(paths) - tree.nodes.keys())
         for path in deleted:
             kernel.note("znode", f"{path} deleted")
         for path in changed:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulation.breakages import BREAKAGES
+from tests.simulation.__main__ import BREAKAGES, BROKERS, SERVERS, kind_of, server_breakages
 
 ROOT = Path(__file__).parents[2]
 
@@ -17,11 +17,13 @@ def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
 
 
-def test_some_seeds_pass_and_one_replays_exactly_whatever_ran_before_it() -> None:
-    run = simulate("1-3", "--jobs", "1")
+@pytest.mark.parametrize("kind", [BROKERS, SERVERS])
+def test_some_seeds_pass_and_one_replays_exactly_whatever_ran_before_it(kind: str) -> None:
+    seeds = [str(seed) for seed in range(1, 100) if kind_of(seed) == kind][:3]
+    run = simulate(f"1-{seeds[-1]}", "--only", kind, "--jobs", "1")
     assert run.returncode == 0, run.stdout + run.stderr
     other, second, _ = run.stdout.splitlines()
-    assert simulate("2").stdout.splitlines() == [second]
+    assert simulate(seeds[1]).stdout.splitlines() == [second]
     assert other.split()[3] != second.split()[3], "the checksums of different histories are equal"
 
 
@@ -56,4 +58,5 @@ def test_a_thousand_seeds_pass_and_reach_every_rare_situation() -> None:
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("name", BREAKAGES)
 def test_the_breakage_is_found_within_200_seeds(name: str) -> None:
-    assert " FAILED " in simulate("1-200", "--first", "--breakage", name).stdout
+    kind = SERVERS if name in server_breakages.BREAKAGES else BROKERS
+    assert " FAILED " in simulate("1-200", "--first", "--only", kind, "--breakage", name).stdout

@@ -44,14 +44,14 @@ class Commits:
         tree: The result of all committed txns.
         sessions: The open sessions, by id.
         payloads: The txns that have been proposed, by zxid, whether they have committed or not.
-        listeners: Called after each commit.
+        listeners: Called after each commit, with the paths that it has changed.
     """
 
     def __init__(self, configuration: Configuration) -> None:
         self.tree = DataTree()
         self.sessions: dict[int, Session] = {}
         self.payloads: dict[int, bytes] = {}
-        self.listeners: list[Callable[[], None]] = []
+        self.listeners: list[Callable[[list[str]], None]] = []
         self.configurations = [configuration]
         self._committed = {0}
         self._epoch_starts = {0: 0}  # the last txn before each epoch
@@ -131,7 +131,7 @@ class Commits:
             self.configurations.append(configuration)
         with unobserved():
             for listener in self.listeners:
-                listener()
+                listener(paths)
 
     def _store_versions(self, paths: Iterable[str]) -> None:
         for path in paths:
