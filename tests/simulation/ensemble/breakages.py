@@ -4,6 +4,7 @@ from tests.simulation.breakages import Breakage
 
 MEMBER, GROUP_COMMIT = "coordination.server.ensemble_member", "coordination.server.group_commit"
 TXN_LOG, STORE = "coordination.storage.txn_log", "coordination.storage.txn_snap_log"
+LEARNER = "coordination.zab.learner"
 
 BREAKAGES = {
     "serves-after-role-ended": Breakage(
@@ -47,7 +48,10 @@ BREAKAGES = {
     "deposed-leader-answers-sync": Breakage(
         "coordination.zab.leader", {"if acked_zxid <= zxid and not": "if False and not"}
     ),
-    "forgets-logged-tail": Breakage("coordination.zab.learner", {"[] if self.phase in _UNTIL_NEWLEADER": "[] if True"}),
+    "forgets-logged-tail": Breakage(LEARNER, {"[] if self.phase in _UNTIL_NEWLEADER": "[] if True"}),
+    "epoch-precedes-history": Breakage(
+        LEARNER, {"= Phase.WRITING\n": "= Phase.WRITING\n        out.write(SaveCurrentEpoch(self.epoch))\n"}
+    ),
     "answers-sync-after-later-writes": Breakage(
         "coordination.zab.leader", {"_PendingSync(zxid, learner,": "_PendingSync(self.last_zxid, learner,"}
     ),

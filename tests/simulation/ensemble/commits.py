@@ -44,6 +44,7 @@ class Commits:
         tree: The result of all committed txns.
         sessions: The open sessions, by id.
         payloads: The txns that have been proposed, by zxid, whether they have committed or not.
+        epoch_starts: The zxid of the last txn before each epoch.
         listeners: Called after each commit, with the paths that it has changed.
     """
 
@@ -54,7 +55,7 @@ class Commits:
         self.listeners: list[Callable[[list[str]], None]] = []
         self.configurations = [configuration]
         self._committed = {0}
-        self._epoch_starts = {0: 0}  # the last txn before each epoch
+        self.epoch_starts = {0: 0}
         self._versions: dict[str | int, list[tuple[int, object]]] = defaultdict(list)  # by path or session id
         self._store_versions(self.tree.nodes)
 
@@ -70,7 +71,7 @@ class Commits:
 
     def last_txn(self, zxid: int) -> int:
         """Return `zxid`, or the txn before it if it marks the start of an epoch."""
-        return zxid if zxid & COUNTER_MASK else self._epoch_starts[zxid >> 32]
+        return zxid if zxid & COUNTER_MASK else self.epoch_starts[zxid >> 32]
 
     def at(self, path: str, zxid: int) -> Znode | None:
         """Return a znode as it was after a committed txn."""
@@ -98,9 +99,9 @@ class Commits:
         self.payloads[zxid] = payload
 
     def begin_epoch(self, epoch: int, last_zxid: int) -> None:
-        if epoch in self._epoch_starts:
+        if epoch in self.epoch_starts:
             kernel.fail(f"{kernel.current.name} is the second leader of epoch {epoch}")
-        self._epoch_starts[epoch] = self.last_txn(last_zxid)
+        self.epoch_starts[epoch] = self.last_txn(last_zxid)
 
     def commit(self, zxid: int) -> bool:
         """Commit a txn and all that precede it in its leader's history. Return False if that is nothing new."""

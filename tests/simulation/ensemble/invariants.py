@@ -2,11 +2,13 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable
+from pathlib import Path
 
 from coordination.processors.context import LEADER, LEARNER, Context
 from coordination.processors.ensemble_role import EnsembleRole
 from coordination.processors.final import Final
 from coordination.processors.proposals import Proposals
+from coordination.server import ensemble_member
 from coordination.server.server_loop import ServerLoop, Standalone
 from coordination.storage.log_file import ZXID
 from coordination.storage.txn_snap_log import ACCEPTED_EPOCH, CURRENT_EPOCH, TxnSnapLog
@@ -27,6 +29,7 @@ class ServerInvariants:
 
     * A server applies a txn only when a quorum has synced it, and applies all txns in the same order.
     * A leader synchronises its learners only when a quorum has synced its epoch as acceptedEpoch.
+    * A learner saves that epoch as currentEpoch only when it has synced the leader's history.
     * A member begins to serve only when it has synced the epoch as currentEpoch, and its log has no abandoned txn.
     * It then has exactly the znodes and sessions that its last zxid stands for, and serves only while it has a role.
     * A snapshot holds only committed txns.
@@ -42,6 +45,7 @@ class ServerInvariants:
         before_each_call(Final, "commit", self._applying)
         before_each_call(Leader, "_begin_synchronisation", self._synchronising)
         before_each_call(Leader, "tick", self._ticking)
+        before_each_call(ensemble_member, "write_epoch", self._saving_epoch)
         before_each_call(EnsembleRole, "_begin", self._beginning_role)
         before_each_call(TxnSnapLog, "begin_snapshot", self._taking_snapshot)
         before_each_call(ServerLoop, "run", self._starting_loop)
@@ -66,6 +70,11 @@ class ServerInvariants:
     def _synchronising(self, leader: Leader) -> None:
         self._commits.begin_epoch(leader.epoch, leader._log.last_zxid)
         self._expect_epoch_on_quorum(ACCEPTED_EPOCH, leader.epoch, leader._membership.committed)
+
+    def _saving_epoch(self, _directory: Path, name: str, epoch: int) -> None:
+        zxid = self._commits.epoch_starts.get(epoch)  # a leader saves it before the epoch begins
+        if name == CURRENT_EPOCH and zxid and not self._has_txn(zxid)(kernel.current.disk):
+            kernel.fail(f"{kernel.current.name} saves {name} {epoch} before it has synced the txn {zxid:#x}")
 
     def _beginning_role(self, role: EnsembleRole, _name: str, zxid: int) -> None:
         server, epoch = kernel.current, zxid >> 32
