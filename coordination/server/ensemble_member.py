@@ -383,8 +383,7 @@ class MemberPipeline:
     """Passes requests and txns between the quorum protocol and a member's request pipeline.
 
     On a leader, the pipeline creates txns and `Leader` replicates them. On a learner, the pipeline forwards its
-    clients' writes and applies the txns that the leader commits. This class does no I/O, so tests can simulate complete
-    ensembles with clients.
+    clients' writes and applies the txns that the leader commits. This class does no I/O.
 
     * Order is preserved: the reply to a `sync` keeps its place among the txns.
     * When the member stops leading or following, the pending work of that role is discarded.
