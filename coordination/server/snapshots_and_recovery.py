@@ -303,6 +303,7 @@ class Snapshotter:
     async def _take_snapshot(self) -> Path | None:
         begin = time.monotonic()
         await trio.to_thread.run_sync(self._store.log.prepare)
+        await trio.lowlevel.checkpoint_if_cancelled()  # after a `pause`, the tree may hold uncommitted txns
         tree = self._pipeline.tree
         zxid = tree.last_zxid
         sessions = self._pipeline.sessions.committed_timeouts()
