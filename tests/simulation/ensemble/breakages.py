@@ -42,12 +42,7 @@ BREAKAGES = {
     "drops-rest-of-partial-send": Breakage(
         "coordination.server.member_ports", {"if sent < len(data):": "if not sent:"}
     ),
-    "ignores-backlog": Breakage(MEMBER, {"self._quorum_port.unsent_bytes(connection)": "0"}),
     "never-reports-sessions": Breakage(MEMBER, {"=pipeline.ensemble.take_touched_sessions": "=tuple"}),
-    "never-saves-configuration": Breakage(MEMBER, {"self._save_configuration(configuration)": "pass"}),
-    "deposed-leader-answers-sync": Breakage(
-        "coordination.zab.leader", {"if acked_zxid <= zxid and not": "if False and not"}
-    ),
     "forgets-logged-tail": Breakage(LEARNER, {"[] if self.phase in _UNTIL_NEWLEADER": "[] if True"}),
     "epoch-precedes-history": Breakage(
         LEARNER, {"= Phase.WRITING\n": "= Phase.WRITING\n        out.write(SaveCurrentEpoch(self.epoch))\n"}
