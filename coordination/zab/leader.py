@@ -279,6 +279,8 @@ class Leader:
             self.last_zxid = self.epoch << 32
             if self._membership.activate():
                 self._out.deliver.append(ConfigurationChanged(self._membership.committed))
+            if self._my_id not in self._membership.committed.voters:  # no member would join it any more
+                self.ended = "this member is not a voter in the new configuration"
             self._out.deliver.append(Leading(self.epoch))
             for learner in self.learners.values():
                 if learner.phase is Phase.BROADCAST:

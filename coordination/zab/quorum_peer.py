@@ -149,6 +149,7 @@ class QuorumPeer:
                     self.election.receive(sender, notification, self.now_ms)
             self._follow_decision()
 
+        self._start_at_ms = None  # a new configuration may cut the backoff short
         self.output.once_persisted(begin)
 
     def _follow_decision(self) -> None:
@@ -370,7 +371,6 @@ class QuorumPeer:
             role.tick(self.now_ms)
             self._check_role_ended()
         if self._start_at_ms is not None and self.now_ms >= self._start_at_ms:
-            self._start_at_ms = None
             self.start()
         elif self._connect_at_ms is not None and self.now_ms >= self._connect_at_ms:
             self._connect_at_ms = None
