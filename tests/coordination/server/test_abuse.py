@@ -155,7 +155,8 @@ def test_small_requests_with_large_replies_use_limited_memory(abused: Server) ->
         create(other, "/larger", b"x" * 700_000)
         before = rss_bytes(abused)
         read = requests.GetData(0, "/larger", False)
-        assert other.error_codes(requests.MultiRead(1, [read] * 20_000)) == [-5]
+        with RawClient(abused.port) as greedy:
+            assert greedy.error_codes(requests.MultiRead(1, [read] * 20_000)) == []  # disconnected without a reply
         ask = requests.encode(requests.MultiRead(1, [read] * 20)) * 5
         readers = [stack.enter_context(RawClient(abused.port)) for _ in range(max(25, int(300 * SIZE)))]
         for reader in readers:
