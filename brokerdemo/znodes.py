@@ -443,6 +443,7 @@ class PartitionState:
 
     `former_isr` and `log_ends` support the election after possible data loss (`controller/log_recovery.py`). The
     controller requests reports by changing `log_ends` from None to an empty mapping, and each replica adds its own.
+    `loss_epoch` is the last leader epoch whose leader may have lacked committed records when it was elected, or 0.
     """
 
     leader: int
@@ -454,6 +455,7 @@ class PartitionState:
     extra: Mapping[str, object] = field(default_factory=dict)
     former_isr: Mapping[int, FormerMember] = field(default_factory=dict)
     log_ends: Mapping[int, LogEnd] | None = None
+    loss_epoch: int = 0
 
     def with_isr(self, isr: tuple[int, ...], epochs: Mapping[int, int], replicas: Container[int]) -> "PartitionState":
         """Return the state with this ISR and its broker epochs. Replicas that leave the ISR go to `former_isr`."""
@@ -473,6 +475,7 @@ class PartitionState:
             **({"topic_id": self.topic_id} if self.topic_id else {}),
             **({"former_isr": _by_broker_to_json(self.former_isr)} if self.former_isr else {}),
             **({"log_ends": _by_broker_to_json(self.log_ends)} if self.log_ends is not None else {}),
+            **({"loss_epoch": self.loss_epoch} if self.loss_epoch else {}),
         )
 
     @classmethod
@@ -488,8 +491,8 @@ class PartitionState:
             raise ZnodeValueError(znode, "isr", [], "an ISR is never empty: the last one is kept when all are gone")
         former = _by_broker(znode, "former_isr", read.objects("former_isr", {}), FormerMember)
         log_ends = _by_broker(znode, "log_ends", read.objects("log_ends", {}), LogEnd) if "log_ends" in read else None
-        topic_id = read.text("topic_id", "")
-        return cls(leader, leader_epoch, isr, controller_epoch, epochs, topic_id, read.rest(), former, log_ends)
+        topic_id, loss = read.text("topic_id", ""), read.whole("loss_epoch", 0, 0)
+        return cls(leader, leader_epoch, isr, controller_epoch, epochs, topic_id, read.rest(), former, log_ends, loss)
 
 
 _Record = TypeVar("_Record", FormerMember, LogEnd)

@@ -159,18 +159,11 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
         self.process_outputs(shard, transaction)
 
     def data_loss(self, transactional_id: str) -> DataLoss:
-        """Return when the log of a transactional id may last have lost committed records.
-
-        That takes a loss on `min.insync.replicas` of its brokers. One that is down counts, as it can prove nothing.
-        """
-        now_zxid = max(self._metadata.epochs.values(), default=0)
+        """Return when the log of a transactional id may last have lost committed records."""
         where = self.partition_of(transactional_id)
         replica = self._replicas.replicas.get(where) if where is not None else None
-        if replica is None:
-            return DataLoss(now_zxid=now_zxid)
-        brokers = map(self._metadata.brokers.get, replica.partition.assignment.replicas)
-        losses = sorted(now_zxid if broker is None else broker.intact_since for broker in brokers)
-        return DataLoss(losses[-replica.partition.min_insync_replicas], now_zxid)
+        state = replica.partition.state if replica is not None else None
+        return DataLoss() if state is None else DataLoss(state.loss_epoch, state.leader_epoch)
 
     # --- markers
 

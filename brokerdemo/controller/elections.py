@@ -12,6 +12,7 @@ that it lacks are lost.
 Invariants:
 
 * Except after an unclean election, the leader is live and has every acknowledged record that any in-sync replica has.
+* An election that may lose committed records stores its leader epoch as `loss_epoch`.
 * Every transition increments the leader epoch by exactly one.
 * The ISR is never empty. The controller only removes members; the leader adds them once they have caught up.
 * A member whose broker epoch has changed since it joined the ISR is removed, because it may have lost records.
@@ -103,6 +104,9 @@ def next_state(
             log_ends={} if asks_for_log_ends else None,
         )
 
+    def after_possible_loss(leader: int) -> PartitionState:
+        return replace(changed(leader, (leader,)), loss_epoch=state.leader_epoch + 1)
+
     # A broker that is no longer assigned the partition has deleted its log.
     live_members = [b for b in state.isr if b in live and b in assignment.replicas]
     never_left = [b for b in live_members if state.broker_epochs.get(b, live[b]) == live[b]]
@@ -121,8 +125,10 @@ def next_state(
 
     # A restarted member provably has its log. So does a sole replica, as far as anyone has it.
     for broker in restarted:
-        if len(assignment.replicas) == 1 or log_recovery.is_intact(broker, state.broker_epochs[broker], intact_since):
+        if log_recovery.is_intact(broker, state.broker_epochs[broker], intact_since):
             return changed(broker, (broker,))
+        if len(assignment.replicas) == 1:
+            return after_possible_loss(broker)
 
     # Restarted members may have lost data. Once the logs are being compared, that continues even if they die again.
     if restarted or state.log_ends is not None:
@@ -131,16 +137,15 @@ def next_state(
         if unclean:
             awaited = tuple(b for b in awaited if b in live)
         if log_ends and (forced or not awaited):
-            best = log_recovery.most_complete(log_ends)
-            return changed(best, (best,))
+            return after_possible_loss(log_recovery.most_complete(log_ends))
         if forced and (guess := _last_in_sync(assignment, state, live)) is not None:
-            return changed(guess, (guess,))
+            return after_possible_loss(guess)
         is_asking = state.leader == NO_LEADER and state.log_ends is not None
         return None if is_asking else changed(NO_LEADER, state.isr, asks_for_log_ends=True)
 
     # No member is live.
     if (unclean or forced) and (guess := _last_in_sync(assignment, state, live)) is not None:
-        return changed(guess, (guess,))
+        return after_possible_loss(guess)
     return None if state.leader == NO_LEADER else changed(NO_LEADER, state.isr)
 
 

@@ -78,7 +78,7 @@ class Stored(NamedTuple):
     """The persisted state of a transactional id. Times are wall clock; `started_ms` is -1 outside a transaction.
 
     `previous` is the id and epoch that the producer sent in the InitProducerId that gave it `producer`, if any. It lets
-    the coordinator recognize a retry of that request. `issued_zxid` is the `DataLoss.now_zxid` of that request, or 0.
+    the coordinator recognize a retry of that request. `issued_in` is the coordinator epoch of that request, or 0.
     """
 
     producer: Producer
@@ -88,18 +88,18 @@ class Stored(NamedTuple):
     changed_ms: int = -1
     started_ms: int = -1
     previous: Producer = NO_PRODUCER
-    issued_zxid: int = 0
+    issued_in: int = 0
 
 
 class DataLoss(NamedTuple):
-    """When the coordinator's log may last have lost committed records, and a recent point in time, both as zxids.
+    """The coordinator epoch that last began with a possible loss of committed records, and the current one.
 
     The lost records may have issued higher epochs. Issuing one of them again would make partitions reject the new
     producer, or take its first batches for retries and drop them.
     """
 
-    last_zxid: int = 0
-    now_zxid: int = 0
+    last_epoch: int = 0
+    current_epoch: int = 0
 
 
 NO_DATA_LOSS = DataLoss()
@@ -178,7 +178,7 @@ class Transaction:
         elif self._is_busy:
             self._wait(partial(self.init_producer, asked, timeout_ms, unused_id, respond, loss=loss), respond, now_ms)
         elif stored is None:
-            self._begin(Stored(Producer(unused_id, 0), timeout_ms, issued_zxid=loss.now_zxid), respond, now_ms)
+            self._begin(Stored(Producer(unused_id, 0), timeout_ms, issued_in=loss.current_epoch), respond, now_ms)
         elif asked not in (NO_PRODUCER, stored.producer, stored.previous):
             self._answer(respond, ErrorCode.PRODUCER_FENCED)
         elif stored.state is State.ONGOING:
@@ -197,9 +197,9 @@ class Transaction:
             self._answer(respond, ErrorCode.NONE, stored.producer)  # a retry after a lost response
         else:
             producer = stored.producer.successor
-            if producer.epoch >= EPOCH_MAX or 0 < stored.issued_zxid < loss.last_zxid:
+            if producer.epoch >= EPOCH_MAX or stored.issued_in < loss.last_epoch:
                 producer = Producer(unused_id, 0)
-            self._begin(Stored(producer, timeout_ms, previous=asked, issued_zxid=loss.now_zxid), respond, now_ms)
+            self._begin(Stored(producer, timeout_ms, previous=asked, issued_in=loss.current_epoch), respond, now_ms)
 
     def _begin(self, value: Stored, respond: Reply, now_ms: int) -> None:
         self._store(value, now_ms, lambda error: self._answer(respond, error, value.producer))
@@ -411,8 +411,8 @@ _FORMAT = RecordFormat(TRANSACTIONS_TOPIC, {0: RecordType(_Key, _Value, 0)})
 # a producer that retries InitProducerId.
 _PREVIOUS = "previous.producer"
 _PRODUCER = struct.Struct(">qh")
-# Another such header, for `Stored.issued_zxid`.
-_ISSUED = "issued.zxid"
+# Another such header, for `Stored.issued_in`.
+_ISSUED = "issued.in"
 
 
 def by_topic(partitions: Iterable[tuple[str, int]]) -> dict[str, list[int]]:
@@ -435,8 +435,8 @@ def transaction_record(transactional_id: str, stored: Stored) -> Record:
         started_ms=stored.started_ms,
     )
     headers = [] if stored.previous == NO_PRODUCER else [(_PREVIOUS, _PRODUCER.pack(*stored.previous))]
-    if stored.issued_zxid:
-        headers.append((_ISSUED, stored.issued_zxid.to_bytes(8)))
+    if stored.issued_in:
+        headers.append((_ISSUED, stored.issued_in.to_bytes(4)))
     key = _FORMAT.encode(_Key(transactional_id=transactional_id))
     return Record(_FORMAT.encode(value), key, stored.changed_ms, tuple(headers))
 

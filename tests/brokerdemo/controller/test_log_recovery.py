@@ -80,3 +80,26 @@ def test_a_replica_that_was_never_in_sync_is_not_awaited() -> None:
     state = first_state(REPLICAS, {1: BEFORE}, controller_epoch=1)
     assert state is not None
     assert settle(replace(state, leader=-1), {1: (LOSSY, EMPTY)}) == 1
+
+
+@pytest.mark.parametrize(
+    ("replicas", "state", "intact_since", "loss_epoch"),
+    [
+        pytest.param((1, 2, 3), LAST_STANDING, {1: INTACT}, 0, id="an intact member"),
+        pytest.param((1,), LAST_STANDING, {1: LOSSY}, 7, id="a sole replica"),
+        pytest.param((1, 2, 3), LAST_STANDING, {2: INTACT}, 7, id="an unclean election"),
+        pytest.param(
+            (1, 2, 3), replace(LAST_STANDING, log_ends={1: LogEnd(NOW, 5, 9)}), {1: LOSSY}, 7, id="the longest log"
+        ),
+    ],
+)
+def test_an_election_that_may_lose_records_stores_its_epoch(replicas, state, intact_since, loss_epoch: int) -> None:
+    def elect(state: PartitionState, live: dict[int, int], **options: object) -> PartitionState:
+        new = next_state(
+            ReplicaAssignment(replicas), state, live, controller_epoch=2, return_to_preferred=False, **options
+        )
+        return PartitionState.decode(new.encode())
+
+    state = elect(state, dict.fromkeys(intact_since, NOW), intact_since=intact_since, unclean=True)
+    assert (state.leader_epoch, state.loss_epoch) == (7, loss_epoch)
+    assert elect(state, {}).loss_epoch == loss_epoch

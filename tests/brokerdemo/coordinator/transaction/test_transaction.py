@@ -216,12 +216,15 @@ def test_the_next_coordinator_completes_a_decided_transaction() -> None:
     assert (transaction.stored, transaction.decided) == (stored, True)
 
 
-@pytest.mark.parametrize(("last_loss_zxid", "expected"), [(50, Producer(7, 4)), (51, Producer(8, 0))])
+@pytest.mark.parametrize(
+    ("issued_in", "loss_epoch", "expected"),
+    [(0, 0, Producer(7, 4)), (5, 5, Producer(7, 4)), (5, 6, Producer(8, 0)), (0, 6, Producer(8, 0))],
+)
 def test_a_producer_gets_a_new_id_if_its_later_epochs_may_have_been_lost(
-    last_loss_zxid: int, expected: Producer
+    issued_in: int, loss_epoch: int, expected: Producer
 ) -> None:
-    _, stored = read(transaction_record("id", Stored(Producer(7, 3), TIMEOUT_MS, issued_zxid=50)))
+    _, stored = read(transaction_record("id", Stored(Producer(7, 3), TIMEOUT_MS, issued_in=issued_in)))
     coordinator = Coordinator(Transaction("id", stored))
-    coordinator.transaction.init_producer(NO_PRODUCER, TIMEOUT_MS, 8, "init", 0, DataLoss(last_loss_zxid, 60))
+    coordinator.transaction.init_producer(NO_PRODUCER, TIMEOUT_MS, 8, "init", 0, DataLoss(loss_epoch, 9))
     coordinator.process_outputs()
-    assert (coordinator.stored.producer, coordinator.stored.issued_zxid) == (expected, 60)
+    assert (coordinator.stored.producer, coordinator.stored.issued_in) == (expected, 9)
