@@ -2,6 +2,7 @@
 
     /master                                 ephemeral: the controller
     /master_epoch                           the controller epoch
+    /workers                                its data version counts the changes of existing registrations
     /workers/<id>                           ephemeral: a registered broker; its czxid is the broker epoch
     /topics                                 its data version counts the deleted topics
     /topics/<topic>                         the replicas of each partition
@@ -32,6 +33,7 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import NamedTuple, TypeVar
 from urllib.parse import quote, unquote
 
+from brokerdemo.listeners import PLAINTEXT, SECURE_LISTENERS, Address, Endpoints, format_endpoints, parse_endpoints
 from brokerdemo.znode_value import VALUE_VERSION as VALUE_VERSION
 from brokerdemo.znode_value import Reader, cached_by_value, to_json
 from brokerdemo.znode_value import ZnodeValueError as ZnodeValueError
@@ -234,11 +236,13 @@ class Worker:
     """The value of /workers/<id>: a live broker's registration.
 
     Attributes:
+        host: With `port`, the address at which the other brokers reach this one.
         owner: Identifies the broker's data directory, and stays the same across restarts.
         incarnation: Identifies the process, and is new at each start.
         secure_port: The port for TLS and SASL, or 0 if there is none.
         intact_since: The broker epoch since which the broker has provably lost no records. It is `THIS_REGISTRATION`
             after a possible loss, and 0 for a broker of an earlier release.
+        endpoints: The advertised addresses that `host`, `port` and `secure_port` do not imply, by listener name.
     """
 
     host: str
@@ -249,9 +253,24 @@ class Worker:
     secure_port: int = 0
     extra: Mapping[str, object] = field(default_factory=dict)
     intact_since: int = 0
+    endpoints: Endpoints = field(default_factory=dict)
+
+    def address(self, listener: str) -> Address | None:
+        """Return the address for the clients of a listener, or None if the broker has no such listener."""
+        if listener in self.endpoints:
+            return self.endpoints[listener]
+        if listener == PLAINTEXT:
+            return self.host, self.port
+        return (self.host, self.secure_port) if self.secure_port and listener in SECURE_LISTENERS else None
+
+    def advertising(self, endpoints: Endpoints) -> "Worker":
+        """Return this registration with other addresses for clients. The address for brokers stays the same."""
+        implied = replace(self, endpoints={}).address
+        return replace(self, endpoints={name: one for name, one in endpoints.items() if one != implied(name)})
 
     def encode(self) -> bytes:
-        optional = {"secure_port": self.secure_port, "intact_since": self.intact_since}
+        endpoints = format_endpoints(self.endpoints)
+        optional = {"secure_port": self.secure_port, "intact_since": self.intact_since, "endpoints": endpoints}
         optional = {key: value for key, value in optional.items() if value}
         fields = {"host": self.host, "port": self.port, "rack": self.rack}
         return to_json(self.extra, **fields, owner=self.owner, incarnation=self.incarnation, **optional)
@@ -260,9 +279,14 @@ class Worker:
     def decode(cls, value: bytes, znode: str = WORKERS) -> "Worker":
         read = Reader(znode, value)
         intact_since = read.whole("intact_since", THIS_REGISTRATION, 0)
+        text = read.text("endpoints", "")
+        try:
+            endpoints = parse_endpoints(text)
+        except ValueError as error:
+            raise ZnodeValueError(znode, "endpoints", text, str(error)) from None
         return cls(
             read.text("host"), read.whole("port", 0), read.text("rack", ""), read.text("owner", ""),
-            read.text("incarnation", ""), read.whole("secure_port", 0, 0), read.rest(), intact_since,
+            read.text("incarnation", ""), read.whole("secure_port", 0, 0), read.rest(), intact_since, endpoints,
         )  # fmt: skip
 
 

@@ -31,7 +31,7 @@ LAYERS = {
         "__main__",
     ],
     "brokerdemo": [
-        "durations errors internal_topics plurals version znode_value",
+        "durations errors internal_topics listeners plurals version znode_value",
         "__init__ kafka znodes",
         "client controller coordinator judge migrations observe replication",
         "prober storage",
@@ -62,6 +62,7 @@ SANS_IO = (
     "coordination.tree",
     "coordination.processors",
     "coordination.zab",
+    "brokerdemo.listeners",
     "brokerdemo.znode_value",
     "brokerdemo.znodes",
     "brokerdemo.controller",

@@ -23,6 +23,7 @@ from brokerdemo.broker.request_log import RequestLog
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.frames import Chunk
 from brokerdemo.kafka.server_connection import Answer, Event, Request, ServerConnection, Violation
+from brokerdemo.listeners import PLAINTEXT
 from brokerdemo.storage.segment import LogSlice
 from coordination.errors import SessionExpiredError
 from coordination.exception_groups import first_leaf
@@ -57,6 +58,11 @@ class PendingResponse:
     @property
     def client_host(self) -> str:
         return self.connection.client_host
+
+    @property
+    def listener(self) -> str:
+        """The listener through which the client has connected. A response names the brokers' addresses for it."""
+        return self.connection.listener
 
     def answer(self, response: Any) -> None:
         """Encode the response, and send it once all earlier responses on the connection have been sent."""
@@ -119,8 +125,15 @@ class Connection:
     """Serves the Kafka protocol on one accepted socket, which it owns."""
 
     def __init__(
-        self, client: TcpSocket, address: str, apis: Apis, protocol: ServerConnection, nursery: trio.Nursery
+        self,
+        client: TcpSocket,
+        address: str,
+        apis: Apis,
+        protocol: ServerConnection,
+        nursery: trio.Nursery,
+        listener: str = PLAINTEXT,
     ) -> None:
+        self.listener = listener
         self._socket = client
         self._address = address
         self._apis = apis

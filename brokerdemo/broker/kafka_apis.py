@@ -114,12 +114,14 @@ class KafkaApis:
         pending.disconnect("this broker is cut off from the coordination service")
         return True
 
-    def leader_hint(self, topic: str, partition: int) -> tuple[LeaderIdAndEpoch | None, NodeEndpoint | None]:
+    def leader_hint(
+        self, topic: str, partition: int, listener: str
+    ) -> tuple[LeaderIdAndEpoch | None, NodeEndpoint | None]:
         """Return the current leader and its endpoint for a client that asked the wrong broker (KIP-951).
 
         A fenced broker gives no hint: it might name itself, and the client would never leave it.
         """
-        return self.metadata.leader_hint(topic, partition) if self.may_serve() else (None, None)
+        return self.metadata.leader_hint(topic, partition, listener) if self.may_serve() else (None, None)
 
     def led_replica(self, topic: str, partition: int, leader_epoch: int = -1) -> Replica | ErrorCode:
         """Return the replica if this broker leads the partition and may serve it, otherwise the error code."""

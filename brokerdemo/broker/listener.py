@@ -55,14 +55,16 @@ def port_of(listeners: list[socket.socket]) -> int:
     return int(listeners[0].getsockname()[1])
 
 
-async def serve(listeners: list[socket.socket], apis: KafkaApis, security: Security | None = None) -> None:
-    """Accept connections until cancelled, then close them all. Pass `security` for the secure port."""
+async def serve(name: str, sockets: list[socket.socket], apis: KafkaApis, security: Security | None = None) -> None:
+    """Accept the connections of one listener until cancelled, then close them. Pass `security` for the secure port."""
     async with trio.open_nursery() as nursery:
-        for listener in listeners:
-            nursery.start_soon(_accept, listener, apis, security, nursery)
+        for listener in sockets:
+            nursery.start_soon(_accept, name, listener, apis, security, nursery)
 
 
-async def _accept(listener: socket.socket, apis: KafkaApis, security: Security | None, nursery: trio.Nursery) -> None:
+async def _accept(
+    name: str, listener: socket.socket, apis: KafkaApis, security: Security | None, nursery: trio.Nursery
+) -> None:
     with listener:
         while True:
             await trio.lowlevel.wait_readable(listener)
@@ -80,6 +82,6 @@ async def _accept(listener: socket.socket, apis: KafkaApis, security: Security |
             connection = network.accepted(client, *address[:2])
             who = f"{address[0]}:{address[1]}"
             if security is None:
-                nursery.start_soon(Connection(connection, who, apis, ServerConnection(SERVED), nursery).run)
+                nursery.start_soon(Connection(connection, who, apis, ServerConnection(SERVED), nursery, name).run)
             else:
-                nursery.start_soon(SecureConnection(connection, who, security, nursery).run)
+                nursery.start_soon(SecureConnection(connection, who, security, nursery, name).run)

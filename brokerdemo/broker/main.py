@@ -1,12 +1,12 @@
-"""The broker process: binds the Kafka port, joins the cluster, and serves until it is stopped.
+"""The broker process: binds its listeners, joins the cluster, and serves until it is stopped.
 
 Three lifetimes are nested:
 
-    process            the port, event channel, replicas and signal handlers
+    process            the ports, event channel, replicas and signal handlers
       session          replaced on expiry; the supervisor first gets its id and password, for the death certificate
         registration   /workers/<id> with one broker epoch: replica roles, dynamic settings, controller candidacy
 
-* The port is bound before the broker registers, so that no client is sent to a closed port.
+* The ports are bound before the broker registers, so that no client is sent to a closed port.
 * On SIGTERM, SIGINT or `stop` on the channel, the broker hands over its leaderships, closes the session and exits.
 * When its session expires, the broker emits `broker_fenced` and registers again under a new broker epoch.
 * A broker whose disk fails shuts down as on a signal, so that others take over its partitions.
@@ -34,6 +34,7 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.broker import listener
 from brokerdemo.broker.broker_requests import BrokerRequests
+from brokerdemo.broker.config_znodes import read_config
 from brokerdemo.broker.controller_loop import ControllerLoop
 from brokerdemo.broker.data_directory import DataDirectory, OtherClusterError
 from brokerdemo.broker.event_channel import Channel
@@ -42,7 +43,13 @@ from brokerdemo.broker.group_coordinator_service import GroupCoordinatorService
 from brokerdemo.broker.hanging_transactions import HangingTransactions
 from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.live_settings import LiveSettings
-from brokerdemo.broker.membership import OUTCOME_UNKNOWN, IdTakenError, register, watch_registration
+from brokerdemo.broker.membership import (
+    OUTCOME_UNKNOWN,
+    IdTakenError,
+    register,
+    update_registration,
+    watch_registration,
+)
 from brokerdemo.broker.metadata_cache import CurrentTopics, MetadataCache
 from brokerdemo.broker.metadata_watch import MetadataWatch
 from brokerdemo.broker.replica_manager import ReplicaManager
@@ -56,10 +63,19 @@ from brokerdemo.broker.transaction_coordinator_service import (
     TransactionVerifier,
 )
 from brokerdemo.errors import Code
+from brokerdemo.listeners import PLAINTEXT
 from brokerdemo.migrations import migrate
 from brokerdemo.observe import logs
-from brokerdemo.settings.definitions import BROKER_RACK, LOG_LEVEL, SESSION_TIMEOUT_MS, start_values
-from brokerdemo.settings.model import Settings
+from brokerdemo.settings.definitions import (
+    ADVERTISED_LISTENERS,
+    BROKER_RACK,
+    LOG_LEVEL,
+    SESSION_TIMEOUT_MS,
+    SETTINGS,
+    check_listeners,
+    start_values,
+)
+from brokerdemo.settings.model import BROKER, Settings
 from brokerdemo.settings.startup import StartSettings
 from brokerdemo.znodes import THIS_REGISTRATION, Worker
 from coordination.durable_file import replace_file
@@ -189,30 +205,27 @@ class Broker:
         try:
             self._owner = owner_of(start)
             request_log = RequestLog(start.request_log, self._id, self.metadata) if start.request_log else None
-            listeners = await listener.bind(start.host, start.port)
-            secure_listeners = await listener.bind(start.host, start.secure_port) if start.security_dir else []
+            sockets = {name: await listener.bind(start.host, port) for name, port in start.ports.items()}
         except OSError as error:
             return _give_up(
                 self._channel,
                 Code.CONFLICT if error.errno == errno.EADDRINUSE else Code.ENVIRONMENT,
                 f"broker {self._id} cannot start: {error.filename or data_dir}: {error.strerror}",
             )
-        port, secure_port = (listener.port_of(found) if found else 0 for found in (listeners, secure_listeners))
-        start = replace(start, port=port, secure_port=secure_port)  # port 0 lets the system choose
+        ports = {name: listener.port_of(bound) for name, bound in sockets.items()}  # port 0 lets the system choose
+        port, secure_port = ports.pop(PLAINTEXT), ports.pop(start.secure_listener, 0)
+        start = self._start = replace(start, port=port, secure_port=secure_port, listener_ports=ports)
         self._live = LiveSettings(start_values(start), self._id)
-        self._worker = Worker(
-            start.advertised_host or start.host, port, start.rack, self._owner, self._incarnation, secure_port
-        )
+        self._worker = Worker(*start.advertised()[PLAINTEXT], start.rack, self._owner, self._incarnation, secure_port)
         self._directory = DataDirectory(Path(data_dir), self._id, self._incarnation)
         code: int = Code.OK
         async with trio.open_nursery() as nursery:
             self._wire(data_dir, request_log, nursery)
             nursery.start_soon(self._timers.run)
             nursery.start_soon(self.replicas.run)
-            nursery.start_soon(listener.serve, listeners, self._apis)
-            if start.security_dir:
-                security = Security(self._apis, start.security_dir)
-                nursery.start_soon(listener.serve, secure_listeners, self._apis, security)
+            for name, bound in sockets.items():
+                security = Security(self._apis, str(start.security_dir)) if name == start.secure_listener else None
+                nursery.start_soon(listener.serve, name, bound, self._apis, security)
             nursery.start_soon(watch_clock, self._fence)
             nursery.start_soon(self._end_on_stop, nursery.cancel_scope)
             code = await self._sessions()
@@ -302,9 +315,10 @@ class Broker:
             self.metadata.cluster_id = await self._directory.join(zk)
         except OSError as error:
             raise StorageError(f"cannot use {self.replicas.data_dir}: {error}") from error
+        await self._read_advertised_listeners(zk)
         while True:
             intact_since = await self._directory.intact_since(zk)
-            self._worker = replace(self._worker, rack=self._live.present.get(BROKER_RACK), intact_since=intact_since)
+            self._worker = replace(self._registration(self._live.present), intact_since=intact_since)
             registration = await register(
                 zk, self._id, self._worker, patience_s=self._live.present.get(SESSION_TIMEOUT_MS) / 1000
             )
@@ -318,12 +332,23 @@ class Broker:
                 zxid=registration.epoch,
                 incarnation=self._incarnation,
                 host=self._worker.host,
-                port=self._worker.port,
-                secure_port=self._worker.secure_port,
+                port=self._start.port,
+                secure_port=self._start.secure_port,
+                listener_ports=self._start.listener_ports,
                 replaced=registration.replaced,
                 session_timeout_ms=zk.session_timeout_ms,
             )
             await self._registered(zk, registration.epoch)
+
+    async def _read_advertised_listeners(self, zk: "coordination.Client") -> None:
+        """Apply a stored `advertised.listeners` before the broker registers, so that no client gets an old address."""
+        path = znodes.broker_config_path(self._id)
+        if path in self._live.znodes:
+            return  # an earlier session of this process has read it
+        stored = (await read_config(zk, path))[0].config
+        values, _ = SETTINGS.check(BROKER, {key: stored[key] for key in stored.keys() & {ADVERTISED_LISTENERS.name}})
+        if values and not check_listeners(values, self._live.start):
+            self._live.put(path, values)
 
     async def _registered(self, zk: "coordination.Client", epoch: int) -> None:
         """Run everything that depends on one registration. Returns when the broker has to register again."""
@@ -402,19 +427,11 @@ class Broker:
             except OUTCOME_UNKNOWN as error:
                 # The client requests the new timeout again when it reconnects.
                 self._channel.log("warning", "setting_applied_late", reason=str(error))
-        if new.get(BROKER_RACK) != old.get(BROKER_RACK):
-            self._worker = replace(self._worker, rack=new.get(BROKER_RACK))
-            await self._write_registration(zk)
+        if any(new.get(setting) != old.get(setting) for setting in (BROKER_RACK, ADVERTISED_LISTENERS)):
+            self._worker = self._registration(new)
+            await update_registration(zk, self._id, self._worker)
 
-    async def _write_registration(self, zk: "coordination.Client") -> None:
-        """Update /workers/<id>. If the registration is gone, the next one is created with the current values."""
-        while True:
-            try:
-                stat = await zk.exists(znodes.worker_path(self._id))
-                if stat is not None and stat.ephemeral_owner == zk.session_id:
-                    await zk.set(znodes.worker_path(self._id), self._worker.encode(), stat.version)
-                return
-            except (coordination.NoNodeError, coordination.BadVersionError):
-                return
-            except OUTCOME_UNKNOWN:
-                await zk.wait_for(coordination.ConnectionState.CONNECTED)
+    def _registration(self, settings: Settings) -> Worker:
+        """Return the value of /workers/<id> with the rack and the advertised addresses of these settings."""
+        advertised = self._start.advertised(settings.get(ADVERTISED_LISTENERS))
+        return replace(self._worker, rack=settings.get(BROKER_RACK)).advertising(advertised)

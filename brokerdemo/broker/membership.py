@@ -70,6 +70,26 @@ async def register(zk: "coordination.Client", broker_id: int, worker: Worker, *,
             raise IdTakenError(_taken(broker_id, value, path))
 
 
+async def update_registration(zk: "coordination.Client", broker_id: int, worker: Worker) -> None:
+    """Change the value of /workers/<id>, such as an advertised address. Do nothing if the registration is gone.
+
+    The same multi rewrites /workers itself. Each broker then needs one watch to learn of such changes, instead of one
+    for every other broker.
+    """
+    path = znodes.worker_path(broker_id)
+    while True:
+        try:
+            stat = await zk.exists(path)
+            if stat is not None and stat.ephemeral_owner == zk.session_id:
+                write = coordination.Set(path, worker.encode(), stat.version)
+                await zk.multi([write, coordination.Set(znodes.WORKERS, b"")])
+            return
+        except coordination.MultiError:
+            return  # the registration was deleted or replaced meanwhile
+        except OUTCOME_UNKNOWN:
+            await zk.wait_for(coordination.ConnectionState.CONNECTED)
+
+
 async def _replace(zk: "coordination.Client", path: str, worker: Worker, version: int) -> None:
     try:
         await zk.multi([coordination.Delete(path, version), coordination.Create(path, worker.encode(), ephemeral=True)])

@@ -17,6 +17,7 @@ from brokerdemo.broker.controller_context import read_draining
 from brokerdemo.broker.timers import wall_ms
 from brokerdemo.controller.model import Draining
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
+from brokerdemo.listeners import Address
 from brokerdemo.znodes import (
     NO_LEADER,
     THIS_REGISTRATION,
@@ -143,18 +144,22 @@ class MetadataCache:
             async for _ in changes:
                 self.draining = await read_draining(zk)
 
-    def listed_brokers(self, *, with_departed: bool = True) -> list[tuple[int, Worker]]:
-        """Return the brokers to list in a response: the live ones and, if `with_departed`, those that just left.
+    def listed_brokers(self, listener: str, *, with_departed: bool = False) -> list[tuple[int, Address, str | None]]:
+        """Return the id, address and rack of each live broker that has this listener, for a response.
+
+        `with_departed` adds the brokers that have just left.
 
         When a broker is no longer listed, librdkafka drops it together with the partitions it led, even if the same
         response names their new leaders. Producing to them then resumes only at its next refresh, a second later.
         """
         now_s = trio.current_time()
         self._departed = {b: (gone, until_s) for b, (gone, until_s) in self._departed.items() if until_s > now_s}
-        return sorted(
-            [(b, live.worker) for b, live in self.brokers.items()]
-            + [(b, gone.worker) for b, (gone, _) in self._departed.items() if with_departed]
-        )
+        listed = {b: gone for b, (gone, _) in self._departed.items() if with_departed} | self.brokers
+        return [
+            (broker_id, address, broker.worker.rack or None)
+            for broker_id, broker in sorted(listed.items())
+            if (address := broker.worker.address(listener))
+        ]
 
     def set_reachable(self, broker_id: int, reachable: bool) -> None:
         if reachable == (broker_id in self.unreachable):
@@ -220,13 +225,18 @@ class MetadataCache:
         topic = self.topics.get(name)
         return topic.partitions.keys() if topic is not None else ()
 
-    def leader_hint(self, name: str, number: int) -> tuple[LeaderIdAndEpoch | None, NodeEndpoint | None]:
+    def address_of(self, broker_id: int, listener: str) -> Address | None:
+        """Return a broker's address for the clients of a listener, or None if it is down or has no such listener."""
+        broker = self.brokers.get(broker_id)
+        return None if broker is None else broker.worker.address(listener)
+
+    def leader_hint(self, name: str, number: int, listener: str) -> tuple[LeaderIdAndEpoch | None, NodeEndpoint | None]:
         """Return the partition's leader and its endpoint, for a client that asked the wrong broker (KIP-951)."""
         partition = self.partition(name, number)
-        if partition is None or partition.state is None or partition.leader not in self.brokers:
+        if partition is None or partition.state is None or not (address := self.address_of(partition.leader, listener)):
             return None, None
-        worker = self.brokers[partition.leader].worker
-        endpoint = NodeEndpoint(node_id=partition.leader, host=worker.host, port=worker.port, rack=worker.rack or None)
+        rack = self.brokers[partition.leader].worker.rack
+        endpoint = NodeEndpoint(node_id=partition.leader, host=address[0], port=address[1], rack=rack or None)
         return LeaderIdAndEpoch(leader_id=partition.leader, leader_epoch=partition.state.leader_epoch), endpoint
 
     def notify(self) -> None:

@@ -75,6 +75,7 @@ class MetadataWatch:
             nursery.start_soon(self._watch_topics)
             nursery.start_soon(self._read_changed_states)
             nursery.start_soon(self._watch_brokers)
+            nursery.start_soon(self._watch_registration_changes)
             nursery.start_soon(self._watch_joined)
             nursery.start_soon(self._watch_controller)
 
@@ -274,6 +275,14 @@ class MetadataWatch:
                 look.cancel()  # when many brokers start together, one check after the last is enough
                 look = trio.CancelScope()
                 nursery.start_soon(self._recheck, present, look)
+
+    async def _watch_registration_changes(self) -> None:
+        """Read all registrations again whenever a broker has changed its own (`membership.update_registration`)."""
+        async with self._zk.watch_data(znodes.WORKERS) as changes:
+            async for item in changes:
+                if item is not None and item[1].version > 0:
+                    for broker_id in sorted(self._listed):
+                        await self._read_broker(broker_id)
 
     async def _read_brokers(self, broker_ids: set[int]) -> None:
         """Read these brokers' registrations. Start after this broker's id, to spread the inter-broker connections."""

@@ -12,12 +12,8 @@ from typing import Any
 
 import trio
 
-from brokerdemo.broker.connection import HANDLERS, Connection, PendingResponse
+from brokerdemo.broker.connection import HANDLERS, Connection
 from brokerdemo.broker.kafka_apis import KafkaApis
-from brokerdemo.kafka.api.fetch import FetchResponse
-from brokerdemo.kafka.api.group_membership import FindCoordinatorResponse
-from brokerdemo.kafka.api.metadata import DescribeClusterResponse, MetadataResponse
-from brokerdemo.kafka.api.produce import ProduceResponse
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.frames import FRAME_BYTES_MAX
 from brokerdemo.kafka.sasl import (
@@ -123,10 +119,12 @@ def _read_users(path: str) -> dict[str, Secret]:
 class SecureConnection(Connection):
     """A client connection that requires a TLS handshake, SASL authentication or both before serving requests."""
 
-    def __init__(self, client: TcpSocket, address: str, security: Security, nursery: trio.Nursery) -> None:
+    def __init__(
+        self, client: TcpSocket, address: str, security: Security, nursery: trio.Nursery, listener: str
+    ) -> None:
         frame_bytes_max = UNKNOWN_CLIENT_FRAME_BYTES_MAX if security.users else FRAME_BYTES_MAX
         protocol = ServerConnection(security.served, frame_bytes_max)
-        super().__init__(client, address, security.apis, protocol, nursery)
+        super().__init__(client, address, security.apis, protocol, nursery, listener)
         self._security = security
         self._known = not security.users
         self._exchange: Exchange | None = None
@@ -200,38 +198,3 @@ class SecureConnection(Connection):
             self._known, self._exchange = True, None
             self._protocol.frames.frame_bytes_max = FRAME_BYTES_MAX
         pending.answer(answer)
-
-    # --- addresses
-
-    def _begin_response(self, request: Request | None) -> PendingResponse:
-        pending = SecurePendingResponse(self, request)
-        self._pending_responses.append(pending)
-        return pending
-
-    @property
-    def secure_ports(self) -> dict[int, int]:
-        """The secure port of each broker, by broker id."""
-        return {broker: worker.secure_port for broker, worker in self._security.apis.metadata.listed_brokers()}
-
-
-class SecurePendingResponse(PendingResponse):
-    __slots__ = ()
-
-    def answer(self, response: Any) -> None:
-        """Send the response, with each broker's port replaced by its secure port."""
-        assert isinstance(self.connection, SecureConnection)
-        named: list[Any] = []
-        match response:
-            case MetadataResponse():
-                named = [(broker, broker.node_id) for broker in response.brokers]
-            case DescribeClusterResponse():
-                named = [(broker, broker.broker_id) for broker in response.brokers]
-            case FindCoordinatorResponse():
-                named = [(response, response.node_id), *((one, one.node_id) for one in response.coordinators)]
-            case ProduceResponse() | FetchResponse():
-                named = [(endpoint, endpoint.node_id) for endpoint in response.node_endpoints]
-        if named:
-            ports = self.connection.secure_ports
-            for one, broker in named:
-                one.port = ports.get(broker, one.port)
-        super().answer(response)

@@ -21,7 +21,7 @@ from brokerdemo import znodes
 from brokerdemo.broker.config_znodes import TRIES, BusyZnodeError, change_config, read_config
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.live_settings import LiveSettings
-from brokerdemo.settings.definitions import GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS, SETTINGS
+from brokerdemo.settings.definitions import GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS, SETTINGS, check_listeners
 from brokerdemo.settings.group_timing import check_timing
 from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Rejected, Settings, Value, Values
 from brokerdemo.znodes import Config, ZnodeValueError
@@ -98,7 +98,7 @@ class ConfigWatch:
             shown = error.value if isinstance(error.value, str | int | float) else repr(error.value)
             self._channel.emit("config_rejected", **fields, key=error.key, value=shown, reason=error.reason)
             return
-        values, rejected = _validate(scope, config, last_valid=self._live.znodes.get(znode, {}))
+        values, rejected = _validate(scope, config, self._live.start, last_valid=self._live.znodes.get(znode, {}))
         for setting in rejected:
             self._channel.emit(
                 "config_rejected", **fields, key=setting.name, value=setting.value, reason=setting.reason
@@ -126,9 +126,12 @@ class ConfigWatch:
         return {key: values.get(key) for key in keys if values.get(key) != old_values.get(key)}
 
 
-def _validate(scope: str, config: Mapping[str, str], last_valid: Values) -> tuple[dict[str, Value], list[Rejected]]:
+def _validate(
+    scope: str, config: Mapping[str, str], start: Values, last_valid: Values
+) -> tuple[dict[str, Value], list[Rejected]]:
     """Return the values to apply and the rejected settings. A rejected setting keeps its value in `last_valid`."""
     values, rejected = SETTINGS.check(scope, config)
+    rejected += check_listeners(values, start)
     # A group's znode is not checked for its timing, because it inherits from /config/cluster, which may be read later.
     if scope == CLUSTER:
         rejected += check_timing(scope, config, config.keys() & {GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS.name}, {})

@@ -126,7 +126,8 @@ class _Certification:
         copy = self._directory / "requests.ndjson"
         self._logs = RequestLogs(cluster, options.expect, start_ns=time.monotonic_ns(), copy=copy)
         self._history = self._logs.history
-        bootstrap, environment = client_access(cluster)
+        check_access = client_access(cluster)
+        bootstrap, environment = client_access(cluster, is_under_test=True)
         self._instance = partial(Program, options.command, bootstrap, environment=environment)
         self._program = self._instance(self._directory / OUTPUT)
         outcomes: list[Outcome] = []
@@ -144,6 +145,7 @@ class _Certification:
                     if not is_started:
                         break
                 if options.check and is_started:
+                    bootstrap, environment = check_access
                     outcomes.append(
                         await self._check(
                             Program(options.check, bootstrap, self._directory / "check.txt", environment=environment)

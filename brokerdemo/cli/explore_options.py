@@ -12,7 +12,7 @@ from brokerdemo.cli import program_options
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.client.connection import Address
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.up_options import TopicSpec
+from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore import saved_progress
@@ -160,7 +160,8 @@ def _subject(options: Options, origin: Path | None) -> Subject:
     return Subject(
         command=options.command, plan=plan, topics=topics, feed=feed, key_delimiter=options.key_delimiter,
         check=options.check, setup=options.setup, feed_command=options.feed_command,
-        destination=_destination(options.destination), origin=origin or Path.cwd(),
+        destination=_destination(options.destination), host=options.host or UpOptions().host,
+        origin=origin or Path.cwd(),
     )  # fmt: skip
 
 

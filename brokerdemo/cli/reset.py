@@ -89,12 +89,13 @@ def _check_is_cluster_of_tests(place: state_dir.StateDir, bootstrap: str) -> Non
 
 
 def _has_address(place: state_dir.StateDir, bootstrap: str) -> bool:
-    """Return True if an address in `bootstrap` is a plaintext or secure port of one of the cluster's brokers."""
+    """Return True if an address in `bootstrap` belongs to any listener of one of the cluster's brokers."""
     from brokerdemo.cluster.processes.security_files import read_client_settings
 
     secure = read_client_settings(place.security_dir).get("bootstrap.servers", "")
-    brokers = opt.client(place.name).call("status")["brokers"]
-    own = {(broker["host"], broker["port"]) for broker in brokers} | _addresses(secure)
+    status = opt.client(place.name).call("status")
+    others = ",".join([secure, *status.get("listeners", {}).values()])
+    own = {(broker["host"], broker["port"]) for broker in status["brokers"]} | _addresses(others)
     ports = {port for _, port in own}
     return any((host, port) in own or (port in ports and _is_local(host)) for host, port in _addresses(bootstrap))
 

@@ -144,6 +144,7 @@ def _print_ready(wanted: UpOptions, result: "UpReply", dashboard_url: str | None
         "watch": f"brokerdemo status --watch{flag}     in the browser: brokerdemo dashboard{flag}",
         "break it": f"brokerdemo kill controller{flag}",
         "brokers": addresses,
+        **{name: listed for name, listed in result.get("listeners", {}).items() if not listed.startswith(addresses)},
         "ZooKeeper": result["connect"],
         "secure": secure and f"settings for clients in {secure}",
         "stop": f"brokerdemo down{flag}" if detach else "Ctrl-C (twice: kill)     d: detach, the cluster stays",
@@ -151,7 +152,7 @@ def _print_ready(wanted: UpOptions, result: "UpReply", dashboard_url: str | None
     screen.say()
     for label, text in rows.items():
         if text:
-            screen.say(f"  {screen.paint_err(label.ljust(10), 'dim')}{text}")
+            screen.say(f"  {screen.paint_err(label.ljust(9), 'dim')} {text}")
     screen.say()
 
 

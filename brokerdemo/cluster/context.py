@@ -34,8 +34,9 @@ from brokerdemo.cluster.processes.prober import ProberProcess
 from brokerdemo.cluster.replies import DownReply
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.cluster.targets import Candidates, Target
-from brokerdemo.cluster.up_options import SECURE_PORT_DISTANCE, UpOptions
+from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError
+from brokerdemo.listeners import PLAINTEXT, format_endpoints
 from brokerdemo.observe.events import NO_FENCE, SafetyOff
 
 ANY_HOST, LOOPBACK = ("0.0.0.0", "::", ""), "127.0.0.1"
@@ -106,27 +107,28 @@ class ClusterContext:
     def new_broker(self, broker_id: int) -> LocalBroker:
         """Create a broker with the next port and the next rack, and add it to this host without starting it."""
         options, place = self.options, len(self.brokers.by_id)
-        used = [broker.port for broker in self.brokers.by_id.values()]
+        port_place = self.brokers.next_place
+        ports = options.ports_at(port_place)
         directory = self.paths.broker_dir(broker_id)
         data_dir = self.data_root / "brokers" / str(broker_id) / "data"
-        port = max([options.base_port - 1, *used]) + 1 if options.base_port else 0
         broker_options: dict[str, Any] = {
             "broker_id": broker_id,
             "host": options.host,
-            "port": port,
+            "port": ports.pop(PLAINTEXT),
+            "secure_port": ports.pop(options.secure_listener, 0),
+            "listener_ports": ports,
             "connect": self.brokers.connect,
             "session_timeout_ms": options.session_timeout_ms,
             "data_dir": os.fspath(data_dir),
             "rack": options.racks[place % len(options.racks)] if options.racks else "",
             "log_file": os.fspath(directory / "log.ndjson"),
-            "advertised_host": options.advertise,
+            "advertise": format_endpoints(options.advertised_at(port_place)),
             "request_log": os.fspath(directory / "requests.ndjson") if options.certifies else None,
             "fences": options.unsafe != NO_FENCE,
         }
         if options.tls or options.sasl:
             broker_options["security_dir"] = os.fspath(self.paths.security_dir)
-            broker_options["secure_port"] = port + SECURE_PORT_DISTANCE if port else 0
-        broker = LocalBroker(broker_id, broker_options, directory, data_dir, self.brokers)
+        broker = LocalBroker(broker_id, broker_options, directory, data_dir, self.brokers, port_place)
         self.brokers.by_id[broker_id] = broker
         return broker
 

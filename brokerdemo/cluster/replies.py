@@ -175,6 +175,8 @@ class Status(TypedDict):
     coordination: CoordinationStatus
     controller: ControllerStatus
     brokers: list[BrokerStatus]
+    listeners: dict[str, str]
+    """The `bootstrap.servers` of each listener that `--advertise` has added, by name."""
     topics: list[TopicStatus]
     replica_moves_due: list[ScheduledMove]
     internal_topics: list[TopicStatus]
@@ -243,6 +245,8 @@ class UpReply(TypedDict):
     """The connect string of the coordination service."""
     mode: Literal["embedded", "external"]
     brokers: list[BrokerProcess]
+    listeners: dict[str, str]
+    """The `bootstrap.servers` of each listener that `--advertise` has added, by name."""
     controller: Controller
     client_settings: str | None
     """With TLS or SASL: the path of a `client.properties` for the secure ports."""

@@ -31,9 +31,10 @@ from brokerdemo.cluster.processes.coordination_server import CoordinationServer,
 from brokerdemo.cluster.replies import InitialTopic, UpReply
 from brokerdemo.cluster.stored_data import check_coordination_data
 from brokerdemo.cluster.targets import COORDINATION
-from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT
+from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT, EXTERNAL
 from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.listeners import PLAINTEXT, Address, added_listeners
 from brokerdemo.observe.events import partition_name, some
 from brokerdemo.plurals import plural
 from coordination.connect_string import host_and_port
@@ -60,7 +61,8 @@ class Startup:
         self._report_step = report_step
         self._warnings: list[str] = []
         self._awaited_topic = ""
-        self._address = context.options.advertise or context.options.host
+        self._listener = EXTERNAL if context.options.is_published else PLAINTEXT
+        """The listener on the brokers' usual ports."""
         self._secure = context.options.tls or bool(context.options.sasl)
 
     def _ms(self, t_ns: int) -> float:
@@ -116,14 +118,16 @@ class Startup:
         since = context.log.last_seq
         await self._start_coordination()
         if self._secure:
-            security_files.make(context.paths.security_dir, [options.host, self._address], options)
+            advertised = options.advertised_at(0)
+            names = [advertised[name][0] for name in (PLAINTEXT, options.secure_listener) if name in advertised]
+            security_files.make(context.paths.security_dir, [options.host, *names], options)
         brokers = [context.new_broker(broker_id) for broker_id in options.ids]
         await self._connect()
         controller = await self._start_brokers(brokers, since)
         await drain.clean_up(context, options.ids)  # the last supervisor may have ended during a drain
         topics = await self._create_topics(since)
         if self._secure:
-            addresses = [host_and_port(self._address, broker.options["secure_port"]) for broker in brokers]
+            addresses = [host_and_port(*address) for address in self._advertised(options.secure_listener)]
             protocol = security_files.write_client_settings(context.paths.security_dir, addresses, options)
             await self._step("secure ports", f"{protocol}, {', '.join(addresses)}")
         if context.embedded and (absent := sorted(set(context.data.stored_brokers()) - set(options.ids))):
@@ -154,8 +158,7 @@ class Startup:
         options = self._options
         host.check_ports_free(options.host, {0: ""})  # check the address itself before choosing ports on it
         host.check_open_files(len(options.ids))
-        users = {options.port_of(broker): f"broker {broker}" for broker in options.ids if options.base_port}
-        users = options.with_secure_ports(users)
+        users = options.port_users({place: f"broker {broker}" for place, broker in enumerate(options.ids)})
         if self._context.embedded:
             users |= dict.fromkeys(self._coordination_ports(), "the coordination service")
         host.check_ports_free(options.host, users)
@@ -201,9 +204,13 @@ class Startup:
             "connect": context.brokers.connect,
             "mode": "embedded" if context.embedded else "external",
             "brokers": [
-                {"id": m.broker_id, "host": self._address, "port": m.port, "pid": m.child.pid if m.child else None}
-                for m in brokers
+                {"id": m.broker_id, "host": address[0], "port": address[1], "pid": m.child.pid if m.child else None}
+                for m, address in zip(brokers, self._advertised(self._listener), strict=True)
             ],
+            "listeners": {
+                name: ",".join(host_and_port(*address) for address in self._advertised(name))
+                for name in added_listeners(self._options.advertised_at(0))
+            },
             "controller": controller.to_json(),
             "client_settings": os.fspath(security_dir / security_files.CLIENT) if self._secure else None,
             "session_timeout_ms": context.faults.session_timeout_ms,
@@ -275,11 +282,16 @@ class Startup:
                     return Leadership(master.broker, master.controller_epoch)
         raise AssertionError("a watch has no end")
 
+    def _advertised(self, listener: str) -> list[Address]:
+        """Return the address that each broker was started to advertise for a listener."""
+        brokers = self._context.brokers.by_id
+        return [brokers[broker_id].start_settings.advertised()[listener] for broker_id in self._options.ids]
+
     def _addresses(self) -> str:
-        known = [m.port for m in self._context.brokers.by_id.values()]
-        if known == list(range(known[0], known[0] + len(known))):
-            return host_and_port(self._address, ids_text(tuple(known)))
-        return f"{self._address}, ports {', '.join(map(str, known))}"
+        (address, *_), known = zip(*self._advertised(self._listener), strict=True)
+        if known == tuple(range(known[0], known[0] + len(known))):
+            return host_and_port(address, ids_text(known))
+        return f"{address}, ports {', '.join(map(str, known))}"
 
     async def _start_load(self) -> None:
         """Start the prober in the background. `up` does not wait for it."""

@@ -2,13 +2,21 @@
 
 import os
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.listeners import (
+    PLAINTEXT,
+    SECURE_LISTENERS,
+    Address,
+    added_listeners,
+    parse_endpoints,
+    secure_listener,
+)
 from brokerdemo.observe.events import NO_FENCE
 from brokerdemo.plurals import plural
 
@@ -21,6 +29,8 @@ PORT_MAX = 65_535
 SECURE_PORT_DISTANCE = 1000
 """The offset from a broker's port to its TLS or SASL port, unless the operating system chooses the ports."""
 LOAD_PER_S_MAX = 100_000
+EXTERNAL = "EXTERNAL"
+"""The listener on the brokers' usual ports if these are published under other numbers (`UpOptions.is_published`)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -162,7 +172,7 @@ class UpOptions:
     * `broker_ids` defaults to 1 through `brokers`.
     * With `base_port=0` the operating system chooses every port.
     * Without `data`, the data is stored in the state directory and `down` deletes it.
-    * `advertise` is the address that brokers give to clients. It defaults to `host`.
+    * `advertise` lists the addresses that brokers give to clients. It defaults to `host`. A port is the first broker's.
     * `topics=None` creates `demo` with 6 partitions and up to 3 replicas. An empty tuple creates no topic.
     """
 
@@ -225,7 +235,12 @@ class UpOptions:
     )
     host: str = _option("127.0.0.1", str, "host", "ADDRESS", "Address to listen on (default: DEFAULT).")
     advertise: str | None = _option(
-        None, str, "advertise", "HOST", "Host name to advertise to clients (default: the listen address)."
+        None,
+        str,
+        "advertise",
+        "ADDRESS,...",
+        "HOST or HOST:PORT to advertise to clients (default: the listen address). "
+        "NAME://HOST[:PORT] adds a listener with its own address, for example for containers.",
     )
     tls: bool = _option(False, _boolean, "tls", "", "Add a TLS listener to each broker, with a generated certificate.")
     sasl: str = _option(
@@ -338,6 +353,24 @@ class UpOptions:
                 yield ("--sasl needs a user and a password", "", "brokerdemo up --sasl alice:secret")
         if self.connect is not None and not re.fullmatch(r"[^,\s/:]+(:\d+)?(,[^,\s/:]+(:\d+)?)*(/\S*)?", self.connect):
             yield (f"{self.connect!r} is not a connect string", "", "brokerdemo up --connect host1:2181,host2:2181")
+        try:
+            self._check_listeners()
+        except ValueError as error:
+            do = "brokerdemo up --advertise localhost,DOCKER://host.docker.internal:29092"
+            yield (f"--advertise {self.advertise} cannot be used", str(error), do)
+
+    def _check_listeners(self) -> None:
+        """Raise ValueError unless every broker can have the listeners of `advertise`."""
+        given = parse_endpoints(self.advertise or "")
+        if missing := given.keys() & set(SECURE_LISTENERS) - {self.secure_listener}:
+            raise ValueError(f"there is no {min(missing)} listener; --tls and --sasl decide which one is added")
+        if self.is_published and EXTERNAL in given:
+            raise ValueError(f"an address with a port but no name is that of the listener {EXTERNAL}; give it a name")
+        if any(port + len(self.ids) - 1 > PORT_MAX for _, port in given.values()):
+            raise ValueError(f"each broker takes the next port, and ports end at {PORT_MAX}")
+        ports = [port for place in range(len(self.ids)) for port in self.ports_at(place).values() if port]
+        if len(set(ports)) < len(ports) and added_listeners(given):
+            raise ValueError(f"two listeners would share port {max(ports, key=ports.count)}; each broker takes one")
 
     @property
     def ids(self) -> tuple[int, ...]:
@@ -351,15 +384,49 @@ class UpOptions:
             return (TopicSpec(name="demo", partitions=6, rf=min(3, len(self.ids))),)
         return self.topics
 
-    def port_of(self, broker: int) -> int:
-        """Return a broker's port: the base port plus its index in `ids`, or 0 if the operating system chooses."""
-        return self.base_port + self.ids.index(broker) if self.base_port else 0
+    @property
+    def secure_listener(self) -> str:
+        """The name of the listener for TLS and SASL, or "" if there is none."""
+        return secure_listener(tls=self.tls, sasl=bool(self.sasl))
 
-    def with_secure_ports(self, users: dict[int, str]) -> dict[int, str]:
-        """Add the TLS or SASL ports, if there are any, to a mapping from each broker port to its description."""
-        if not self.tls and not self.sasl:
-            return users
-        return users | {port + SECURE_PORT_DISTANCE: f"the secure port of {user}" for port, user in users.items()}
+    @property
+    def is_published(self) -> bool:
+        """True if the brokers' usual ports are advertised under other numbers, as for `docker run -p 32768:19092`.
+
+        Such an address may not work on this host. So the usual ports become the listener EXTERNAL, and the brokers and
+        our own clients use a PLAINTEXT listener on a free port. With `connect`, brokers of other hosts need the
+        advertised address, and PLAINTEXT stays where it is.
+        """
+        port = parse_endpoints(self.advertise or "").get(PLAINTEXT, ("", 0))[1]
+        return port not in (0, self.base_port) and self.connect is None
+
+    def advertised_at(self, place: int) -> dict[str, Address]:
+        """Return the addresses in `advertise` for a broker. `place` is 0 for this host's first broker, and so on."""
+        given = parse_endpoints(self.advertise or "")
+        addresses = {name: (host, port and port + place) for name, (host, port) in given.items()}
+        if self.is_published:
+            if self.secure_listener:
+                addresses.setdefault(self.secure_listener, (given[PLAINTEXT][0], 0))
+            return {EXTERNAL: addresses.pop(PLAINTEXT), **addresses}
+        return addresses
+
+    def ports_at(self, place: int) -> dict[str, int]:
+        """Return the port of each listener of the broker at `place`, or 0 where the operating system chooses."""
+        advertised, usual = self.advertised_at(place), self.base_port and self.base_port + place
+        ports = {PLAINTEXT: usual} | {name: advertised[name][1] for name in added_listeners(advertised)}
+        if self.secure_listener:
+            ports[self.secure_listener] = usual and usual + SECURE_PORT_DISTANCE
+        return ports | {PLAINTEXT: 0, EXTERNAL: usual or ports[EXTERNAL]} if self.is_published else ports
+
+    def port_users(self, brokers: Mapping[int, str]) -> dict[int, str]:
+        """Return a description of each fixed port of some brokers. `brokers` has the name of the one at each place."""
+        labels = {PLAINTEXT: "", self.secure_listener: "the secure port of "}
+        return {
+            port: labels.get(listener, f"the listener {listener} of ") + name
+            for place, name in brokers.items()
+            for listener, port in self.ports_at(place).items()
+            if port
+        }
 
     def to_json(self) -> dict[str, Any]:
         """Serialise the options for the zygote. This is the inverse of `from_json`."""

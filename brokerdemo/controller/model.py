@@ -139,7 +139,8 @@ class ControllerView:
     @property
     def is_on_loopback(self) -> bool:
         """True if all brokers listen on loopback addresses. Unsafe settings take effect only on such a cluster."""
-        hosts = (broker.worker.host for broker in self.brokers.values())
+        workers = [broker.worker for broker in self.brokers.values()]
+        hosts = [one.host for one in workers] + [host for one in workers for host, _ in one.endpoints.values()]
         return all(host.startswith("127.") or host == "::1" for host in hosts)
 
     @property

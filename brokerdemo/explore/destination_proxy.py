@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cache
 
 import trio
 
@@ -12,9 +13,12 @@ from brokerdemo.client.connection import Address
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.destination import DestinationObservations, Request
 from brokerdemo.explore.run_variables import LOOPBACK, free_port
+from coordination.connect_string import host_and_port
 
 CONNECT_WITHIN_S = 10
 """A reachable server accepts a connection within three retransmissions of its first packet, which take 7 s."""
+IPV6_LOOPBACK = "::1"
+_LOOPBACK_OF = {"localhost": LOOPBACK, "0.0.0.0": LOOPBACK, "::": IPV6_LOOPBACK}
 _CLOSED = (trio.BrokenResourceError, trio.ClosedResourceError)
 
 
@@ -27,8 +31,20 @@ class _Connection:
     """The request that awaits its reply."""
 
 
+@cache
+def _resolve(host: str) -> set[object]:
+    """Return the IP addresses of a host name, or none. They are cached because a lookup blocks all runs."""
+    try:
+        return {address[0] for *_, address in socket.getaddrinfo(host, 0)}
+    except (OSError, UnicodeError):
+        return set()
+
+
 class DestinationProxy:
-    """Listens on the loopback interface until `nursery` is cancelled.
+    """Listens on `host` until `nursery` is cancelled.
+
+    `advertised` is the host at which the program reaches the brokers, which also listen on `host`. The program gets
+    that host in `address` too, unless the destination's own name leads there, so that a certificate still matches.
 
     If the destination cannot be reached, `nursery` gets a ClusterError, because the run would prove nothing.
     """
@@ -39,16 +55,24 @@ class DestinationProxy:
         observations: DestinationObservations,
         nursery: trio.Nursery,
         clock: Callable[[], int] = time.monotonic_ns,
+        *,
+        host: str = LOOPBACK,
+        advertised: str = LOOPBACK,
     ) -> None:
         self._destination = destination
         self._observations = observations
         self._nursery = nursery
         self._clock = clock
-        self._port = free_port()
-        self.address = f"{LOOPBACK}:{self._port}"
+        self._host = host
+        self._port = free_port(host)
+        advertised = _LOOPBACK_OF.get(advertised, advertised)
+        addresses = _resolve(destination[0])
+        self.address = host_and_port(destination[0] if advertised in addresses else advertised, self._port)
+        # A name such as localhost also stands for ::1, and some clients try only the first address of a name.
+        self._is_also_on_ipv6 = advertised == LOOPBACK and {LOOPBACK, IPV6_LOOPBACK} <= addresses
         self._connections: set[_Connection] = set()
         self._held: set[_Connection] = set()
-        self._listener: trio.SocketListener | None = None
+        self._listeners: list[trio.SocketListener] = []
         self._listen()
 
     def end_fault(self) -> None:
@@ -56,13 +80,20 @@ class DestinationProxy:
         self._observations.ended(self._clock())
         for connection in self._held:
             connection.scope.cancel()
-        if self._listener is None:
+        if not self._listeners:
             self._listen()
 
     def _listen(self) -> None:
-        listening = socket.create_server((LOOPBACK, self._port), backlog=socket.SOMAXCONN)
-        self._listener = trio.SocketListener(trio.socket.from_stdlib_socket(listening))
-        self._nursery.start_soon(self._accept, self._listener)
+        self._listen_on(self._host)
+        if self._is_also_on_ipv6:
+            with suppress(OSError):  # IPv6 is disabled
+                self._listen_on(IPV6_LOOPBACK)
+
+    def _listen_on(self, host: str) -> None:
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        listening = socket.create_server((host, self._port), family=family, backlog=socket.SOMAXCONN)
+        self._listeners.append(trio.SocketListener(trio.socket.from_stdlib_socket(listening)))
+        self._nursery.start_soon(self._accept, self._listeners[-1])
 
     async def _accept(self, listener: trio.SocketListener) -> None:
         with listener.socket, suppress(trio.ClosedResourceError):
@@ -70,9 +101,8 @@ class DestinationProxy:
                 self._nursery.start_soon(self._serve, await listener.accept())
 
     def _refuse(self) -> None:
-        if self._listener is not None:
-            self._listener.socket.close()
-            self._listener = None
+        while self._listeners:
+            self._listeners.pop().socket.close()
         for connection in self._connections:
             connection.scope.cancel()
 

@@ -27,10 +27,11 @@ from brokerdemo.explore.plan import FIRST, Plan
 from brokerdemo.explore.project_files import PrivateCopies, environment_for, missed_file, with_absolute_paths
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import Step
-from brokerdemo.explore.run_variables import DESTINATION_VARIABLE, RunVariables
+from brokerdemo.explore.run_variables import DESTINATION_VARIABLE, LOOPBACK, RunVariables
 from brokerdemo.explore.working_directory import FileWatcher, files_open_outside
 from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLE, INSTANCE_VARIABLE, Instances
 from brokerdemo.explore.zookeeper.server import Server
+from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.feed import Feed
 from brokerdemo.harness.program import CHECK_WITHIN_S, Program, run_check
 from brokerdemo.harness.program_output import PORT_IN_USE
@@ -60,6 +61,8 @@ class Subject:
     setup: str = ""
     feed_command: str = ""
     destination: Address | None = None
+    host: str = LOOPBACK
+    """The address on which the brokers listen, and so the proxy of the destination."""
     origin: Path = field(default_factory=Path.cwd)
     """The directory against which relative paths in the commands are resolved."""
     gets_zookeeper_variable: bool = True
@@ -107,7 +110,12 @@ class Execution:
         self._cores = cores
         self._nursery = nursery
         self._variables = RunVariables()
-        self._proxy = DestinationProxy(subject.destination, run.destination, nursery) if subject.destination else None
+        self._proxy: DestinationProxy | None = None
+        if subject.destination:
+            (advertised, _), *_ = parse_bootstrap(kafka.access(is_under_test=True)[0])
+            self._proxy = DestinationProxy(
+                subject.destination, run.destination, nursery, host=subject.host, advertised=advertised
+            )
         self._feed_command: FeedCommand | None = None
         self._instances = Instances(run, server, nursery, self._instance, self._evict)
         self._first = self._instances.programs[FIRST]
@@ -188,7 +196,7 @@ class Execution:
         if self._proxy:
             variables[DESTINATION_VARIABLE] = self._proxy.address
         command = with_absolute_paths(self._subject.command, self._subject.origin)
-        return self._command(command, output, self._kafka.access(), zookeeper, variables)
+        return self._command(command, output, self._kafka.access(is_under_test=True), zookeeper, variables)
 
     def _helper(self, command: str, name: str, kafka: tuple[str, dict[str, str]]) -> Program:
         """Return the setup, feed or check command. It has the variables of instance 1, and the real destination."""

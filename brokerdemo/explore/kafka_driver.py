@@ -89,9 +89,9 @@ class KafkaDriver:
         self._logs = RequestLogs(self._cluster, start_ns=time.monotonic_ns(), copy=copy)
         self._run.kafka.history = self._logs.history
 
-    def access(self) -> tuple[str, dict[str, str]]:
+    def access(self, *, is_under_test: bool = False) -> tuple[str, dict[str, str]]:
         """Return the bootstrap address and the environment variables of a program."""
-        return client_access(self._cluster)
+        return client_access(self._cluster, is_under_test=is_under_test)
 
     def access_without_faults(self, nursery: trio.Nursery) -> tuple[str, dict[str, str]]:
         """Return the bootstrap address and the variables of the feed command, whose proxy has neither TLS nor SASL."""

@@ -17,16 +17,16 @@ NAME_BYTES = 6
 _positions = count(secrets.randbelow(len(PORTS)))
 
 
-def free_port() -> int:
-    """Return a free port of the loopback interface. Consecutive calls return different ports."""
+def free_port(host: str = LOOPBACK) -> int:
+    """Return a port that is free on `host`. Consecutive calls return different ports."""
     for _ in PORTS:
         port = PORTS[next(_positions) % len(PORTS)]
         try:
-            check_free(LOOPBACK, port)
+            check_free(host, port)
         except OSError:
             continue
         return port
-    raise ClusterError(Code.ENVIRONMENT, f"no port from {PORTS[0]} to {PORTS[-1]} is free on {LOOPBACK}", "", "")
+    raise ClusterError(Code.ENVIRONMENT, f"no port from {PORTS[0]} to {PORTS[-1]} is free on {host}", "", "")
 
 
 class RunVariables:

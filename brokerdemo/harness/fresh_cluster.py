@@ -10,6 +10,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.listeners import PLAINTEXT
 
 _EVERY_ADDRESS = {"0.0.0.0", "::"}
 
@@ -38,16 +39,17 @@ def fresh_cluster(options: UpOptions) -> Iterator[str]:
 
 def _check_addresses(options: UpOptions) -> None:
     """Raise ClusterError if brokers could not reach the advertised address: they would start, but never replicate."""
-    if options.advertise is None:
+    host, _ = options.advertised_at(0).get(PLAINTEXT, ("", 0))
+    if not host:
         return
     why = "brokers reach each other at the address that they advertise to clients"
-    listening, advertised = _resolve(options.host), _resolve(options.advertise)
+    listening, advertised = _resolve(options.host), _resolve(host)
     if not advertised:
-        do = "advertise an IP address of this machine, such as that of Docker's bridge, or add the name to /etc/hosts"
-        raise ClusterError(Code.USAGE, f"{options.advertise!r} cannot be resolved on this machine", why, do)
+        do = f"advertise an IP address of this machine, or give containers a listener of their own: DOCKER://{host}"
+        raise ClusterError(Code.USAGE, f"{host!r} cannot be resolved on this machine", why, do)
     if listening and not listening & (advertised | _EVERY_ADDRESS):
-        what = f"the brokers would advertise {options.advertise}, and listen on {options.host} only"
-        raise ClusterError(Code.USAGE, what, why, f"set the host to {options.advertise} or 0.0.0.0")
+        what = f"the brokers would advertise {host}, and listen on {options.host} only"
+        raise ClusterError(Code.USAGE, what, why, f"set the host to {host} or 0.0.0.0")
 
 
 def _resolve(host: str) -> set[object]:

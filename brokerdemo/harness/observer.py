@@ -99,6 +99,11 @@ class ClusterObserver:
         return ",".join(host_and_port(b["host"], b["port"]) for b in rows if b["state"] == "live")
 
     @property
+    def listeners(self) -> dict[str, str]:
+        """The `bootstrap.servers` of each listener that `advertise` has added, by name, such as `DOCKER`."""
+        return dict(self.view.status.get("listeners", {}))
+
+    @property
     def secure_settings(self) -> dict[str, str]:
         """The librdkafka client settings: `bootstrap.servers`, plus TLS and SASL settings if they are enabled."""
         if self.external:

@@ -139,10 +139,17 @@ class Program:
         return self._group is not None
 
 
-def client_access(cluster: ClusterObserver) -> tuple[str, dict[str, str]]:
-    """Return the bootstrap address for a program, and its environment variables: the cluster's name, TLS and SASL."""
+def client_access(cluster: ClusterObserver, *, is_under_test: bool = False) -> tuple[str, dict[str, str]]:
+    """Return the bootstrap address for a program, and its environment variables: the cluster's name, TLS and SASL.
+
+    The program under test may run in a container, so it gets the first listener that `--advertise` has added, unless
+    it is to use TLS or SASL.
+    """
     settings = cluster.secure_settings
+    if is_under_test and cluster.listeners and "security.protocol" not in settings:
+        settings = {"bootstrap.servers": next(iter(cluster.listeners.values()))}
     environment = {"KAFKA_" + name.upper().replace(".", "_"): value for name, value in settings.items()}
+    environment |= {f"{BOOTSTRAP_VARIABLE}_{name}": addresses for name, addresses in cluster.listeners.items()}
     environment["SPRING_KAFKA_BOOTSTRAP_SERVERS"] = settings["bootstrap.servers"]  # Spring Boot's default is port 9092
     environment["BROKERDEMO_CLUSTER"] = cluster.place.name  # the program's own commands must not reach another cluster
     environment["BROKERDEMO_HOME"] = os.fspath(state_dir.home())  # it may change its directory, or $HOME

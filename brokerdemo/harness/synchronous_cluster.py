@@ -236,6 +236,7 @@ class Brokers:
     controller = _Current[int]()
     controller_epoch = _Current[int]()
     external = _Current[bool]()
+    listeners = _Current[dict[str, str]]()
     live = _Current[tuple[int, ...]]()
     zookeeper = _Current[str]()
 

@@ -436,6 +436,8 @@ class BrokerRegistered(Attributable):
     host: NotRequired[str]
     port: NotRequired[int]
     secure_port: NotRequired[int]
+    listener_ports: NotRequired[dict[str, int]]
+    """The port of each listener that `--advertise` has added, by name."""
     replaced: NotRequired[bool]
     """Whether it replaced the registration of an earlier incarnation."""
     session_timeout_ms: NotRequired[int]

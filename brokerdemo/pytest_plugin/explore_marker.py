@@ -144,7 +144,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     if (run := item.stash.get(_RUN, None)) is not None:
         from brokerdemo.pytest_plugin.explored_environment import explored_environment
 
-        environment = explored_environment(run.options.setup, run.options.destination, run.point)
+        host = getattr(item.get_closest_marker("brokers"), "kwargs", {}).get("host")
+        environment = explored_environment(run.options.setup, run.options.destination, run.point, host)
         run.destination = run.environment.enter_context(environment)
 
 

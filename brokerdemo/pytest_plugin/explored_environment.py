@@ -15,7 +15,7 @@ from brokerdemo.client.connection import Address
 from brokerdemo.errors import cause
 from brokerdemo.explore.destination import DestinationObservations, DestinationPoint, parse_destination
 from brokerdemo.explore.destination_proxy import DestinationProxy
-from brokerdemo.explore.run_variables import DESTINATION_VARIABLE, RunVariables
+from brokerdemo.explore.run_variables import DESTINATION_VARIABLE, LOOPBACK, RunVariables
 from brokerdemo.harness.program import CHECK_WITHIN_S, Program, run_check
 from brokerdemo.harness.waiting import run_in_real_time
 from brokerdemo.kafka.request_faults import Point
@@ -51,8 +51,13 @@ class ProxiedDestination:
 
 
 @contextmanager
-def explored_environment(setup: str, destination: str, point: Point | None) -> Iterator[ProxiedDestination | None]:
-    """Set the variables of a run for the block, run the setup command, and start the proxy of the destination."""
+def explored_environment(
+    setup: str, destination: str, point: Point | None, host: str | None = None
+) -> Iterator[ProxiedDestination | None]:
+    """Set the variables of a run for the block, run the setup command, and start the proxy of the destination.
+
+    `host` is the address on which the brokers listen, if the test has chosen one.
+    """
     with pytest.MonkeyPatch.context() as patch, ExitStack() as stack:
         for name, value in RunVariables().of_instance("1").items():
             patch.setenv(name, value)
@@ -62,7 +67,7 @@ def explored_environment(setup: str, destination: str, point: Point | None) -> I
             _set_up(setup)
         proxied = None
         if destination:
-            proxied = stack.enter_context(_proxied(parse_destination(destination), point))
+            proxied = stack.enter_context(_proxied(parse_destination(destination), point, host or LOOPBACK))
             patch.setenv(DESTINATION_VARIABLE, proxied.address)
         yield proxied
 
@@ -76,13 +81,13 @@ def _set_up(command: str) -> None:
 
 
 @contextmanager
-def _proxied(destination: Address, point: Point | None) -> Iterator[ProxiedDestination]:
+def _proxied(destination: Address, point: Point | None, host: str) -> Iterator[ProxiedDestination]:
     observations = DestinationObservations(point if isinstance(point, DestinationPoint) else None, probe=1)
     started: Future[ProxiedDestination] = Future()
 
     async def serve() -> None:
         async with trio.open_nursery() as nursery:
-            proxy = DestinationProxy(destination, observations, nursery, time.monotonic_ns)
+            proxy = DestinationProxy(destination, observations, nursery, time.monotonic_ns, host=host, advertised=host)
             token = trio.lowlevel.current_trio_token()
             started.set_result(ProxiedDestination(observations, proxy, token, nursery.cancel_scope))
             await trio.sleep_forever()

@@ -6,7 +6,6 @@ by every broker. Code reads it as in `settings.get(REASSIGN_DELAY_MS, topic)`.
 Kafka counterpart: KafkaConfig and LogConfig.
 """
 
-import os
 from dataclasses import replace
 from typing import Any
 
@@ -17,6 +16,7 @@ from brokerdemo.kafka.api.configs import ConfigType
 from brokerdemo.kafka.compression import Compression
 from brokerdemo.kafka.frames import FRAME_BYTES_MAX
 from brokerdemo.kafka.schema import INT32_MAX, INT64_MAX
+from brokerdemo.listeners import PLAINTEXT, SECURE_LISTENERS, added_listeners, format_endpoints, parse_endpoints
 from brokerdemo.observe.events import UNCLEAN_ELECTIONS
 from brokerdemo.replication.partition import ReplicationSettings
 from brokerdemo.settings.model import (
@@ -26,9 +26,11 @@ from brokerdemo.settings.model import (
     GROUP,
     TOPIC,
     ConfigDef,
+    Rejected,
     Settings,
     Validator,
     Value,
+    Values,
     boolean,
     decimal,
     integer,
@@ -39,15 +41,12 @@ from brokerdemo.settings.model import (
     version,
 )
 from brokerdemo.settings.startup import (
-    CERTIFICATE,
     SESSION_TIMEOUT_MS_MAX,
     SESSION_TIMEOUT_MS_MIN,
-    USERS,
     StartSettings,
 )
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.znodes import PARTITIONS_MAX
-from coordination.connect_string import host_and_port
 
 DAY_MS = 86_400_000
 RACK_LENGTH_MAX = 249
@@ -87,6 +86,10 @@ AUTO_REPLICA_REBALANCE = SETTINGS.define(
 BROKER_RACK = SETTINGS.define(
     "broker.rack", "", short_text(RACK_LENGTH_MAX), (BROKER,),
     "The broker's rack. The replicas of a partition are spread across racks.",
+)  # fmt: skip
+ADVERTISED_LISTENERS = SETTINGS.define(
+    "advertised.listeners", "", Validator(lambda text: format_endpoints(parse_endpoints(text)), ConfigType.STRING),
+    (BROKER,), "The addresses for clients, as NAME://HOST:PORT,... A listener left out keeps its startup address.",
 )  # fmt: skip
 
 AUTO_CREATE_TOPICS = SETTINGS.define(
@@ -367,8 +370,7 @@ ZOOKEEPER_CONNECT = SETTINGS.define(
 )
 SETTINGS.define("inter.broker.protocol.version", "3.9", only("3.9"), (), "The Kafka version reported to clients.")
 _FOR_TOOLS: dict[str, Value] = {
-    "advertised.listeners": "",
-    "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL",
+    "listener.security.protocol.map": "",
     "listeners": "",
     "log.dir": "",
     "node.id": -1,
@@ -380,26 +382,32 @@ for _name, _default in _FOR_TOOLS.items():
 
 def start_values(start: StartSettings) -> dict[str, Value]:
     """Return the values of the settings that are determined by the broker's startup options."""
+    advertised = start.advertised()
+    protocols = [f"{name}:{name}" for name in (PLAINTEXT, *SECURE_LISTENERS)]
+    protocols += [f"{name}:{PLAINTEXT}" for name in added_listeners(advertised)]
     return {
         BROKER_ID.name: start.broker_id,
         "node.id": start.broker_id,
         BROKER_RACK.name: start.rack,
         LOG_DIRS.name: start.data_dir or "",
         "log.dir": start.data_dir or "",
-        "listeners": _listeners(start, start.host),
-        "advertised.listeners": _listeners(start, start.advertised_host or start.host),
+        "listeners": format_endpoints({name: (start.host, port) for name, port in start.ports.items()}),
+        "listener.security.protocol.map": ",".join(protocols),
+        ADVERTISED_LISTENERS.name: format_endpoints(advertised),
         SESSION_TIMEOUT_MS.name: start.session_timeout_ms,
         ZOOKEEPER_CONNECT.name: start.connect,
     }
 
 
-def _listeners(start: StartSettings, host: str) -> str:
-    listeners = [f"PLAINTEXT://{host_and_port(host, start.port)}"]
-    if start.security_dir:
-        sasl, tls = (os.path.exists(f"{start.security_dir}/{file}") for file in (USERS, CERTIFICATE))
-        protocol = ("SASL_" if sasl else "") + ("SSL" if tls else "PLAINTEXT")
-        listeners.append(f"{protocol}://{host_and_port(host, start.secure_port)}")
-    return ",".join(listeners)
+def check_listeners(values: Values, start: Values) -> list[Rejected]:
+    """Reject `advertised.listeners` in `values` if it names a listener that the broker's `start_values` lack."""
+    text = str(values.get(ADVERTISED_LISTENERS.name, ""))
+    known = [entry.partition("://")[0] for entry in str(start.get("listeners", "")).split(",")]
+    unknown = [name for name in parse_endpoints(text) if name not in known]
+    if not unknown:
+        return []
+    reason = f"the broker has no listener {unknown[0]}, only {', '.join(known)}; --advertise adds one at the start"
+    return [Rejected(ADVERTISED_LISTENERS.name, text, reason)]
 
 
 def controller_settings(settings: Settings) -> ControllerSettings:

@@ -6,10 +6,12 @@ the /config znodes instead (`settings_watch`).
 Kafka counterpart: the static part of KafkaConfig.
 """
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 
 from brokerdemo.durations import parse_ms
+from brokerdemo.listeners import PLAINTEXT, Address, added_listeners, parse_endpoints, secure_listener
 
 # File names in `security_dir`.
 CERTIFICATE, USERS = "broker.pem", "users"
@@ -29,7 +31,9 @@ class StartSettings:
         data_dir: Holds the logs and the owner id. With None nothing is kept, so a restarted broker does not recognize
             its own stale registration unless `owner` is given.
         channel_fd: An inherited socket for NDJSON events to the supervisor. End of file means that the supervisor died.
-        advertised_host: The host given to clients when `host` is a bind address such as 0.0.0.0.
+        advertise: The addresses to give to clients, as `[NAME://]HOST[:PORT],...`. A new name adds a listener.
+        listener_ports: The ports of the added listeners. One that is missing here listens on its advertised port, or
+            on a free port if it advertises none.
         request_log: A file in which to record all client requests (`request_log.py`).
         security_dir: Enables `secure_port`, with TLS, SASL or both, depending on the files in this directory.
         fences: If False, the broker keeps serving when cut off from the coordination service, which loses records.
@@ -45,7 +49,8 @@ class StartSettings:
     owner: str | None = None
     channel_fd: int | None = None
     log_file: str | None = None
-    advertised_host: str | None = None
+    advertise: str = ""
+    listener_ports: Mapping[str, int] = field(default_factory=dict)
     request_log: str | None = None
     secure_port: int = 0
     security_dir: str | None = None
@@ -63,6 +68,37 @@ class StartSettings:
             )
         if not self.connect:
             raise ValueError(f"broker {self.broker_id} has no coordination service to connect to: give host:port")
+        if unknown := parse_endpoints(self.advertise).keys() - self.ports.keys():
+            raise ValueError(f"broker {self.broker_id} has no {min(unknown)} listener to advertise: use another name")
+
+    @property
+    def secure_listener(self) -> str:
+        """The name of the listener on `secure_port`, or "" if there is none."""
+        if not self.security_dir:
+            return ""
+        tls, sasl = (os.path.exists(f"{self.security_dir}/{file}") for file in (CERTIFICATE, USERS))
+        return secure_listener(tls=tls, sasl=sasl)
+
+    @property
+    def ports(self) -> dict[str, int]:
+        """The port of each listener on `host`, by name. With 0, the operating system chooses."""
+        given, secure = parse_endpoints(self.advertise), self.secure_listener
+        added = {name: self.listener_ports.get(name, given[name][1]) for name in added_listeners(given)}
+        return {PLAINTEXT: self.port} | ({secure: self.secure_port} if secure else {}) | added
+
+    def advertised(self, changed: str = "") -> dict[str, Address]:
+        """Return the address of each listener for its clients. `changed` is the setting `advertised.listeners`.
+
+        A listener without an address of its own has the host of the PLAINTEXT listener, and the port it listens on.
+        """
+        given = parse_endpoints(self.advertise)
+        default = (given.get(PLAINTEXT, (self.host, 0))[0], 0)
+        given |= parse_endpoints(changed)
+        addresses = {}
+        for name, listening_port in self.ports.items():
+            host, port = given.get(name, default)
+            addresses[name] = (host, port or listening_port)
+        return addresses
 
 
 def parse(argv: Sequence[str]) -> tuple[StartSettings, str]:
@@ -86,8 +122,8 @@ def parse(argv: Sequence[str]) -> tuple[StartSettings, str]:
     add("--host", default="127.0.0.1", help="address to bind (default %(default)s)")
     add("--port", type=int, default=0, help="Kafka port; 0 picks a free one (default %(default)s)")
     add(
-        "--advertise", dest="advertised_host", metavar="HOST",
-        help="host name to advertise to clients (default: the value of --host)",
+        "--advertise", default="", metavar="[NAME://]HOST[:PORT],...",
+        help="address to advertise to clients and brokers (default: --host and --port); each NAME adds a listener",
     )  # fmt: skip
     add(
         "--session-timeout", dest="session_timeout_ms", type=milliseconds, default=10_000, metavar="10s",

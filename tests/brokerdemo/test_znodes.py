@@ -27,6 +27,10 @@ TABLE = [
     ),
     (MasterEpoch(3), b'{"version":1,"epoch":3}'),
     (
+        Worker("h", 9092, "", "o", "i", endpoints={"A": ("::1", 2)}),
+        b'{"version":1,"host":"h","port":9092,"rack":"","owner":"o","incarnation":"i","endpoints":"A://[::1]:2"}',
+    ),
+    (
         Worker("h", 9092, "r1", "o", "i"),
         b'{"version":1,"host":"h","port":9092,"rack":"r1","owner":"o","incarnation":"i"}',
     ),

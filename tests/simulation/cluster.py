@@ -14,6 +14,7 @@ from brokerdemo.broker.main import Broker
 from brokerdemo.broker.replica import Replica
 from brokerdemo.errors import Code
 from brokerdemo.kafka.server_connection import Request
+from brokerdemo.listeners import PLAINTEXT
 from brokerdemo.settings.startup import StartSettings
 from coordination.client.close_session import CloseOutcome, close_session
 
@@ -28,15 +29,17 @@ from .system.network import network
 from .system.trio_process import TrioProcess
 
 RESTART_S = 0.3
-UNREMARKABLE_FIELDS = ("event", "t_ns", "source", "incarnation", "host", "port", "secure_port")
+OUTSIDE = "OUTSIDE"
+"""The second listener of every broker."""
+UNREMARKABLE_FIELDS = ("event", "t_ns", "source", "incarnation", "host", "port", "secure_port", "listener_ports")
 
 
 def host_of(broker_id: int) -> str:
     return f"broker {broker_id}"
 
 
-def port_of(broker_id: int) -> int:
-    return 9000 + broker_id
+def port_of(broker_id: int, listener: str = PLAINTEXT) -> int:
+    return (9000 if listener == PLAINTEXT else 9100) + broker_id
 
 
 class Observer:
@@ -76,6 +79,7 @@ class BrokerProcess(TrioProcess):
         start = StartSettings(
             broker_id=broker_id,
             port=port_of(broker_id),
+            advertise=f"{OUTSIDE}://outside:{port_of(broker_id, OUTSIDE)}",
             connect=coordination_server.ADDRESS,
             session_timeout_ms=int(cluster.parameters.session_s * 1000),
             data_dir=str(self.disk.path),
@@ -192,7 +196,7 @@ class Cluster:
     def add_broker(self) -> None:
         broker_id = len(self.disks) + 1
         self.disks[broker_id] = Disk(Path(f"disk{broker_id}"))
-        network.hosts[port_of(broker_id)] = host_of(broker_id)
+        network.hosts[port_of(broker_id)] = network.hosts[port_of(broker_id, OUTSIDE)] = host_of(broker_id)
         self.brokers[broker_id] = BrokerProcess(self, broker_id)
 
     def start(self, broker_id: int) -> None:

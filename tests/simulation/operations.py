@@ -14,7 +14,7 @@ from brokerdemo.znodes import Topic
 
 from . import coordination_server
 from .clients.client import ANY_BROKER, Client, error_of
-from .cluster import Cluster
+from .cluster import OUTSIDE, Cluster
 from .parameters import CHANGING_TOPIC_SETTINGS, INVOICES, ORDERS, SCRATCH
 from .system.kernel import kernel
 from .system.trio_process import until
@@ -139,6 +139,10 @@ class Operations:
             "replica.lag.time.max.ms": self._random.choice(("800", "5000")),
         }
         await write_znodes(lambda zk: change_config(zk, znodes.CONFIG_CLUSTER, lambda old: {**old, **changed}))
+
+    async def change_advertised_address(self, broker_id: int) -> None:
+        changed = {"advertised.listeners": f"{OUTSIDE}://outside-{self._random.randrange(100)}"}
+        await write_znodes(lambda zk: change_config(zk, znodes.broker_config_path(broker_id), lambda _: changed))
 
     async def add_broker(self, _broker_id: int) -> None:
         if len(self._cluster.disks) < BROKERS_MAX:

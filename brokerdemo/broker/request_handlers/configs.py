@@ -41,7 +41,7 @@ from brokerdemo.kafka.api.configs import (
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.settings.definitions import REASSIGN_DELAY_MS, SETTINGS
+from brokerdemo.settings.definitions import REASSIGN_DELAY_MS, SETTINGS, check_listeners
 from brokerdemo.settings.group_timing import check_timing
 from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Setting, Settings, Values, as_text
 
@@ -254,7 +254,9 @@ async def _write(apis: KafkaApis, scope: str, znode: str, change: Callable[[Conf
         nonlocal changed
         changed = change(present)
         # Validate only what this request changes: hand-written values in the znode may be invalid.
-        check_config(scope, {name: text for name, text in changed.items() if present.get(name) != text})
+        values = check_config(scope, {name: text for name, text in changed.items() if present.get(name) != text})
+        if unknown := check_listeners(values, apis.live.start):
+            raise KafkaError(ErrorCode.INVALID_CONFIG, unknown[0].reason)
         different = {name for name, _ in changed.items() ^ present.items()}
         if scope == GROUP and (conflicts := check_timing(scope, changed, different, apis.live.present.cluster)):
             raise KafkaError(ErrorCode.INVALID_CONFIG, conflicts[0].reason)

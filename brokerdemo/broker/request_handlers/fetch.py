@@ -237,7 +237,7 @@ class _Fetch:
         self._urgent = True
         data = PartitionData(partition_index=asked.partition, error_code=error, high_watermark=-1, records=b"")
         if error in HINTED:
-            data.current_leader, endpoint = self._apis.leader_hint(topic, asked.partition)
+            data.current_leader, endpoint = self._apis.leader_hint(topic, asked.partition, self._pending.listener)
             if endpoint is not None:
                 self._endpoints[endpoint.node_id] = endpoint
         return data

@@ -64,10 +64,10 @@ async def find_coordinator(apis: KafkaApis, request: Request, pending: PendingRe
 
     def find(key: str) -> Coordinator:
         partition = partition_of(key)
-        broker = None if partition is None else apis.metadata.brokers.get(partition.leader)
-        if partition is None or broker is None or partition.leader in apis.metadata.unreachable:
+        address = None if partition is None else apis.metadata.address_of(partition.leader, pending.listener)
+        if partition is None or address is None or partition.leader in apis.metadata.unreachable:
             return rejected(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, "its partition has no leader at the moment")
-        return Coordinator(key=key, node_id=partition.leader, host=broker.worker.host, port=broker.worker.port)
+        return Coordinator(key=key, node_id=partition.leader, host=address[0], port=address[1])
 
     def elected() -> bool:
         return not any(found is not None and apis.metadata.awaits_election(found) for found in map(partition_of, keys))

@@ -49,6 +49,7 @@ from brokerdemo.settings.definitions import AUTO_CREATE_TOPICS
 from brokerdemo.znodes import NO_LEADER
 
 LIBRDKAFKA = re.compile("rdkafka|confluent-kafka")
+LISTENER_NOT_FOUND_SINCE = 6  # version of Metadata
 
 
 @handles(METADATA)
@@ -107,16 +108,28 @@ def _response(
     if body.include_topic_authorized_operations:
         for topic in topics:
             topic.topic_authorized_operations = ON_TOPIC
+    brokers = cache.listed_brokers(pending.listener, with_departed=bool(looks_for_leaders))
+    if unlisted := cache.brokers.keys() - {broker_id for broker_id, _, _ in brokers}:
+        _hide_leaders(topics, unlisted, request.version)
     return MetadataResponse(
         brokers=[
-            MetadataResponseBroker(node_id=broker_id, host=worker.host, port=worker.port, rack=worker.rack or None)
-            for broker_id, worker in cache.listed_brokers(with_departed=bool(looks_for_leaders))
+            MetadataResponseBroker(node_id=broker_id, host=host, port=port, rack=rack)
+            for broker_id, (host, port), rack in brokers
         ],
         cluster_id=cache.cluster_id,
         controller_id=cache.controller,
         topics=topics,
         cluster_authorized_operations=ON_CLUSTER if body.include_cluster_authorized_operations else NOT_ASKED,
     )
+
+
+def _hide_leaders(topics: list[MetadataResponseTopic], unlisted: set[int], version: int) -> None:
+    """Report no leader for the partitions of brokers that lack the client's listener, as Kafka does."""
+    error = ErrorCode.LISTENER_NOT_FOUND if version >= LISTENER_NOT_FOUND_SINCE else ErrorCode.LEADER_NOT_AVAILABLE
+    for topic in topics:
+        for partition in topic.partitions:
+            if partition.leader_id in unlisted:
+                partition.error_code, partition.leader_id = error, NO_LEADER
 
 
 def _topics(apis: KafkaApis, body: MetadataRequest, errors: dict[str, ErrorCode]) -> Iterator[MetadataResponseTopic]:
@@ -180,8 +193,8 @@ def describe_cluster(apis: KafkaApis, request: Request, pending: PendingResponse
         return
     metadata = apis.metadata
     brokers = [
-        DescribeClusterBroker(broker_id=b, host=live.worker.host, port=live.worker.port, rack=live.worker.rack or None)
-        for b, live in sorted(metadata.brokers.items())
+        DescribeClusterBroker(broker_id=broker_id, host=host, port=port, rack=rack)
+        for broker_id, (host, port), rack in metadata.listed_brokers(pending.listener)
     ]
     pending.answer(
         DescribeClusterResponse(

@@ -190,7 +190,7 @@ class _Produce:
         self._apis.rejected.note(topic, answer.index, records, error, stored)
         answer.error_code, answer.base_offset = error, -1
         if error is ErrorCode.NOT_LEADER_OR_FOLLOWER:
-            answer.current_leader, endpoint = self._apis.leader_hint(topic, answer.index)
+            answer.current_leader, endpoint = self._apis.leader_hint(topic, answer.index, self._pending.listener)
             if endpoint is not None:
                 self._endpoints[endpoint.node_id] = endpoint
 

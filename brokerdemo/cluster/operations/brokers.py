@@ -241,10 +241,8 @@ async def add(context: ClusterContext, request: Request) -> AddReply:
         why = f"the limit is {BROKERS_MAX} on one machine, and {len(local)} exist already"
         raise ClusterError(Code.USAGE, f"{len(local) + count} brokers are too many", why, "brokerdemo add")
     host.check_open_files(len(local) + count)
-    if context.options.base_port:
-        first_port = max(broker.port for broker in local.values()) + 1
-        ports = dict.fromkeys(range(first_port, first_port + count), "a new broker")
-        host.check_ports_free(context.options.host, context.options.with_secure_ports(ports))
+    places = range(context.brokers.next_place, context.brokers.next_place + count)
+    host.check_ports_free(context.options.host, context.options.port_users(dict.fromkeys(places, "a new broker")))
     state = await context.coordination.read()
     first = max(local.keys() | state.workers.keys() | context.remote_brokers.seen.keys(), default=0) + 1
     brokers = [context.new_broker(broker_id) for broker_id in range(first, first + count)]

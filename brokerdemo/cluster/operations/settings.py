@@ -20,7 +20,7 @@ from brokerdemo.cluster.waiting import Timeout, wait_until
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import JSON, some
-from brokerdemo.settings.definitions import BROKER_RACK, SESSION_TIMEOUT_MS, SETTINGS
+from brokerdemo.settings.definitions import SESSION_TIMEOUT_MS, SETTINGS, check_listeners, start_values
 from brokerdemo.settings.group_timing import check_timing
 from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Rejected, Setting, Settings, Value, as_text
 
@@ -58,7 +58,7 @@ async def _in_force(context: ClusterContext, zk: coordination.Client, scope: str
     member = context.brokers.by_id.get(broker)
     start: dict[str, Value] = {SESSION_TIMEOUT_MS.name: context.options.session_timeout_ms}
     if member is not None:
-        start[BROKER_RACK.name] = member.options.get("rack", "")
+        start |= start_values(member.start_settings)
     return Settings.of(start, by_znode, broker)
 
 
@@ -84,6 +84,10 @@ async def config_set(context: ClusterContext, request: Request) -> ConfigSetRepl
         )
     given = {name: value for name, value in asked.items() if value is not None}
     texts = checked(scope, given) if request.flag("check", True) else as_texts(given)
+    member = next((one for one in context.brokers.by_id.values() if scope == f"broker:{one.broker_id}"), None)
+    if member and request.flag("check", True):
+        for unknown in check_listeners(texts, start_values(member.start_settings)):
+            raise _usage(scope, unknown)
     wanted = {name: None for name, value in asked.items() if value is None} | texts
     result = await _change(context, scope, wanted, timeout)
     if scope.partition(":")[0] in (CLUSTER, GROUP):

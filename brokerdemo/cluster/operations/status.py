@@ -30,8 +30,10 @@ from brokerdemo.cluster.replies import (
     TopicStatus,
 )
 from brokerdemo.errors import ClusterError
+from brokerdemo.listeners import PLAINTEXT, added_listeners
 from brokerdemo.settings import model
 from brokerdemo.settings.definitions import MIN_INSYNC_REPLICAS, SETTINGS
+from coordination.connect_string import host_and_port
 
 STATUS_SCHEMA = "brokerdemo.status/1"
 
@@ -68,6 +70,7 @@ async def status(context: ClusterContext, request: Request) -> Status:
         if controller
         else {"id": None, "epoch": None},
         "brokers": brokers,
+        "listeners": _listeners(state),
         "topics": _explained(state.topics_json(), stored, min_isr),
         "replica_moves_due": _replica_moves_due(context, state),
         "internal_topics": _explained(state.topics_json(internal=True), stored, {}),
@@ -151,6 +154,15 @@ def _stalls(context: ClusterContext, state: ClusterState, brokers: list[BrokerSt
     ]
 
 
+def _listeners(state: ClusterState) -> dict[str, str]:
+    """Return the addresses of the registered brokers for each listener that `--advertise` has added."""
+    addresses: dict[str, list[str]] = {}
+    for _, registration in sorted(state.workers.items()):
+        for name in added_listeners(endpoints := registration.worker.endpoints):
+            addresses.setdefault(name, []).append(host_and_port(*endpoints[name]))
+    return {name: ",".join(found) for name, found in addresses.items()}
+
+
 def _brokers(context: ClusterContext, state: ClusterState, fresh: bool) -> list[BrokerStatus]:
     local, remote = context.brokers.by_id, context.remote_brokers.seen
     options, users = context.options, state.users()
@@ -164,7 +176,7 @@ def _brokers(context: ClusterContext, state: ClusterState, fresh: bool) -> list[
             "id": broker_id,
             "state": its_state,
             "pid": None if child is None else child.pid,
-            "host": worker.host if worker else (options.advertise or options.host),
+            "host": worker.host if worker else options.advertised_at(0).get(PLAINTEXT, (options.host, 0))[0],
             "port": worker.port if worker else (broker.port if broker else 0),
             "epoch": registration.epoch if registration else None,
             "fenced": its_state == "suspect" and broker is not None and broker.alive and broker.fenced,

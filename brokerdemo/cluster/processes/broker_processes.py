@@ -1,6 +1,6 @@
 """Runs the brokers of this host, receives their events, and closes the sessions of brokers that have died.
 
-A `LocalBroker` lives as long as the supervisor and keeps its id, port and data directory across restarts. Each of its
+A `LocalBroker` lives as long as the supervisor and keeps its id, ports and data directory across restarts. Each of its
 processes is a `_Run`.
 
 Death certificates work as follows. A broker sends the id and password of its session to the supervisor. Once the pidfd
@@ -29,6 +29,7 @@ from brokerdemo.cluster.processes.host import log_tail
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import Event, LostBy, ProcessExited
 from brokerdemo.observe.fault_kinds import LOSE_DISK
+from brokerdemo.settings.startup import StartSettings
 
 RETRY_AFTER_S = 0.2
 
@@ -58,13 +59,21 @@ class LocalBroker(Process):
     """A broker of this host and its current process."""
 
     def __init__(
-        self, broker_id: int, options: dict[str, Any], directory: Path, data_dir: Path, brokers: "LocalBrokers"
+        self,
+        broker_id: int,
+        options: dict[str, Any],
+        directory: Path,
+        data_dir: Path,
+        brokers: "LocalBrokers",
+        place: int = 0,
     ) -> None:
         super().__init__(f"broker {broker_id}")
         self.broker_id = broker_id
         self.options = options
         self.directory = directory
         self.data_dir = data_dir
+        self.place = place
+        """The distance of this broker's ports from those of the first broker."""
         self.port: int = options["port"]
         self.registered = False
         """Whether the broker is registered and not fenced, according to its latest events."""
@@ -85,6 +94,11 @@ class LocalBroker(Process):
     @property
     def stderr_log(self) -> Path:
         return self.directory / "stderr"
+
+    @property
+    def start_settings(self) -> StartSettings:
+        """The settings with which the broker starts. They include the ports that the operating system has chosen."""
+        return StartSettings(**self.options | {"port": self.port})
 
     async def start(self, nursery: trio.Nursery) -> Child:
         """Fork the broker's process and monitor it in `nursery`.
@@ -247,6 +261,7 @@ class LocalBroker(Process):
                 if isinstance(port, int) and port > 0:
                     self.port = port
                 self.options["secure_port"] = event.get("secure_port", 0)
+                self.options["listener_ports"] = event.get("listener_ports", {})
             case "broker_fenced":
                 self.registered, self.fenced = False, True
             case "broker_unfenced":
@@ -273,6 +288,11 @@ class LocalBrokers:
         It records the fault before a controller can report the broker as lost.
         """
         self.service_up = trio.Event()
+
+    @property
+    def next_place(self) -> int:
+        """The `place` of the next broker, whose ports follow the highest ones in use."""
+        return max((broker.place for broker in self.by_id.values()), default=-1) + 1
 
     def check_not_stopping(self) -> None:
         """Raise ClusterError (CONFLICT) if the cluster is stopping."""

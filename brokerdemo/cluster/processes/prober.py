@@ -17,6 +17,7 @@ from brokerdemo.cluster.processes.child import Child, Process, read_lines
 from brokerdemo.cluster.processes.host import log_tail
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import PROBER_TOPIC
+from brokerdemo.listeners import PLAINTEXT
 from brokerdemo.observe.event_types import Ack, RecordsChecked
 from brokerdemo.prober.producer import CHECK_WITHIN_MS, WATCHING_PER_S
 
@@ -67,7 +68,7 @@ class ProberProcess(Process):
         await self._fork(nursery)
 
     async def _fork(self, nursery: trio.Nursery) -> None:
-        addresses = [(b.options["advertised_host"] or b.options["host"], b.port) for b in self._brokers.by_id.values()]
+        addresses = [b.start_settings.advertised()[PLAINTEXT] for b in self._brokers.by_id.values()]
         options = {"topic": self.topic, "partitions": self.partitions, "brokers": addresses}
         options["rate_per_s"] = self.rate_per_s
         self.reached_per_s, self.stalled = None, []

@@ -46,7 +46,9 @@ class Follower:
 
     def _send(self, request: FetchRequest) -> Any:
         answers: list[FetchResponse] = []
-        reply = SimpleNamespace(connection=self._connection, answer=answers.append, answers=answers, frame=None)
+        reply = SimpleNamespace(
+            connection=self._connection, listener="PLAINTEXT", answer=answers.append, answers=answers, frame=None
+        )
         fetch(self._apis, Request(FETCH, 16, 1, "follower", request), cast("PendingResponse", reply))
         return reply
 

@@ -82,7 +82,9 @@ async def test_requests_of_a_connection_keep_their_order_whatever_task_runs_firs
     def send(number: int) -> Awaitable[None] | None:
         data = TopicProduceData(name="t", partition_data=[PartitionProduceData(index=0, records=None)])
         request = Request(PRODUCE, 9, number, "client", ProduceRequest(acks=-1, timeout_ms=1000, topic_data=[data]))
-        pending = SimpleNamespace(connection=connection, answer=lambda response: served.append(number))
+        pending = SimpleNamespace(
+            connection=connection, listener="PLAINTEXT", answer=lambda response: served.append(number)
+        )
         return produce(apis, request, cast("PendingResponse", pending))
 
     later = [send(number) for number in range(5)]
@@ -158,7 +160,7 @@ class Leader:
     async def send(self, sequence: int, *, may_serve: bool = True) -> int:
         self.manager.may_serve = lambda: may_serve
         answers: list[ProduceResponse] = []
-        pending = SimpleNamespace(connection=None, answer=answers.append)
+        pending = SimpleNamespace(connection=None, listener="PLAINTEXT", answer=answers.append)
         data = TopicProduceData(
             name="t", partition_data=[PartitionProduceData(index=0, records=memoryview(batch(sequence)))]
         )

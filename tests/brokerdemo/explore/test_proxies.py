@@ -1,5 +1,6 @@
 """The proxies of the destination and of the feed command, between real sockets."""
 
+import sys
 from functools import partial
 
 import pytest
@@ -12,6 +13,8 @@ from brokerdemo.explore.feed_proxy import start_feed_proxy
 from brokerdemo.explore.points import destination_points
 from brokerdemo.explore.run_variables import free_port
 from brokerdemo.kafka.frames import REQUEST_HEADER, SIZE
+
+ONLY_LINUX = pytest.mark.skipif(sys.platform != "linux", reason="other systems have one loopback address")
 
 
 async def serve(nursery, handler):
@@ -129,3 +132,25 @@ async def test_the_feed_command_gets_our_client_id_and_only_our_addresses(nurser
         response = await ask(client, framed(REQUEST_HEADER.pack(3, 9, 1, length) + client_id + b"body"))
     assert requests == [framed(REQUEST_HEADER.pack(3, 9, 1, 6) + b"proberbody")]
     assert response == framed(endpoints(parse_destination(bootstrap)[1]))
+
+
+@pytest.mark.parametrize(
+    ("name", "host", "advertised", "told"),
+    [
+        ("127.0.0.1", "127.0.0.1", "127.0.0.1", "127.0.0.1"),
+        ("localhost", "127.0.0.1", "127.0.0.1", "localhost"),  # a certificate for this name still matches
+        ("localhost", "127.0.0.1", "host.docker.internal", "host.docker.internal"),
+        pytest.param("localhost", "127.0.0.2", "127.0.0.2", "127.0.0.2", marks=ONLY_LINUX),
+    ],
+)
+async def test_the_proxy_listens_where_the_brokers_do(nursery, name, host, advertised, told):
+    async def reply(stream):
+        async for _ in stream:
+            await stream.send_all(b"ok")
+
+    _, port = await serve(nursery, reply)
+    proxy = DestinationProxy((name, port), DestinationObservations(), nursery, host=host, advertised=advertised)
+    told_host, proxy_port = parse_destination(proxy.address)
+    assert told_host == told
+    async with await trio.open_tcp_stream(host, proxy_port) as stream:
+        assert await ask(stream, b"write") == b"ok"

@@ -6,7 +6,7 @@ from brokerdemo import znodes
 from brokerdemo.broker.metadata_cache import topic_id_bytes
 from brokerdemo.broker.replica import Replica
 from brokerdemo.replication.partition import Role
-from tests.simulation.cluster import BrokerProcess, Cluster
+from tests.simulation.cluster import OUTSIDE, BrokerProcess, Cluster
 from tests.simulation.stored_state import StoredPartition
 
 REQUEST_PARENTS = (znodes.DELETE_TOPICS, znodes.DRAINING, znodes.STOPPING, znodes.LOST_BROKERS)
@@ -65,6 +65,13 @@ def _problems_of_broker(cluster: Cluster, broker: BrokerProcess) -> Iterator[str
     if {name: topic.topic_id for name, topic in cache.topics.items()} != topic_ids:
         yield "has not noticed that a topic was created or deleted"
     configs = [znodes.CONFIG_CLUSTER, *map(znodes.topic_config_path, stored.children(znodes.CONFIG_TOPICS))]
+    for other, live in cache.brokers.items():
+        node = stored.tree.nodes.get(znodes.broker_config_path(other))
+        if node is not None and other == broker.id:
+            configs.append(znodes.broker_config_path(other))
+        wanted = znodes.Config.decode(node.data, "").config["advertised.listeners"] if node else f"{OUTSIDE}://outside"
+        if f"{OUTSIDE}://{live.worker.endpoints[OUTSIDE][0]}" != wanted:
+            yield f"advertises {live.worker.endpoints} for broker {other}, instead of {wanted}"
     if broker.broker._live.answered != {path: stored.tree.nodes[path].mzxid for path in configs}:
         yield f"applies the settings of {broker.broker._live.answered}, which are not the current ones"
     replicas = {replica.key: replica for replica in broker.replicas}

@@ -14,9 +14,10 @@ from brokerdemo.kafka.api.produce import ACKS_ALL, PartitionProduceData, Produce
 from brokerdemo.kafka.client_connection import ClientConnection
 from brokerdemo.kafka.compression import Compression
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.listeners import PLAINTEXT
 from coordination.faults.sockets import TcpStream
 from tests.simulation.checks.committed_log import NAME
-from tests.simulation.cluster import Cluster, port_of
+from tests.simulation.cluster import OUTSIDE, Cluster, port_of
 from tests.simulation.system.kernel import kernel
 from tests.simulation.system.network import network
 
@@ -65,6 +66,7 @@ class Client:
         self.name = name
         self.timeout_s = 2.5 * cluster.parameters.session_s
         self.lost_responses = 0
+        self._listener = kernel.random.choice((PLAINTEXT, OUTSIDE))
         self._connections: dict[int, tuple[TcpStream, ClientConnection]] = {}
         self._routes: dict[Route, int] = {}
 
@@ -103,6 +105,8 @@ class Client:
             case Leader(topic, number):
                 request = MetadataRequest(topics=[MetadataRequestTopic(name=topic)], allow_auto_topic_creation=False)
                 for response in await self.attempt(ANY_BROKER, METADATA, request):
+                    if any(each.port != port_of(each.node_id, self._listener) for each in response.brokers):
+                        kernel.fail(f"{self.name} uses the listener {self._listener}, but got {response.brokers}")
                     leaders = {each.partition_index: each.leader_id for each in response.topics[0].partitions}
                     return leaders.get(number, -1)
             case Coordinator(key_type, key):
@@ -119,7 +123,7 @@ class Client:
         with trio.move_on_after(self.timeout_s):
             try:
                 if broker_id not in self._connections:
-                    stream = TcpStream(await network.connect("127.0.0.1", port_of(broker_id)))
+                    stream = TcpStream(await network.connect("127.0.0.1", port_of(broker_id, self._listener)))
                     self._connections[broker_id] = stream, ClientConnection(self.name)
                 stream, connection = self._connections[broker_id]
                 await stream.send_all(b"".join(connection.request(api, body, version) for body in bodies))
