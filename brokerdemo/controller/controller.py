@@ -17,6 +17,7 @@ Kafka counterpart: KafkaController.
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import chain, islice
 from typing import NamedTuple
 
@@ -195,13 +196,14 @@ class Controller:
         request = view.elections or ElectionRequest(frozenset())
         live, intact_since, is_on_loopback = view.live, view.intact_since, view.is_on_loopback
         # Equal values are decoded to the same object, so a large topic has only a few dozen cases to decide.
-        decided: dict[tuple[str, int, int, bool], tuple[PartitionState, bytes] | None] = {}
+        decided: dict[tuple[str, int, int, bool], tuple[PartitionState, bytes, bool] | None] = {}
         for name, partition, assignment, state, version in unsettled:
             is_asked = (name, partition) in request.partitions
             if (case := (name, id(assignment), id(state), is_asked)) not in decided:
                 if is_asked and request.resigning is not None:
                     assignment = elections.preferring_a_follower(assignment, state, request.resigning)
-                new = elections.next_state(
+                elect = partial(
+                    elections.next_state,
                     assignment,
                     state,
                     live,
@@ -210,14 +212,18 @@ class Controller:
                     or self._may_return(view, assignment, state, now_ms),
                     stopping=view.stopping,
                     intact_since=intact_since,
-                    unclean=is_on_loopback and view.settings.may_elect_uncleanly(name),
-                    forced=is_asked and request.unclean,
                 )
-                decided[case] = None if new is None else (new, new.encode())
+                unclean, forced = (
+                    is_on_loopback and view.settings.may_elect_uncleanly(name),
+                    is_asked and request.unclean,
+                )
+                new = elect(unclean=unclean, forced=forced)
+                is_unclean = (unclean or forced) and new is not None and new.leader != NO_LEADER and new != elect()
+                decided[case] = None if new is None else (new, new.encode(), is_unclean)
             if (decision := decided[case]) is not None:
-                new, value = decision
+                new, value, is_unclean = decision
                 write = Set(znodes.state_path(name, partition), value, version)
-                yield self._state_step(TopicPartition(name, partition), (write,), state, new)
+                yield self._state_step(TopicPartition(name, partition), (write,), state, new, is_unclean=is_unclean)
 
     def _may_return(
         self, view: ControllerView, assignment: ReplicaAssignment, state: PartitionState, now_ms: int
@@ -237,7 +243,13 @@ class Controller:
         return False
 
     def _state_step(
-        self, where: TopicPartition, operations: tuple[Operation, ...], old: PartitionState | None, new: PartitionState
+        self,
+        where: TopicPartition,
+        operations: tuple[Operation, ...],
+        old: PartitionState | None,
+        new: PartitionState,
+        *,
+        is_unclean: bool = False,
     ) -> Step:
         fields = {"topic": where.topic, "partition": where.partition, "leader_epoch": new.leader_epoch}
         fields["controller_epoch"] = self.controller_epoch
@@ -246,6 +258,8 @@ class Controller:
             facts = (Fact("partition_offline", {**fields, "isr": list(new.isr)}),)
         elif old is not None and set(old.isr) != set(new.isr):
             facts = (Fact("isr_changed", {**fields, "isr": list(new.isr), "leader": new.leader}),)
+        if is_unclean and old is not None:
+            facts += (Fact("unclean_election", {**fields, "leader": new.leader, "isr": list(old.isr)}),)
         return Step(operations, facts, ((*where, new.leader, new.leader_epoch),))
 
     # --- new topics
