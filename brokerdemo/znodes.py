@@ -54,6 +54,7 @@ DELETE_TOPICS = "/admin/delete_topics"
 STOPPING = "/admin/stopping"
 LOST_BROKERS = "/admin/lost_brokers"
 DRAINING = "/admin/draining"
+RESERVED_TOPICS = "/admin/reserved_topics"
 BALANCED_BROKERS = "/admin/balanced_brokers"
 PRODUCER_IDS = "/producer_ids"
 CLUSTER_ID = "/cluster_id"
@@ -129,6 +130,10 @@ def topic_config_path(topic: str) -> str:
 
 def stopping_path(broker_id: int) -> str:
     return f"{STOPPING}/{broker_id}"
+
+
+def reserved_topic_path(topic: str) -> str:
+    return f"{RESERVED_TOPICS}/{topic}"
 
 
 def delete_topic_path(topic: str) -> str:

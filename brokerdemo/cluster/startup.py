@@ -123,6 +123,7 @@ class Startup:
             security_files.make(context.paths.security_dir, [options.host, *names], options)
         brokers = [context.new_broker(broker_id) for broker_id in options.ids]
         await self._connect()
+        await self._reserve_topics()
         controller = await self._start_brokers(brokers, since)
         await drain.clean_up(context, options.ids)  # the last supervisor may have ended during a drain
         topics = await self._create_topics(since)
@@ -301,6 +302,16 @@ class Startup:
             if not self._context.brokers.stopping:
                 print(f"the prober was not started: {first_leaf(group)}", file=sys.stderr, flush=True)
 
+    async def _reserve_topics(self) -> None:
+        """Keep the brokers from creating the initial topics automatically, for a client of the previous cluster."""
+        for topic in self._options.initial_topics:
+            async with self._context.coordination.client("up") as zk:
+                await zk.ensure_path(znodes.RESERVED_TOPICS)
+                # Another host may be starting, too. `_create_topics` reports an invalid name.
+                with suppress(coordination.NodeExistsError, ValueError):
+                    znodes.check_topic_name(topic.name)
+                    await zk.create(znodes.reserved_topic_path(topic.name), ephemeral=True)
+
     async def _create_topics(self, since: int) -> list[InitialTopic]:
         wanted = self._options.initial_topics
         existed = set()
@@ -311,6 +322,9 @@ class Startup:
                 if error.code != Code.CONFLICT:
                     raise
                 existed.add(topic.name)  # the data was kept, or another host has created the topic
+            async with self._context.coordination.client("up") as zk:
+                with suppress(coordination.NoNodeError):
+                    await zk.delete(znodes.reserved_topic_path(topic.name))
         if self._options.load_per_s:
             # Start the prober now: its topic is placed after the user's topics, and gets its leaders concurrently.
             self._context.nursery.start_soon(self._start_load)

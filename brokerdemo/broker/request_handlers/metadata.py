@@ -8,6 +8,7 @@ import re
 import shutil
 from collections.abc import Awaitable, Iterator
 
+import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.connection import PendingResponse, handles
 from brokerdemo.broker.kafka_apis import ELECTION_WAIT_S, KafkaApis
@@ -84,6 +85,8 @@ async def _answer_later(apis: KafkaApis, request: Request, pending: PendingRespo
     errors: dict[str, ErrorCode] = {}
     for name in _missing(apis, request.body):
         try:
+            if await _is_reserved(apis, name):
+                raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"topic {name} is about to be created")
             await create_topic(apis, name, check_topic(apis, name))
         except KafkaError as error:
             # The client should retry if the topic has no leaders yet, or another broker has just created it.
@@ -92,6 +95,15 @@ async def _answer_later(apis: KafkaApis, request: Request, pending: PendingRespo
     # A response that names a dead leader would cost the client another 100 ms.
     await apis.metadata.until(lambda: not _awaits_election(apis, request.body), ELECTION_WAIT_S)
     pending.answer(_response(apis, request, pending, errors))
+
+
+async def _is_reserved(apis: KafkaApis, name: str) -> bool:
+    """Return True if `brokerdemo up` is about to create this topic with its own number of partitions."""
+    try:
+        znodes.check_topic_name(name)
+        return await apis.session_for_writes().exists(znodes.reserved_topic_path(name)) is not None
+    except (ValueError, coordination.CoordinationError):
+        return False  # the attempt to create the topic reports the error
 
 
 def _response(
