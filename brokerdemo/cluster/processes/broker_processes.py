@@ -50,7 +50,7 @@ class _Run:
 
     def lost_by(self) -> LostBy:
         """Return what ended this incarnation's session, as far as the supervisor knows."""
-        if self.child.asked_to_stop or self.shuts_down:
+        if (self.child.asked_to_stop and not self.child.stopped) or self.shuts_down:
             return "goodbye"
         return "certificate" if self.closing else "session_timeout"
 
@@ -214,6 +214,11 @@ class LocalBroker(Process):
                 "ms": round((done_ns - began_ns) / 1e6, 3),
             }
         )
+
+    def lost_by(self) -> LostBy:
+        """Return what has ended the registration that this broker, or its previous incarnation, had until now."""
+        run = self._previous if self._previous is not None and self.registered_ns is None else self._run
+        return "unknown" if run is None else run.lost_by()
 
     def note_loss(self) -> LostBy:
         """Record that a controller has reported this broker as lost, and return what ended its session."""
