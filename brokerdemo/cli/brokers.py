@@ -1,6 +1,7 @@
 """The commands `restart`, `add` and `remove`, which manage the brokers of a running cluster."""
 
 import time
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
@@ -11,6 +12,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.health import waits
 from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.errors import ClusterError
+from brokerdemo.observe.events import JSON, describe_given_up
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import AddReply, RemoveReply, Status
@@ -54,6 +56,7 @@ def restart(
     found = opt.client().call(
         "restart", targets=targets, rolling=rolling, clean=clean, within_ms=opt.duration_ms(within, "--within")
     )
+    warn_of_lost_records(found.get("given_up", ()))
     if brokers := {one["broker"] for one in found["restarted"] if "broker" in one}:
         status = opt.client().call("status")
         for line in waits(status):  # a broker that lost its disk may be in the last ISR, yet unable to lead
@@ -72,6 +75,11 @@ def restart(
             if one.get(key) is not None
         ]
         screen.out(f"{screen.look().paint(name, 'strong')} restarted  " + "  ".join(parts))
+
+
+def warn_of_lost_records(given_up: Iterable[JSON]) -> None:
+    for sentence in describe_given_up(given_up):
+        screen.warn(sentence)
 
 
 def _wait_for_shares(brokers: set[int], status: "Status") -> None:
@@ -135,6 +143,7 @@ def remove_brokers(
     on_step = None if as_json else screen.say_step
     within_ms = opt.duration_ms(within, "--within")
     found: RemoveReply = opt.client().call("remove", on_step, targets=targets, drain=drain, within_ms=within_ms)
+    warn_of_lost_records(found.get("given_up", ()))
     if as_json:
         screen.emit(found, schema="brokerdemo.remove/1")
         return

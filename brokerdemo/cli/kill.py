@@ -21,7 +21,7 @@ def add(app: typer.Typer) -> None:
     app.command(
         epilog=opt.examples(
             "brokerdemo kill 3                        # kill broker 3, time the recovery",
-            "brokerdemo kill controller --within 2s   # exit 5 unless recovered in 2 s",
+            "brokerdemo kill controller --within 2s   # exit 5 unless led again in 2 s",
             "brokerdemo kill leader:demo/0 -s TERM    # graceful shutdown",
             "brokerdemo kill 2 --lose-disk            # also delete its data",
             "brokerdemo kill all --power-cut          # unsynced records are lost",
@@ -53,8 +53,8 @@ def kill(
 ) -> None:
     """Kill brokers and time the recovery.
 
-    Waits until the affected partitions have new leaders, then shows how long each stage took. `timeline` explains the
-    result.
+    Waits until the affected partitions have new leaders, then shows how long each stage took, and whether clients can
+    write again. `timeline` explains the result, and follows the rest of the recovery.
     """
     signal = signal.upper().removeprefix("SIG")
     if signal not in ("KILL", "TERM", "INT", "STOP"):

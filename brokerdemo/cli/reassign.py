@@ -6,14 +6,16 @@ Plans use the JSON format of `kafka-reassign-partitions`.
 import json
 import sys
 from collections.abc import Collection, Mapping
-from typing import Annotated
+from contextlib import suppress
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from brokerdemo.cli import kafka_admin, screen
 from brokerdemo.cli import shared_options as opt
+from brokerdemo.cli.brokers import warn_of_lost_records
 from brokerdemo.client.admin import AdminClient, TopicPartition
-from brokerdemo.cluster.health import brokers_are
+from brokerdemo.cluster.health import brokers_are, returning_brokers
 from brokerdemo.cluster.up_options import parse_broker_ids
 from brokerdemo.cluster.waiting import Obstacle, Timeout, wait_until
 from brokerdemo.controller.placement import MovePlan
@@ -26,9 +28,13 @@ from brokerdemo.observe.events import partition_name, some
 from brokerdemo.plurals import plural
 from coordination.text_files import TextFileError, decode, parse_json, read_bytes, read_stream
 
+if TYPE_CHECKING:
+    from brokerdemo.cluster.replies import Status
+
 APPLY = "brokerdemo reassign plan | brokerdemo reassign apply -"
 STATUS = "brokerdemo reassign status"
 WITHIN_MS = 600_000
+OFFSETS_WITHIN_MS = 5_000
 
 Partitions = Annotated[
     list[str] | None,
@@ -221,7 +227,10 @@ class _Progress:
 
     def obstacle(self) -> Obstacle | None:
         """Return the needed brokers that have been down all along. One that has just left may be restarting."""
-        if down := self._absent - self._seen_live:
+        down = self._absent - self._seen_live
+        if down and (status := _local_status()):
+            down -= returning_brokers(status)
+        if down:
             return Obstacle(f"{brokers_are(down)} needed, but not live", "brokerdemo status")
         return None
 
@@ -328,10 +337,36 @@ def elect(
         return list(errors)
 
     within_ms = opt.duration_ms(within, "--within")
+    before = _local_status() if unclean and not bootstrap else None
     found = kafka_admin.ask(bootstrap, client_config, "no leader was elected", "brokerdemo status", work, within_ms)
+    if unclean:
+        _report_lost_records([partition_name(*where) for where in found], before)
     _done(
         "brokerdemo.elected/1", found, "has a leader again" if unclean else "led by its first replica", as_json=as_json
     )
+
+
+def _local_status() -> "Status | None":
+    """Return the status of the selected cluster of this host, or None if there is none."""
+    try:
+        status: Status = opt.client().call("status")
+    except ClusterError:
+        return None
+    return status
+
+
+def _report_lost_records(partitions: list[str], before: "Status | None") -> None:
+    """Warn of the records that unclean elections have given up. Only a local supervisor knows their offsets."""
+    given_up, unknown = [], list(partitions)
+    with suppress(ClusterError):
+        for name in partitions if before else ():
+            pattern, since = {"event": "records_given_up", "elected": name}, before and before["last_seq"]
+            reply = opt.client().call("await", event=pattern, since=since, within_ms=OFFSETS_WITHIN_MS)
+            given_up += reply["event"]["records"]
+            unknown.remove(name)
+    warn_of_lost_records(given_up)
+    if unknown:
+        screen.warn(f"any records that the new leaders lack are given up: {some(unknown)}")
 
 
 def _done(schema: str, partitions: Collection[TopicPartition], what: str, *, as_json: bool) -> None:

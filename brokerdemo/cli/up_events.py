@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 # These events occur once per partition, or a chart says the same.
 _HIDDEN = {
     "leader_started", "follower_started", "isr_changed", "process_started", "config_written", "assignment_planned",
-    "assignment_written", "first_ack", "writes_refused", "write_failed", "fault_unnoticed",
+    "assignment_written", "first_ack", "writes_refused", "write_failed", "fault_unnoticed", "registration_ended",
 }  # fmt: skip
 
 
@@ -31,6 +31,8 @@ class EventPrinter:
     def __init__(self, client: ControlClient) -> None:
         self._client = client
         self._charted: set[str] = set()
+        self._awaited: dict[str, set[str]] = {}
+        """For the first fault of each command, the moments that had not come when its chart was drawn."""
         self._outcomes: dict[str, object] = {}
         """For the first fault of each command, what the last line about clients has said, apart from its counts."""
 
@@ -38,6 +40,9 @@ class EventPrinter:
         with suppress(ClusterError):  # the cluster is stopping, and no longer reports on its faults
             if event["event"] == "fault_recovered":
                 self._show_chart(self._reports(event["fault"]))
+            elif event["event"] == "partitions_checked":
+                if not event["outages"]:
+                    self._show_moments(event)
             elif event["event"] == "records_checked":
                 if "fault" in event:
                     self._show_clients(event, self._reports(event["fault"]))
@@ -53,7 +58,8 @@ class EventPrinter:
         return of_same_command(report_of(fault), report_of)
 
     def _show_chart(self, reports: list["FaultReport"]) -> None:
-        from brokerdemo.observe.joint_report import joint_report  # slow to import
+        from brokerdemo.observe.fault_chart import chart_of  # slow to import
+        from brokerdemo.observe.joint_report import joint_report
 
         joint = joint_report(reports)
         if joint["recovered"] and joint["fault"] not in self._charted:
@@ -61,6 +67,23 @@ class EventPrinter:
             screen.out()
             kill.show([{**joint, "acked": None, "unavailable_ms": None, "waiting_ms": None}])  # clients get a line
             screen.out()
+            if awaited := {name for name, when in chart_of(joint).moments if when.startswith("not yet")}:
+                self._awaited[joint["fault"]] = awaited
+
+    def _show_moments(self, event: "Event") -> None:
+        """Print the moments that have come since the charts of their faults were drawn."""
+        from brokerdemo.observe.fault_chart import chart_of
+        from brokerdemo.observe.joint_report import joint_report
+
+        for fault, awaited in list(self._awaited.items()):
+            for name, when in chart_of(joint_report(self._reports(fault))).moments:
+                if name in awaited and not when.startswith("not yet"):
+                    awaited.remove(name)
+                    screen.out(
+                        screen.look().paint(f"  {clock_of(event)}  {f'fault {fault}':<12}  {name} {when}", "good")
+                    )
+            if not awaited:
+                del self._awaited[fault]
 
     def _show_clients(self, event: "Event", reports: list["FaultReport"]) -> None:
         from brokerdemo.observe.fault_chart import chart_of

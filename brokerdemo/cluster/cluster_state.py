@@ -304,6 +304,10 @@ class StateFromEvents:
                     self._following.pop(key, None)
                     self.led_at_seq.pop(key, None)
 
+    def leader_epochs(self) -> dict[str, int]:
+        """Return for each partition the highest leader epoch at which a leader has begun to serve it."""
+        return {partition_name(*key): leader.epoch for key, leader in self._roles.items()}
+
     def state(self) -> ClusterState:
         """Return the tracked state. A partition's replicas are taken to be the brokers that lead or follow it."""
         tracked = ClusterState(read_ns=time.monotonic_ns(), controller=self.controller)

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
@@ -18,7 +19,7 @@ from typing import Any
 import trio
 
 import brokerdemo
-from brokerdemo.cluster import state_dir, targets
+from brokerdemo.cluster import lost_records, state_dir, targets
 from brokerdemo.cluster.armed_rules import RequestFaults
 from brokerdemo.cluster.cluster_state import ClusterState, RejectedSettings, StateFromEvents
 from brokerdemo.cluster.coordination_client import CoordinationClient, RemoteBrokers
@@ -26,11 +27,13 @@ from brokerdemo.cluster.data_directories import DataDirectories, up_arguments
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import FaultInjector
 from brokerdemo.cluster.fault_registry import FaultRegistry
+from brokerdemo.cluster.partition_checks import PartitionChecks
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, LocalBrokers
 from brokerdemo.cluster.processes.child import ForkServer
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer, Ensemble
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.processes.prober import ProberProcess
+from brokerdemo.cluster.registrations import Registrations
 from brokerdemo.cluster.replies import DownReply
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.cluster.targets import Candidates, Target
@@ -74,7 +77,6 @@ class ClusterContext:
         self.ensemble: Ensemble | None = None
         """The embedded ensemble; None with a standalone server or an external service."""
         self.brokers = LocalBrokers(log, forks, certificates=options.certificates)
-        self.remote_brokers = RemoteBrokers(self.brokers)
         self.prober = ProberProcess(self.brokers, paths.state_dir / "prober.log")
         self.fault_registry = FaultRegistry()
         self.faults = FaultInjector(
@@ -84,13 +86,20 @@ class ClusterContext:
         self.request_faults = RequestFaults(
             paths.state_dir / "request-faults", log, forks.fault_table, self.faults, self.from_events, nursery
         )
+        registrations = Registrations(self.brokers, self.fault_registry, self.faults)
+        self.remote_brokers = RemoteBrokers(self.brokers, registrations.ended)
+        self.partition_checks = PartitionChecks(log, self.fault_registry, self.from_events, self.coordination)
         self.brokers.note_unexpected_exit = self.faults.note_unexpected_exit
         log.listeners += [
+            registrations.listen,
+            self.partition_checks.listen,
             self.from_events.listen,
             self.rejected_settings.listen,
             self.safety_off.listen,
             self.faults.follow_recoveries,
             self.request_faults.listen,
+            partial(lost_records.follow_elections, self.brokers, nursery),
+            registrations.record_deletion,
         ]
         self._started_ns = time.monotonic_ns()
 

@@ -39,6 +39,8 @@ class CoordinationClient:
 
     def __init__(self, log: EventLog, from_events: cluster_state.StateFromEvents) -> None:
         self.last_known = cluster_state.ClusterState()
+        self.min_insync_replicas: dict[str, int] = {}
+        """The last known `min.insync.replicas` of the topics for which `status` has read it."""
         self.connect = ""
         self._log = log
         self._from_events = from_events
@@ -163,7 +165,8 @@ class RemoteBrokers:
     the controller has elected the leader, not that the leader is serving yet.
     """
 
-    def __init__(self, brokers: LocalBrokers) -> None:
+    def __init__(self, brokers: LocalBrokers, on_registration_ended: Callable[[int], None]) -> None:
+        self._on_registration_ended = on_registration_ended
         self.seen: dict[int, znodes.Worker] = {}
         """The latest registration of every remote broker seen since the supervisor started, including lost brokers."""
         self.lost: set[int] = set()
@@ -234,6 +237,8 @@ class RemoteBrokers:
         async with zk.watch_children(znodes.WORKERS) as changes:
             async for names in changes:
                 now = {broker for name in names or () if (broker := znodes.parse_id(name)) is not None}
+                for broker in sorted(before - now):
+                    self._on_registration_ended(broker)
                 for broker in now - before:
                     await self._remember(zk, broker)
                 self.lost = self.seen.keys() - now

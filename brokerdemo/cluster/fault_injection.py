@@ -1,8 +1,8 @@
 """Injects faults (signals, network faults and disk faults) and follows the recovery from each.
 
 A fault's time is taken just before its signal is sent, and nothing is awaited between the signals to several targets. A
-process that exits without a command is also recorded as a fault, of the kind `exit`. `observe.timeline` defines the
-stages of a recovery.
+process that exits without a command is also recorded as a fault, of the kind `exit`, and a znode that is deleted by
+hand as one of the kind `delete`. `observe.timeline` defines the stages of a recovery.
 
 Network and disk faults last until they are healed. They model a fault of the machine, so they outlive the process: a
 restarted broker is still cut off.
@@ -17,7 +17,7 @@ from typing import Any
 
 import trio
 
-from brokerdemo.cluster.cluster_state import ClusterState, StateFromEvents
+from brokerdemo.cluster.cluster_state import ClusterState, Leadership, StateFromEvents
 from brokerdemo.cluster.fault_registry import FaultRegistry, describe, healed
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, LocalBrokers, being_changed
 from brokerdemo.cluster.processes.child import Child
@@ -66,6 +66,11 @@ class FaultInjector:
     def session_timeout_ms(self) -> int:
         """The longest session timeout that the service has granted a broker."""
         return max(self._granted_ms.values(), default=self._session_timeout_ms)
+
+    @property
+    def controller_epoch(self) -> int:
+        """The epoch of the latest controller that has reported its election."""
+        return self._from_events.controller.epoch if self._from_events.controller else 0
 
     # --- injecting
 
@@ -159,6 +164,7 @@ class FaultInjector:
         elif (leader := self.coordination_leader()) is not None:
             fields["coordination_leader"] = leader
         fields["session_timeout_ms"] = granted_ms or self._session_timeout_ms
+        fields["checks_partitions"] = kind != "request"
         fields["conditions"] = {
             "cpus": os.cpu_count(),
             "machine_load": round(os.getloadavg()[0], 2),
@@ -176,6 +182,16 @@ class FaultInjector:
     def _begin_exit(self, broker: LocalBroker, t0_ns: int, fields: FaultCause) -> None:
         state, target = self._from_events.state(), broker.broker_id
         self.inject([target], "exit", None, state, t0_ns=t0_ns, fields={target: fields})
+
+    def note_deletion(self, broker: int, znode: str, t0_ns: int, earlier: list[Event], epoch: int | None) -> None:
+        """Record that a client has deleted a broker's registration, or the /master that it held at this `epoch`."""
+        state = self._from_events.state()
+        if epoch is not None:
+            state = ClusterState(controller=Leadership(broker, epoch))  # no partition is affected
+        event = self._describe(broker, [broker], "delete", None, state)
+        event |= {"fault": self._registry.new_id(), "t_ns": t0_ns, "znode": znode, "earlier": earlier}
+        self._prober.watch(event["fault"], t0_ns)
+        self._registry.add(self._log.emit(event))
 
     def _is_explained(self, child: Child) -> bool:
         """Return True if a command or a recorded fault accounts for this process's exit."""
@@ -270,6 +286,13 @@ class FaultInjector:
         pid = self._child(target).pid
         signals = (f for f in reversed(self._registry.all.values()) if f.target == target and "signal" in f.injected)
         return next((fault for fault in signals if fault.injected["pid"] == pid), None)
+
+    def resumes_in_ms(self, target: Target) -> int | None:
+        """Return the time until a paused process is resumed automatically, or None if it stays paused."""
+        pause = self.pause_of(target)
+        if pause is None or "for_ms" not in pause.injected:
+            return None
+        return max(0, pause.injected["for_ms"] - round(pause.ms(time.monotonic_ns())))
 
     def resume(self, target: Target, pause: FaultTimeline | None = None) -> FaultTimeline | None:
         """Send SIGCONT to a paused process. Return the fault that paused it, or None if nothing was resumed.

@@ -44,6 +44,8 @@ class FaultRegistry:
         self.unchecked: set[str] = set()
         """The ids of the faults for which a check by the prober is pending."""
         self._open: dict[str, FaultTimeline] = {}
+        self._awaiting_recovery: set[str] = set()
+        """The ids of the open faults for which `fault_recovered` has not been emitted."""
         self._number = 0
 
     def new_id(self) -> str:
@@ -55,6 +57,7 @@ class FaultRegistry:
         assert injected["event"] == "fault_injected"
         fault = timeline_of(injected)
         self.all[fault.fault] = self._open[fault.fault] = fault
+        self._awaiting_recovery.add(fault.fault)
         if kind_of(injected).part:
             self.present[fault.fault] = injected
         while len(self.all) > KEPT_MAX:
@@ -85,13 +88,14 @@ class FaultRegistry:
                 if newest not in self._open:
                     self.all[newest].feed(event)
         for fault in list(self._open.values()):
-            was_settled, was_recovered = fault.settled, fault.settled and fault.recovered
+            was_settled = fault.settled
             if fault.feed(event):
                 event.setdefault("fault", fault.fault)
-            recovers = fault.settled and fault.recovered and not was_recovered
+            recovers = fault.settled and fault.recovered and fault.fault in self._awaiting_recovery
             if recovers or (fault.settled and not was_settled):
                 news.to_check.append(fault)
             if recovers:
+                self._awaiting_recovery.discard(fault.fault)
                 serving_ns = fault.stages_ns()["serving"]
                 ms = None if serving_ns is None else fault.ms(serving_ns)
                 news.recovered.append(
@@ -111,6 +115,16 @@ class FaultRegistry:
     @property
     def last(self) -> FaultTimeline | None:
         return next(reversed(self.all.values()), None)
+
+    @property
+    def needs_checks(self) -> bool:
+        """True while some fault has not reached the last moment of its recovery."""
+        return any(fault.needs_checks for fault in self._open.values())
+
+    def may_be_silent(self, broker: int) -> bool:
+        """Return True if a fault of this broker or of the coordination service may be holding up its heartbeats."""
+        faults = [fault for fault in self._open.values() if not fault.settled and "znode" not in fault.injected]
+        return any(fault.target == broker or isinstance(fault.target, str) for fault in faults)
 
     def get(self, name: str) -> FaultTimeline:
         """Return the fault with this id, or the latest for `last`. Raise ClusterError (NOT_FOUND) if there is none."""

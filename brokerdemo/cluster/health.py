@@ -8,8 +8,10 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from brokerdemo.cluster.outages import outages
 from brokerdemo.observe.events import JSON, partition_name, some
 from brokerdemo.observe.fault_kinds import are_cut, lasting_fault
+from brokerdemo.observe.moments import end_of
 from brokerdemo.plurals import noun_for
 
 if TYPE_CHECKING:
@@ -37,7 +39,7 @@ def problems(status: "Status") -> list[str]:
         *_of_processes(status),
         *waits(status),
         *_offline(status),
-        *(f"clients cannot write to {some(names)}: {why}" for why, names in unwritable(status).items()),
+        *(f"clients cannot write to {some(names)} {why}" for why, names in unwritable(status).items()),
         *status.get("stalls", ()),
         *_rejected_settings(status),
     ]
@@ -54,22 +56,11 @@ def under_replicated(status: "Status") -> list[str]:
 
 def unwritable(status: "Status") -> dict[str, list[str]]:
     """Return the partitions that have a leader, but do not acknowledge a write with acks=all, grouped by the reason."""
-    by_reason = defaultdict(list)
-    for name, partition in partitions_of(status["topics"]).items():
-        if partition["leader"] >= 0 and (why := _why_unwritable(partition, status)):
-            by_reason[why].append(name)
+    by_reason = defaultdict[str, list[str]](list)
+    for outage in outages(status, partitions_of(status["topics"])):
+        if outage["effect"] != "offline":
+            by_reason[f"{end_of(outage)}: {outage['why']}"] += outage["partitions"]
     return by_reason
-
-
-def _why_unwritable(partition: "PartitionStatus", status: "Status") -> str:
-    leader, faults = partition["leader"], status.get("faults", ())
-    if are_cut(faults, leader, "clients"):
-        return "the leader is cut from them"
-    if len(partition["isr"]) < (min_isr := partition.get("min_isr", 0)):
-        return f"fewer replicas than min.insync.replicas={min_isr} are in sync"
-    if any(are_cut(faults, leader, follower) for follower in partition["isr"]):
-        return "the leader waits for an in-sync replica from which it is cut"
-    return ""
 
 
 def stalled_writes(status: "Status") -> str:
@@ -103,6 +94,19 @@ def replica_moves(status: "Status") -> list[str]:
 def state_of(broker: "BrokerStatus") -> str:
     """Return the word for a broker's state. In JSON, the state of a fenced broker is `suspect`."""
     return "fenced" if broker.get("fenced") else broker["state"]
+
+
+def returning_brokers(status: "Status") -> set[int]:
+    """Return the brokers that will be live without a command: they are starting, or their faults have a timer."""
+    servers = status["coordination"].get("members") or ["coordination"]
+    lasting = [fault for fault in status.get("faults", ()) if "left_ms" not in fault]
+    return {
+        broker["id"]
+        for broker in status["brokers"]
+        if broker["pid"] is not None
+        and (broker["state"] != "paused" or "resumes_in_ms" in broker)
+        and not all(are_cut(lasting, broker["id"], server) for server in servers)
+    }
 
 
 def waits(status: "Status") -> list[str]:

@@ -1,7 +1,8 @@
 """Finds the reasons why a command would wait in vain, and the commands that repair the cluster as it is now.
 
 Only what the supervisor knows for certain counts: its own processes and the faults that it has injected. A fault that
-ends by itself (`--for`) is no obstacle, and neither is a broker that another command is restarting.
+ends by itself (`--for`) is no obstacle, and neither is a broker that another command is restarting, or one that the
+controller is about to replace.
 """
 
 from collections.abc import Collection, Iterable
@@ -26,6 +27,15 @@ def of_coordination(context: ClusterContext) -> Obstacle | None:
     return _obstacle(context, why, paused)
 
 
+def has_timer(context: ClusterContext) -> bool:
+    """Return True if a coordination server is paused or cut off by a fault that ends by itself."""
+    paused = [server.name for server in context.coordination_servers if server.paused]
+    faults = context.fault_registry.present.values()
+    return any(context.faults.resumes_in_ms(name) is not None for name in paused) or any(
+        "for_ms" in fault and isinstance(fault["target"], str) for fault in faults
+    )
+
+
 def of_brokers(context: ClusterContext, brokers: Iterable[int]) -> Obstacle | None:
     """Return the obstacle to something that all these brokers must do."""
     away = {broker: state for broker in sorted(brokers) if (state := _why_away(context, broker))}
@@ -46,17 +56,21 @@ def of_controller(context: ClusterContext) -> Obstacle | None:
 def of_catching_up(context: ClusterContext, replicas: Iterable[tuple[tuple[str, int], int]]) -> Obstacle | None:
     """Return the obstacle to these replicas joining their ISRs. Each is given as a partition and a broker."""
     partitions, faults = context.coordination.last_known.partitions, _lasting_faults(context)
+    replaced = {due["broker"] for due in context.from_events.replica_moves_due() if due["reason"] == "broker_lost"}
     needed: set[int] = set()
     for key, broker in replicas:
         partition = partitions[key]
-        if are_cut(faults, broker, partition.leader):
+        if broker in replaced:
+            continue
+        # A leader that is away is about to be replaced, or else its partition goes offline.
+        if are_cut(faults, broker, partition.leader) and not _why_away(context, partition.leader):
             why = f"broker {broker} is cut from broker {partition.leader}, from which it must copy"
             return _obstacle(context, why, [broker, partition.leader])
         needed.add(broker)
         awaited = set(partition.waiting_for) - {broker}
         if all(_why_away(context, other) for other in awaited):  # one of them may be enough
             needed |= awaited
-    return of_brokers(context, needed)
+    return of_brokers(context, needed) or of_controller(context)
 
 
 def repairs(context: ClusterContext, targets: Collection[Target]) -> list[str]:

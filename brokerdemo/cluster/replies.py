@@ -5,7 +5,7 @@ Commands should import this module under `TYPE_CHECKING`, to keep their start-up
 
 from typing import Any, Literal, NotRequired, TypeAlias, TypedDict
 
-from brokerdemo.observe.event_types import Ack, Controller, FaultDetails
+from brokerdemo.observe.event_types import Ack, Controller, FaultDetails, GivenUp
 from brokerdemo.observe.fault_report import FaultReport
 
 # --- status
@@ -29,9 +29,9 @@ class PartitionStatus(TypedDict):
     waiting_for: list[int]
     """For an offline partition: the brokers whose return it waits for. One of them may be enough."""
     elected_leader: NotRequired[int]
-    """From `status`, if `leader` is -1 because the elected leader is dead or fenced: that broker."""
+    """From `status`, if `leader` is -1 because the elected leader is dead, fenced or unregistered: that broker."""
     min_isr: NotRequired[int]
-    """From `status`, if a replica is out of sync: the effective `min.insync.replicas`."""
+    """From `status`, if a replica is out of sync or a fault is in effect: the effective `min.insync.replicas`."""
 
 
 class TopicStatus(TypedDict):
@@ -78,6 +78,8 @@ class BrokerStatus(BrokerSummary):
     local: bool
     """Whether this supervisor runs it."""
     data_dir: str | None
+    resumes_in_ms: NotRequired[int]
+    """During a `pause --for`: the time until the broker is resumed."""
     uptime_ms: NotRequired[float]
     rss_mib: NotRequired[float | None]
 
@@ -293,6 +295,8 @@ class RestartReply(TypedDict):
     """The processes that `brokerdemo restart` has restarted."""
 
     restarted: list[RestartedBroker | RestartedServer]
+    given_up: NotRequired[list[GivenUp]]
+    """With `--clean`: the deleted records that no other replica has."""
 
 
 class AddedBroker(TypedDict):
@@ -314,6 +318,8 @@ class RemoveReply(TypedDict):
     """The ids of the brokers that `brokerdemo remove` has removed."""
 
     removed: list[int]
+    given_up: NotRequired[list[GivenUp]]
+    """The deleted records that no other replica has."""
 
 
 # --- faults

@@ -14,6 +14,7 @@ import signal
 import socket
 import sys
 import traceback
+from functools import partial
 from typing import Any
 
 import trio
@@ -25,6 +26,7 @@ from brokerdemo.cluster.control_socket import client
 from brokerdemo.cluster.control_socket.server import ControlServer, Handler, listen
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.operations import brokers, fault_rules, faults, load, settings, status, topics
+from brokerdemo.cluster.operations.conditions import unless_coordination_hangs
 from brokerdemo.cluster.processes.child import ForkServer
 from brokerdemo.cluster.processes.fault_table import FaultTable
 from brokerdemo.cluster.replies import UpReply
@@ -76,8 +78,8 @@ HANDLERS: dict[str, Handler] = {
     "timeline": faults.timeline,
     "await": event_log.await_event,
     "emit": event_log.emit,
-    "config_get": settings.config_get,
-    "config_set": settings.config_set,
+    "config_get": unless_coordination_hangs(settings.config_get),
+    "config_set": unless_coordination_hangs(settings.config_set),
     "config_watch": settings.config_watch,
     "topics_create": topics.topics_create,
     "topics_list": topics.topics_list,
@@ -123,6 +125,7 @@ class Supervisor:
                 server = ControlServer(context, HANDLERS, self._stopped)
                 nursery.start_soon(self._watch_zygote, forks)
                 nursery.start_soon(log.write)
+                nursery.start_soon(context.partition_checks.run, partial(status.read_status, context))
                 nursery.start_soon(self._handle_signals)
                 nursery.start_soon(trio.serve_listeners, server.serve, [listener])
                 nursery.start_soon(self._start, pipe)

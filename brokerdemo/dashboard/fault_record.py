@@ -2,8 +2,8 @@
 
 A replay has one or more parts, called acts. The page plays each act as soon as it is complete:
 
-    failover      until the prober has checked its records. If partitions stay offline, it can be played after the
-                  prober's first check, and grows until they are served again.
+    failover      until the prober has checked its records. If partitions take no writes, it can be played after the
+                  prober's first check, and grows until clients can write again.
     return        a broker that was replaced while it was paused or cut off is back, and has registered again.
     reassignment  the replicas of a broker that stayed away have moved to other brokers.
     client        another client than the prober has reported what it has lost.
@@ -13,11 +13,12 @@ from typing import Any, Final
 
 from brokerdemo.dashboard.captions.target import opening
 from brokerdemo.dashboard.captions.text import duration
-from brokerdemo.dashboard.page_state import Values, is_silenced
+from brokerdemo.dashboard.page_state import Values, before_deletion, is_silenced
 from brokerdemo.dashboard.quiz import questions
 from brokerdemo.dashboard.replay import steps
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.event_types import ClientChecked, Event, FaultInjected
+from brokerdemo.observe.events import describe_given_up
 from brokerdemo.observe.fault_chart import Chart, chart_of, records_of
 from brokerdemo.observe.fault_kinds import kind_of, processes_name
 from brokerdemo.observe.fault_report import FaultReport
@@ -28,6 +29,7 @@ from brokerdemo.plurals import noun_for, plural
 
 EVENTS_PER_FAULT_MAX: Final = 5_000
 VISIBLE_MS: Final = 400
+_NO_FAILOVER: Final = "There was no failover."
 _FIRST_EVENTS: Final = {
     "failover": "fault_injected",
     "return": "fault_healed",
@@ -44,8 +46,8 @@ class FaultRecord:
         self.id = injected["fault"]
         self._ids = set(injected.get("injected_with", [self.id]))
         self._faults = [timeline_of(injected)]
-        self._before = before
-        self._events: list[Event] = [injected]
+        self._before = before_deletion(before, injected) if "znode" in injected else before
+        self._events: list[Event] = [injected, *injected.get("earlier", ())]
         self._later: list[Event] = []
         """The events after the end of the replay. They are added to it if a reassignment follows."""
         self._end_ns: int | None = None
@@ -65,6 +67,7 @@ class FaultRecord:
     def feed(self, event: Event) -> bool:
         """Add an event to the replay, and return True if the summary has changed."""
         recovered, acts, is_own = self._recovered(), len(self._acts), event.get("fault") in self._ids
+        is_checked = event["event"] == "partitions_checked" and any(fault.needs_checks for fault in self._faults)
         advanced = [fault.feed(event) for fault in self._faults]
         if event["event"] == "fault_injected" and is_own:
             self._faults.append(timeline_of(event))
@@ -80,7 +83,7 @@ class FaultRecord:
             self._complete("client")
         if event["event"] == "replica_moves_finished" and any(advanced):
             self._follow_reassignment()
-        return any(advanced) or is_own or self._recovered() != recovered or len(self._acts) > acts
+        return any(advanced) or is_own or is_checked or self._recovered() != recovered or len(self._acts) > acts
 
     def _recovered(self) -> list[bool]:
         return [fault.recovered for fault in self._faults]
@@ -117,7 +120,10 @@ class FaultRecord:
                     self._complete("return")
             case "process_exited" if self._acts and any(event.get("broker") == one.target for one in self._faults):
                 self._end_ns = event["t_ns"]
-        is_over = all(fault.recovered and fault.fault in self._checked for fault in awaited or self._faults)
+        is_over = all(
+            fault.recovered and fault.fault in self._checked and not fault.awaits_writes
+            for fault in awaited or self._faults
+        )
         if "return" in self._acts or len(self._events) >= EVENTS_PER_FAULT_MAX or (is_over and not returning):
             self._complete("failover")
             self._end_ns = event["t_ns"]
@@ -137,7 +143,9 @@ class FaultRecord:
         report = self._report()
         chart = chart_of(report)
         lost, harm = report["acked_lost"], ""
-        if lost or report["duplicates"] or report["unreadable"]:
+        if given_up := describe_given_up(report.get("given_up", ())):
+            harm = "; ".join([*given_up, *([records_of(report)] if lost else [])])
+        elif lost or report["duplicates"] or report["unreadable"]:
             harm = records_of(report)
         elif self._client and self._client["lost"]:
             lost, harm = self._client["lost"], _loss_of(self._client)
@@ -153,9 +161,11 @@ class FaultRecord:
             "t_ms": round(report["t_ns"] / 1e6, 3),
             "total_ms": chart.total_ms,
             "recovered": report["recovered"],
+            "moments": chart.moments,
             "verdict": self._verdict(chart, report),
             "complete": bool(self._acts),
-            "acts": len(self._acts),
+            # The page announces each new act with the verdict, so the verdict must be known.
+            "acts": 0 if any(fault.awaits_check for fault in self._faults) else len(self._acts),
             "questions": questions(report, self._before),
             "stages": [
                 {"name": stage.name, "from_ms": stage.start_ms, "to_ms": stage.end_ms}
@@ -217,6 +227,8 @@ def _targets(report: FaultReport) -> str:
 def _name(report: FaultReport) -> str:
     """Return the fault's name in the list of faults, such as `kill broker 3` or `power cut of broker 3`."""
     kind, target = kind_of(report), _targets(report)
+    if "znode" in report:
+        return f"delete {report['znode']}"
     if report["signal"] in GRACEFUL and report["kind"] == "kill":
         return f"stop {target}"
     is_command = kind.name.startswith("SIG") or kind.name == report["kind"]
@@ -227,10 +239,18 @@ def _outcome(chart: Chart) -> str:
     """Return the fault's recovery time, or the reason why it has none."""
     if chart.recovered:
         return duration(chart.total_ms) if chart.total_ms else "no failover"
-    return "active" if chart.harmless else "not recovered"
+    if chart.harmless and not chart.outage:
+        return "healed" if chart.is_over else "active"
+    return "not recovered"
 
 
 def _failover_verdict(chart: Chart, report: FaultReport) -> dict[str, str]:
+    if chart.outage:
+        return {"title": "Clients cannot write yet.", "detail": f"{chart.result[0].upper()}{chart.result[1:]}."}
+    if chart.harmless and chart.total_ms:
+        return {"title": f"Clients could write again after {duration(chart.total_ms)}.", "detail": _NO_FAILOVER}
+    if chart.harmless and not report["recovered"]:
+        return {"title": "No broker was lost so far.", "detail": ""}
     if not chart.recovered:
         return {"title": "It is not over.", "detail": "Here is what happened so far."}
     if not chart.total_ms and "strike" in report:
@@ -238,9 +258,9 @@ def _failover_verdict(chart: Chart, report: FaultReport) -> dict[str, str]:
     if not chart.total_ms:
         waited_ms = report["unavailable_ms"] or 0.0
         if waited_ms >= VISIBLE_MS:
-            return {"title": f"Clients waited up to {duration(waited_ms)}.", "detail": "There was no failover."}
-        return {"title": "There was no failover.", "detail": ""}
+            return {"title": f"Clients waited up to {duration(waited_ms)}.", "detail": _NO_FAILOVER}
+        return {"title": _NO_FAILOVER, "detail": ""}
     detail = ("Too fast to see. " if chart.total_ms < VISIBLE_MS else "") + "Here it is in slow motion."
-    if report["detected_by"] == "session_timeout":
+    if report["detected_by"] == "session_timeout" and dict(chart.shares).get("detection", 0) > 0.5:
         detail = f"{dict(chart.shares).get('detection', 0):.0%} of it was waiting for the session to expire."
     return {"title": f"That took {duration(chart.total_ms)}.", "detail": detail}

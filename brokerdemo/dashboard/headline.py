@@ -62,13 +62,13 @@ def _title(status: Status, *, is_healthy: bool) -> str:
     partitions = health.partitions_of(status["topics"])
     if offline := health.degraded(partitions.values())[1]:
         return f"{offline} of {plural(len(partitions), 'partition')} {noun_for(offline, 'is', 'are')} offline."
-    if blocked := sum(map(len, health.unwritable(status).values())):
-        return f"{blocked} of {plural(len(partitions), 'partition')} {noun_for(blocked, 'is', 'are')} not writable."
     # A broker that hangs or has died keeps its registration, and its partitions, until its session ends.
     if silent := [one["id"] for one in status["brokers"] if one["state"] != "live" and one["epoch"] is not None]:
         is_fenced = all(one.get("fenced") for one in status["brokers"] if one["id"] in silent)
         who = f"{noun_for(len(silent), 'Broker')} {listed(silent)} {noun_for(len(silent), 'is', 'are')}"
         return f"{who} fenced." if is_fenced else f"{who} silent."
+    if blocked := sum(map(len, health.unwritable(status).values())):
+        return f"{blocked} of {plural(len(partitions), 'partition')} {noun_for(blocked, 'is', 'are')} not writable."
     if not partitions:
         return "The cluster has no topic yet."
     return "Every partition is served." if is_healthy else "Every partition has a leader."

@@ -24,7 +24,7 @@ state with each reply to `status`.
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from brokerdemo.cluster.health import partitions_of
 from brokerdemo.cluster.replies import BrokerStatus, Status
@@ -261,15 +261,19 @@ class PageState:
             case "broker_registered":
                 broker, port = event["broker"], event.get("port", 0)
                 self._broker(broker, state="live", port=port, session=None)
-                self._set(f"znode /workers/{broker}", f"{event.get('host', '?')}:{port}")
+                self._set(f"znode /workers/{broker}", f"{event.get('host', '')}:{port}")
             case "broker_fenced":
                 self._broker(event["broker"], state="fenced")
+                if event.get("reason", "").startswith("/workers/"):  # deleted by hand
+                    self._set(f"znode /workers/{event['broker']}", None)
             case "broker_unfenced":
                 self._broker(event["broker"], state="live")
             case "session_closed" if event["outcome"] != "unreachable":
                 self._forget_session(event["broker"])
-            case "broker_lost" if event.get("by") != "bounced":  # a bounced broker has registered again already
-                self._forget_session(event["broker"])
+            case "broker_lost" | "registration_ended" if event.get("by") != "bounced":
+                known = self.values.get(f"broker {event['broker']}")
+                if known is None or known["state"] != "live" or known["session"]:  # or else it has registered again
+                    self._forget_session(event["broker"])
             case "controller_elected":
                 self._controller(event["broker"], event["controller_epoch"])
             case "controller_resigned" if self.values.get("controller", {}).get("broker") == event["broker"]:
@@ -376,6 +380,18 @@ class PageState:
         settings |= event["settings"]
         shown = ", ".join(f"{name}={value}" for name, value in settings.items() if value is not None)
         self._set(f"znode {event['znode']}", shown or None)
+
+
+def before_deletion(values: Values, injected: FaultInjected) -> Values:
+    """Return the state before a znode was deleted by hand. In `values`, its owner has noticed the deletion already."""
+    state = PageState({key: value for key, value in values.items() if key != "controller"})
+    broker = values.get(f"broker {injected['target']}", _NEW_BROKER)
+    state.apply(cast("Event", {"event": "broker_registered", "broker": injected["target"], "port": broker["port"]}))
+    if controller := injected.get("controller"):
+        state.apply(
+            {"event": "controller_elected", "broker": controller["id"], "controller_epoch": controller["epoch"]}
+        )
+    return state.values | {key: value for key, value in values.items() if key.startswith("znode /workers/")}
 
 
 def entries(values: Mapping[str, Any], kind: str) -> Values:

@@ -46,7 +46,8 @@ def _who_leads(report: FaultReport, before: Mapping[str, Any]) -> dict[str, Any]
 
 def _who_notices(report: FaultReport) -> dict[str, Any]:
     answers = list(dict.fromkeys(_DETECTED.values()))
-    truth = answers.index(_DETECTED.get(report["detected_by"], "nobody")) if report["settled"] else None
+    answer = _DETECTED.get(report["detected_by"]) if report["settled"] else None
+    truth = None if answer is None else answers.index(answer)
     if report.get("damage") == POWER_CUT:
         was = "after a real power cut, the others would, when its session ends" if truth == 0 else ""
         return _question("Who notices first, in this simulation?", answers, truth, was)

@@ -4,7 +4,7 @@ The page plays the steps about a hundred times slower than real time. `at_s` is 
 stays long enough to be read, and a long wait, such as for a session to expire, is shortened.
 
 A new leader may take over before the controller learns that its write was committed, so the write is moved before its
-effects. Only events that belong to the fault get a caption; other events still update the displayed state.
+effects. Changes of leader and the events of the fault get a caption; other events only update the displayed state.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -14,9 +14,10 @@ from brokerdemo.dashboard.captions.election import ElectionCaptions
 from brokerdemo.dashboard.captions.failover import FailoverCaptions
 from brokerdemo.dashboard.captions.reassignment import ReassignmentCaptions
 from brokerdemo.dashboard.captions.target import TargetCaptions, opening
-from brokerdemo.dashboard.captions.text import GLANCE_S, READING_S, Caption, duration
-from brokerdemo.dashboard.page_state import PageState
+from brokerdemo.dashboard.captions.text import GLANCE_S, READING_S, Caption, duration, some_names
+from brokerdemo.dashboard.page_state import OFFLINE, PageState, entries
 from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.events import partition_name
 from brokerdemo.observe.joint_report import joint_report
 from brokerdemo.observe.timeline import FaultTimeline
 
@@ -33,7 +34,9 @@ _LABELS: Final = {
     "disk_failed": "stops",
     "session_closed": "session",
     "broker_lost": "session",
+    "registration_ended": "session",
     "controller_elected": "controller",
+    "partitions_checked": "writes",
     "assignment_written": "leaders",
     "leader_started": "serving",
     "partition_offline": "offline",
@@ -167,6 +170,8 @@ class _Captions:
         if any(isinstance(fault.target, str) for fault in faults):
             self._subjects.append(ElectionCaptions(values))
         self._titles: set[str] = set()
+        self._leaders = {name: partition["leader"] for name, partition in entries(values, "partition").items()}
+        self._led = set(report["led"])
 
     def caption_of(self, event: Event) -> Caption | None:
         """Return the caption for an event, or None if the event only updates the displayed state."""
@@ -174,7 +179,23 @@ class _Captions:
             return self._opening if event["fault"] == self._first_id else None
         captions = [self._about_target(target, event) for target in self._targets]
         captions += [subject.caption_of(event) for subject in self._subjects]
-        return next(filter(None, captions), None)
+        moved = self._about_moved_leaders(event)
+        return next(filter(None, captions), moved)
+
+    def _about_moved_leaders(self, event: Event) -> Caption | None:
+        """Return a caption for changes of leader that are no part of the failover, such as after a reassignment."""
+        if event["event"] != "assignment_written":
+            return None
+        moves = []
+        for topic, number, leader, _epoch in event.get("changes", ()):
+            name = partition_name(topic, number)
+            if leader == OFFLINE or self._leaders.get(name, leader) == leader:
+                continue
+            self._leaders[name] = leader
+            if name not in self._led:  # the failover has its own captions
+                moves.append(f"broker {leader} leads {name}")
+            self._led.discard(name)
+        return Caption("The controller moves a leadership.", f"Now {some_names(moves)}.") if moves else None
 
     def _about_target(self, target: TargetCaptions, event: Event) -> Caption | None:
         """Return a caption about one target. Among several, it names the target, and a repetition is brief."""

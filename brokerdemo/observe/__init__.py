@@ -5,6 +5,7 @@
     fault_report.py             the type of a fault's report
     timeline.py                 follows a fault from its signal to the recovery
     recovery_stages.py          finds the stages of a recovery, for brokers and for coordination servers
+    moments.py                  when clients could write again, and when all replicas were in sync again
     client_impact.py            how long clients waited, and whether records were lost
     metrics.py                  the metrics of a scenario's run
     event_line.py               formats an event as a line of text

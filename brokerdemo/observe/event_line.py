@@ -6,8 +6,9 @@ An event that is unknown or malformed is printed as its `key=value` fields, so t
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, cast
 
-from brokerdemo.observe.events import EVERY, JSON, partition_of, some
+from brokerdemo.observe.events import EVERY, JSON, describe_given_up, partition_of, some
 from brokerdemo.observe.fault_kinds import kind_of, lasting_fault, process_name
+from brokerdemo.observe.moments import REPLICATED, SERVING, describe_outages
 from brokerdemo.observe.visible_text import visible_line
 from brokerdemo.plurals import plural
 
@@ -78,6 +79,8 @@ def _plan(event: "AssignmentPlanned") -> str:
 def _fault(event: "FaultInjected") -> str:
     if "strike" in event:
         return f"at {process_name(event['target'])}, {event['strike']}"
+    if "znode" in event:
+        return f"{event['znode']} of {process_name(event['target'])} was deleted"
     if kind_of(event).part:
         return lasting_fault(event)
     roles = ", ".join(str(role) for role in event.get("roles", ()))
@@ -118,7 +121,11 @@ def _about_faults(e: "Event") -> str | None:
         case "fault_healed":
             return f"{e['kind']} of {process_name(e['target'])} is over"
         case "fault_recovered":
-            return f"after {e['ms']:.1f} ms, detected by {e.get('detected_by')}"
+            if e["ms"] is None:
+                return "there was no failover"
+            return f"{SERVING} after {e['ms']:.1f} ms, detected by {e.get('detected_by')}"
+        case "partitions_checked":
+            return describe_outages(e["outages"]) or (REPLICATED if e["replicated"] else "all partitions take writes")
         case "request_fault_armed":
             return f"{e['rule']}: {e['at']}"
         case "request_fault_struck":
@@ -136,7 +143,7 @@ def _about_brokers(e: "Event") -> str | None:
     match e["event"]:
         case "broker_registered":
             return f"/workers/{e['broker']} created" + _zxid("czxid", e.get("zxid"))
-        case "broker_lost":
+        case "broker_lost" | "registration_ended":
             return f"/workers/{e['broker']} is gone (by {e.get('by', 'unknown')})"
         case "broker_removed":
             return f"broker {e['broker']} is stopped, and its data deleted"
@@ -173,6 +180,10 @@ def _about_partitions(e: "Event") -> str | None:
             return f"{partition_of(e)} isr {','.join(map(str, e['isr']))}"
         case "partition_offline":
             return f"{partition_of(e)} has no live replica that is known to be in sync"
+        case "unclean_election":
+            return f"broker {e['leader']} leads {partition_of(e)}, and may lack acknowledged records"
+        case "records_given_up":
+            return "; ".join(describe_given_up(e["records"])) or f"the new leader of {e['elected']} has all its records"
         case "assignment_planned":
             return _plan(e)
         case "assignment_written":
@@ -234,7 +245,10 @@ _EVENTS_OF: Mapping[str, tuple[str, ...]] = {
         "coordination_leading", "fault_healed", "fault_recovered", "first_ack", "group_resumed", "leader_started",
         "replica_moves_finished",
     ),
-    "bad": ("config_rejected", "disk_failed", "fault_injected", "partition_offline", "process_exited", "write_failed"),
+    "bad": (
+        "config_rejected", "disk_failed", "fault_injected", "partition_offline", "process_exited", "records_given_up",
+        "unclean_election", "write_failed",
+    ),
     "warn": (
         "broker_fenced", "broker_lost", "controller_resigned", "coordination_looking", "group_stood_still",
         "replica_moves_scheduled", "session_closed", "session_expired", "writes_refused",

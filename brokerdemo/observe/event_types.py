@@ -107,6 +107,8 @@ class FaultDetails(TypedDict, total=False):
     """What a kill does to the broker's data: `lose-disk` or `power-cut`."""
     exit: ExitCause
     """Present if the broker stopped itself because its disk really failed."""
+    znode: str
+    """The broker's ephemeral znode that a client has deleted: `/master` or `/workers/<id>`."""
 
 
 class FaultCause(FaultDetails, total=False):
@@ -135,6 +137,36 @@ class TargetRoles(TypedDict, total=False):
     """False if the target's registration had already been deleted."""
     controller: Controller
     coordination_leader: CoordinationLeader
+
+
+LostBy: TypeAlias = Literal["certificate", "session_timeout", "goodbye", "bounced", "unknown"]
+OutageEffect: TypeAlias = Literal["offline", "rejecting", "waiting"]
+
+
+class Outage(TypedDict):
+    """Partitions that acknowledge no write with `acks=all`, all for the same reason."""
+
+    partitions: list[str]
+    effect: OutageEffect
+    """`offline`: there is no leader. `rejecting`: the leader responds with an error. `waiting`: it does not respond."""
+    why: str
+    until: str
+    """What will end the outage, in words that can follow "until", such as `replicas move`."""
+    waits_for: list[int | str]
+    """The processes whose repair would end the outage. Empty if the cluster is about to end it by itself."""
+    in_ms: int | None
+    """The time until a timer brings that about, if one does."""
+
+
+class GivenUp(TypedDict):
+    """The records of a partition that no replica will have any more. Some of them may never have been acknowledged."""
+
+    partition: str
+    first: int
+    """The offset of the first record."""
+    last: int | None
+    """The offset of the last record; null if it is only known on another host."""
+    cause: str
 
 
 Ack: TypeAlias = tuple[float, float, int]
@@ -266,7 +298,7 @@ class FaultInjected(Stamped, TargetRoles, FaultCause):
     fault: str
     """The id of the fault, such as `f3`."""
     kind: str
-    """`kill`, `pause`, `restart`, `cut`, `slow`, `disk` or `request`; `exit` if no command caused it."""
+    """`kill`, `pause`, `restart`, `cut`, `slow`, `disk` or `request`; `exit` or `delete` if no command caused it."""
     target: int | str
     """A broker id, or the name of a coordination server."""
     pid: NotRequired[int]
@@ -276,6 +308,10 @@ class FaultInjected(Stamped, TargetRoles, FaultCause):
     """If the command hit several processes: the ids of all its faults, including this one."""
     session_timeout_ms: NotRequired[int]
     conditions: NotRequired[Conditions]
+    checks_partitions: NotRequired[bool]
+    """Whether `partitions_checked` events will follow. They do not for a request fault or an external cluster."""
+    earlier: NotRequired[list[Any]]
+    """For a deleted znode: the events between `t_ns` and the moment at which the supervisor learned of the fault."""
 
 
 class RequestFaultArmed(Attributable):
@@ -316,7 +352,7 @@ class FaultUnnoticed(Stamped):
 
 
 class FaultRecovered(Stamped):
-    """Every partition that a fault affected has a leader again."""
+    """Every partition that a fault affected has a leader again. `partitions_checked` says if clients can write."""
 
     event: Literal["fault_recovered"]
     fault: str
@@ -326,6 +362,41 @@ class FaultRecovered(Stamped):
     """The same as in the fault's report."""
     checking: NotRequired[bool]
     """Whether a `records_checked` event for this fault will follow."""
+
+
+class PartitionsChecked(Attributable):
+    """After a fault, the supervisor has checked whether all partitions take writes and have their replicas in sync."""
+
+    event: Literal["partitions_checked"]
+    after_seq: int
+    """The `seq` of the last event before the check began."""
+    outages: list[Outage]
+    """Empty if every partition acknowledges writes with `acks=all`."""
+    replicated: bool
+    """Whether there is no outage, and every replica is live and in sync."""
+    writable_ns: int
+    """If there is no outage: the time of the event that ended the last one."""
+    replicated_ns: int
+    """If `replicated`: the time of the last change of an ISR or an assignment."""
+
+
+class RecordsGivenUp(Attributable):
+    """An unclean election, or the deletion of a broker's data, has given up records that no other replica has."""
+
+    event: Literal["records_given_up"]
+    records: list[GivenUp]
+    """Empty if the leader of an unclean election has turned out to have all records."""
+    elected: NotRequired[str]
+    """The partition, if the cause is an unclean election."""
+
+
+class RegistrationEnded(Attributable):
+    """The supervisor has seen that a broker's znode `/workers/<id>` is gone. That needs no controller."""
+
+    event: Literal["registration_ended"]
+    broker: int
+    by: LostBy
+    """The same as in `broker_lost`."""
 
 
 class SessionClosed(Attributable):
@@ -613,9 +684,6 @@ class RequestFaultStruck(Attributable):
 # --- the active controller
 
 
-LostBy: TypeAlias = Literal["certificate", "session_timeout", "goodbye", "bounced", "unknown"]
-
-
 class FromController(Inferable):
     """An event of the controller that is not about one broker."""
 
@@ -697,6 +765,19 @@ class PartitionOffline(FromController):
     partition: int
     isr: NotRequired[list[int]]
     leader_epoch: NotRequired[int]
+    controller_epoch: NotRequired[int]
+
+
+class UncleanElection(FromController):
+    """The controller has elected a leader that may lack acknowledged records, instead of waiting for dead brokers."""
+
+    event: Literal["unclean_election"]
+    topic: str
+    partition: int
+    leader: int
+    leader_epoch: int
+    isr: list[int]
+    """The ISR before the election."""
     controller_epoch: NotRequired[int]
 
 
@@ -842,7 +923,7 @@ SupervisorEvent: TypeAlias = (
     ClusterStarting | ClusterReady | ClusterStopping | ProcessStarted | ProcessExited | BrokerRemoved
     | CoordinationStarted | CoordinationSuspended | CoordinationResumed | CoordinationTakenOver
     | FaultInjected | RequestFaultArmed | RequestFaultDisarmed | FaultHealed | FaultUnnoticed | FaultRecovered
-    | SessionClosed | ConfigWritten | TopicCreated
+    | PartitionsChecked | RecordsGivenUp | RegistrationEnded | SessionClosed | ConfigWritten | TopicCreated
 )  # fmt: skip
 ElectionEvent: TypeAlias = (
     CoordinationLooking | CoordinationVoted | CoordinationLeading | CoordinationFollowing | CoordinationObserving
@@ -854,7 +935,7 @@ BrokerEvent: TypeAlias = (
 )  # fmt: skip
 ControllerEvent: TypeAlias = (
     BrokerLost | AssignmentPlanned | AssignmentWritten | ReplicaMovesScheduled | ReplicaMovesFinished
-    | PartitionOffline | TopicDeleted
+    | PartitionOffline | UncleanElection | TopicDeleted
 )  # fmt: skip
 ProberEvent: TypeAlias = FirstAck | WritesRefused | WriteFailed | LoadLimited | RecordsChecked
 RunnerEvent: TypeAlias = ScenarioStarted | ThresholdJudged | ScenarioEnded | ClientChecked | Mark

@@ -131,6 +131,20 @@ def some(names: Iterable[object], most: int = 4) -> str:
     return ", ".join(known[:most]) + (f" and {len(known) - most} more" if len(known) > most else "")
 
 
+def describe_given_up(records: Iterable[JSON]) -> list[str]:
+    """Return a sentence for each cause of lost records, with the partitions and their offsets."""
+    by_cause: dict[str, dict[str, str]] = {}
+    for one in records:
+        offsets = (
+            f"from offset {one['first']} on" if one["last"] is None else f"offsets {one['first']} to {one['last']}"
+        )
+        by_cause.setdefault(one["cause"], {})[one["partition"]] = f"{one['partition']} {offsets}"
+    return [
+        f"{cause} gave up records: {some((texts[name] for name in in_display_order(texts)), 6)}"
+        for cause, texts in by_cause.items()
+    ]
+
+
 NO_FENCE: Final = "no-fence"
 UNSAFE: Final = {NO_FENCE: "Leaders that cannot hear the coordination service go on: records can be lost"}
 """The warning for each value of `up --unsafe`."""

@@ -12,18 +12,21 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, cast
 
-from brokerdemo.observe.events import JSON, in_display_order, partition_name, some
+from brokerdemo import znodes
+from brokerdemo.observe.events import JSON, describe_given_up, in_display_order, partition_name, some
 from brokerdemo.observe.fault_kinds import POWER_CUT, kind_of, processes_name
 from brokerdemo.observe.fault_report import FaultReport
-from brokerdemo.observe.timeline import GRACEFUL, STAGES
+from brokerdemo.observe.moments import REPLICATED, SERVING, WRITABLE, describe_outages
+from brokerdemo.observe.timeline import GRACEFUL, LABELS, STAGES
 from brokerdemo.plurals import plural
 
 SPENT_ON: Final = {
     "detected": "detection",
-    "controller": "election",
-    "reassigned": "reassignment",
+    "controller": "controller election",
+    "reassigned": "leader election",
     "serving": "taking over",
     "first_ack": "the client",
+    "writable": "waiting for replicas",
 }
 """For each stage, the name of the activity that leads up to it."""
 BUSY: Final = 2
@@ -59,11 +62,18 @@ class Chart:
     """One word for what happened to the target process, such as `killed`."""
     process: str
     stages: tuple[Stage, ...]
+    moments: tuple[tuple[str, str], ...]
+    """The name of each of the three moments, and when it came. Empty if the partitions were not checked."""
+    result: str
+    """The recovery time, or else what is missing and what will bring it."""
     recovered: bool
+    """True if clients can write again."""
+    outage: str
+    """A sentence about the partitions that take no writes now; empty if there are none."""
     harmless: bool
     """True if the fault has caused no failover so far."""
     total_ms: float
-    """The time of the last stage.
+    """The time of the last stage, which is when clients could write again if they can.
 
     With a prober, that stage is the first acknowledged write. The total then exceeds the `ms` of `fault_recovered`,
     which ends when every partition has a leader.
@@ -82,12 +92,6 @@ class Chart:
     """The effects on clients in a few words each: offline partitions, the longest wait, and lost records."""
 
     @property
-    def result(self) -> str:
-        if self.harmless:
-            return "nothing to recover from" if self.recovered else "no broker was lost so far"
-        return f"recovered in {self.total_ms:.1f} ms" if self.recovered else "not recovered yet"
-
-    @property
     def outcome(self) -> str:
         """The result and the effects on clients, in one line."""
         return "; ".join([self.result, *self.effects])
@@ -95,7 +99,11 @@ class Chart:
     @property
     def shares(self) -> list[tuple[str, float]]:
         """The name of each activity in the recovery, with its fraction of the total time."""
-        return [(SPENT_ON[one.name], one.took_ms / self.total_ms) for one in self.stages if one.took_ms > 0]
+        return [
+            (SPENT_ON[one.name], one.took_ms / self.total_ms)
+            for one in self.stages
+            if one.took_ms > self.total_ms / 200
+        ]
 
 
 def chart_of(report: JSON) -> Chart:
@@ -112,35 +120,91 @@ def chart_of(report: JSON) -> Chart:
         start_ms = max((stage.end_ms for stage in stages if stage.end_ms is not None), default=0.0)
         applies = _applies(name, fault)
         detail = _detail(name, fault) if times[name] is not None or not applies else _unseen(name, fault)
-        label = "leader" if leader and name == "controller" else name.replace("_", " ")
+        label = "leader" if leader and name == "controller" else LABELS.get(name, name).replace("_", " ")
         stages.append(Stage(name, label, start_ms, times[name], detail, applies))
-    total_ms = max((t for t in times.values() if t is not None), default=0.0)
-    recovered, healed = bool(fault.get("recovered")), fault.get("healed_ms") is not None
-    kind = kind_of(fault)
-    harmless = not total_ms and (recovered or (bool(kind.part) and not healed))
+    staged_ms = max((t for t in times.values() if t is not None), default=0.0)
+    has_leaders, healed = bool(fault.get("recovered")), fault.get("healed_ms") is not None
+    kind, moments = kind_of(fault), fault.get("moments")
+    outage, writable_ms = (describe_outages(moments["outages"]), moments["writable_ms"]) if moments else ("", None)
+    harmless = not staged_ms and (has_leaders or bool(kind.part) or healed)
+    if moments is None:
+        recovered = has_leaders and not (fault.get("refused") and fault.get("unavailable_ms") is None)
+    else:
+        recovered = writable_ms is not None and (has_leaders or bool(writable_ms))
+    total_ms = max(staged_ms, writable_ms or 0.0)
+    if staged_ms and (outage or total_ms > staged_ms):
+        stages.append(Stage("writable", "writable", staged_ms, writable_ms, "not yet" if outage else WRITABLE, True))
     offline = (fault.get("degraded") or {"offline": 0})["offline"]
-    effects = [plural(offline, "partition") + " offline" if offline else "", _wait(fault), records_of(fault)]
+    effects = [
+        f"{plural(offline, 'partition')} offline" if offline and not outage else "",
+        _wait(fault),
+        records_of(fault),
+    ]
     return Chart(
         fault=str(fault.get("fault", "?")),
         headline=_headline(fault),
         did="asked" if fault.get("signal") in GRACEFUL else kind.state or kind.name,
         process=f"pid {fault['pid']}" if fault.get("pid") and "targets" not in fault else "",
         stages=tuple(stages),
+        moments=tuple(_moments(fault)),
+        result=_result(fault, outage, total_ms, recovered=recovered, harmless=harmless),
         recovered=recovered,
+        outage=outage,
         harmless=harmless,
         total_ms=total_ms,
         clients=_clients(fault),
-        hurt=any(fault.get(what) for what in ("acked_lost", "duplicates", "unreadable", "waiting_ms")),
-        remarks=(*_remarks(fault, total_ms), *_replica_moves(fault)),
+        hurt=any(fault.get(what) for what in ("given_up", "acked_lost", "duplicates", "unreadable", "waiting_ms")),
+        remarks=(*_remarks(fault, total_ms if recovered else 0), *_replica_moves(fault)),
         degraded=tuple(_degraded(fault)),
         repair=tuple(_repair(fault)),
-        is_over=harmless and recovered and (healed or fault.get("kind") != "pause"),
-        effects=tuple(filter(None, effects)),
+        is_over=harmless and not outage and (healed or (has_leaders and fault.get("kind") != "pause")),
+        effects=(*filter(None, effects), *describe_given_up(fault.get("given_up", ()))),
     )
+
+
+def _result(fault: FaultReport, outage: str, total_ms: float, *, recovered: bool, harmless: bool) -> str:
+    serving_ms = fault.get("stages_ms", {}).get("serving")
+    if outage:
+        has_new_leaders = serving_ms is not None and fault.get("moved")
+        return f"new leaders after {serving_ms:.1f} ms; {outage}" if has_new_leaders else f"not recovered yet: {outage}"
+    if not harmless:
+        if "moments" in fault and fault["moments"]["writable_ms"] == 0:
+            return f"recovered in {total_ms:.1f} ms, without an outage" if recovered else "no outage so far"
+        return f"recovered in {total_ms:.1f} ms" if recovered else "not recovered yet"
+    so_far = "" if fault.get("recovered") else " so far"
+    if total_ms:
+        return f"recovered in {total_ms:.1f} ms, without a failover{so_far}"
+    return f"no broker was lost{so_far}" if so_far else "nothing to recover from"
+
+
+def _moments(fault: FaultReport) -> Iterable[tuple[str, str]]:
+    """Yield the name of each moment, and when it came or why it has not."""
+    if "moments" not in fault:
+        return
+
+    def when(ms: float | None, if_zero: str) -> str:
+        return "not yet" if ms is None else f"after {ms:.1f} ms" if ms else if_zero
+
+    stages, moments, moves = fault["stages_ms"], fault["moments"], fault["replica_moves"]
+    keeps_leaders = _is_server(fault) or not (fault["led"] or fault["probed"])
+    is_replaced = stages["detected"] is not None or not (fault["recovered"] or kind_of(fault).part)
+    yield SERVING, when(stages["serving"], "") if is_replaced and not keeps_leaders else "no leader was replaced"
+    yield WRITABLE, when(moments["writable_ms"], "no outage was seen")
+    replicated = when(moments["replicated_ms"], "none fell behind")
+    if (
+        moments["replicated_ms"] is None
+        and moves
+        and moves["due_ms"]
+        and not (moves["started_ms"] or moves["returned_ms"])
+    ):
+        replicated += f"; replicas move {moves['due_ms'] / 1000:.0f} s after the fault"
+    yield REPLICATED, replicated
 
 
 def _headline(fault: FaultReport) -> str:
     signal, target = fault.get("signal"), fault.get("target")
+    if "znode" in fault:
+        return f"deletion -> {fault['znode']} (of broker {target})"
     did = f"SIG{signal}" if signal and "damage" not in fault else kind_of(fault).name
     name = f"broker {target}" if isinstance(target, int) else f"{target} ({_server_role(fault)})"
     if "targets" in fault:
@@ -180,8 +244,12 @@ def _applies(name: str, fault: FaultReport) -> bool:
         return name in ("detected", "serving") or (name == "controller" and bool(fault.get("new_coordination_leader")))
     if fault.get("recovered") and fault.get("stages_ms", {}).get("detected") is None:
         return False
+    if fault.get("znode") == znodes.MASTER:
+        return name in ("detected", "controller")
     if name == "controller":
-        return "controller" in fault.get("roles", ())
+        stages = fault.get("stages_ms", {})
+        waits_for_election = "moments" in fault and stages.get("controller") != stages.get("detected")
+        return "controller" in fault.get("roles", ()) or waits_for_election
     return not (name == "serving" and fault.get("led") == [])
 
 
@@ -201,6 +269,10 @@ def _detail(name: str, fault: FaultReport) -> str:
             return _how_detected(fault)
         case "controller":
             return _controller(fault)
+        case "reassigned" if not applies:
+            return "no leader changes"
+        case "serving" if "znode" in fault and not moved:
+            return "the leaders keep serving"
         case "reassigned":
             if moved:
                 return some((f"{name} -> {moved[name]}" for name in in_display_order(moved)), 2)
@@ -246,6 +318,9 @@ def _how_detected(fault: FaultReport) -> str:
         "session_timeout": "by the session timeout" + (f" ({timeout_ms:.0f} ms)" if timeout_ms else ""),
         "goodbye": "it closed its session",
         "exit": "its parent saw it exit",
+        "bounced": "by its new registration",
+        "deletion": "by a watch on the znode",
+        "unknown": "its registration is gone",
         None: "not detected",
     }.get(by, f"by {by}")
 
@@ -274,9 +349,9 @@ def records_of(fault: FaultReport) -> str:
     if unreadable := fault.get("unreadable"):
         # As in Kafka, the high watermark does not advance while the ISR is smaller than min.insync.replicas.
         until = "before more replicas are in sync" if fault.get("refused") else "now, and may be lost"
-        return f"{unreadable} of {records} cannot be read {until}"
+        return f"{unreadable} of {records} cannot be read {until} (the prober's)"
     twice = f", {fault['duplicates']} stored twice" if fault.get("duplicates") else ""
-    return f"{fault.get('acked_lost')} of {records} lost{twice}"
+    return f"{fault.get('acked_lost')} of {records} lost{twice} (the prober's)"
 
 
 def _replica_moves(fault: FaultReport) -> Iterable[str]:
@@ -305,6 +380,7 @@ def _replica_moves(fault: FaultReport) -> Iterable[str]:
 def _remarks(fault: FaultReport, total_ms: float) -> Iterable[str]:
     timeout_ms, by = fault.get("session_timeout_ms"), fault.get("detected_by")
     stages = fault.get("stages_ms", {})
+    yield from describe_given_up(fault.get("given_up", ()))
     if "strike" in fault:
         yield f"{fault['strike']} ({fault['at']})."
     if fault.get("kind") == "request":
@@ -357,5 +433,5 @@ def _repair(fault: FaultReport) -> Iterable[str]:
     elif kind_of(fault).part:
         if stays:
             yield f"brokerdemo heal {name}"
-    elif isinstance(target, int):
+    elif isinstance(target, int) and "znode" not in fault:
         yield f"brokerdemo restart {target}"

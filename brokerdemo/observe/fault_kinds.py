@@ -34,7 +34,7 @@ class Button(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FaultKind:
-    """A kind of fault. Its texts may contain `{who}`, `{peers}`, `{delay_ms}`, `{jitter}` and `{strike}`.
+    """A kind of fault. Its texts may contain `{who}`, `{peers}`, `{delay_ms}`, `{jitter}`, `{strike}`, `{znode}`.
 
     A process fault is a signal, and ends when the process is back. A fault with a `part` lasts until it is healed.
     """
@@ -86,6 +86,7 @@ KINDS: Final = {
         title_for_several="{who} hang.", request=ControlRequest("pause", {"wait": False}),
     ),
     "exit": FaultKind(name="exit", caption=("{who} ends.", "")),
+    "delete": FaultKind(name="deletion", state="deleted", caption=("{znode} is deleted by hand.", "")),
     "exit disk": FaultKind(
         name="disk failure", state="failed", caption=("The disk of {who} fails.", ""), ends_process=True,
     ),
@@ -142,7 +143,9 @@ KINDS: Final = {
     ),
 }  # fmt: skip
 """The kinds of faults, keyed by a fault's `kind`, its `damage`, or its `kind` followed by a variant."""
-DETAILS: Final = ("peers", "direction", "delay_ms", "jitter_ms", "disk", "rule", "at", "strike", "damage", "exit")
+DETAILS: Final = (
+    "peers", "direction", "delay_ms", "jitter_ms", "disk", "rule", "at", "strike", "damage", "exit", "znode",
+)  # fmt: skip
 """The names of the fields in `FaultDetails`."""
 
 
@@ -186,6 +189,7 @@ def fill(text: str, fault: JSON, **more: str) -> str:
         "who": process_name(fault["target"]),
         "kind": str(fault["kind"]),
         "strike": str(fault.get("strike", "")),
+        "znode": str(fault.get("znode", "")),
         "peers": ", ".join(map(str, fault.get("peers", ()))),
         "delay_ms": str(details.get("delay_ms", "")),
         "jitter": f" ± {fault['jitter_ms']}" if fault.get("jitter_ms") else "",

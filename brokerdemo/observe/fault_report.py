@@ -5,7 +5,15 @@ Unless a field says otherwise, a time in milliseconds counts from just before th
 
 from typing import NotRequired, TypedDict
 
-from brokerdemo.observe.event_types import Conditions, Controller, CoordinationLeader, Event, FaultDetails
+from brokerdemo.observe.event_types import (
+    Conditions,
+    Controller,
+    CoordinationLeader,
+    Event,
+    FaultDetails,
+    GivenUp,
+    Outage,
+)
 
 MovedLeader = TypedDict(
     "MovedLeader", {"topic": str, "partition": int, "from": int | str, "to": int, "leader_epoch": int, "ms": float}
@@ -44,6 +52,17 @@ class Degraded(TypedDict):
     offline: int
 
 
+class MomentsReport(TypedDict):
+    """The second and the third moment of a recovery. The first, when new leaders serve, is the stage `serving`."""
+
+    writable_ms: float | None
+    """When clients could write to every partition again; 0 if they always could, and null if they cannot yet."""
+    replicated_ms: float | None
+    """When every partition had all its replicas in sync again; 0 if it always had, and null if it has not yet."""
+    outages: list[Outage]
+    """What keeps clients from writing now."""
+
+
 class ClientReport(TypedDict):
     """What clients experienced. A value is null if no prober runs, or if the value is not certain yet."""
 
@@ -68,7 +87,7 @@ class FaultReport(ClientReport, FaultDetails):
     fault: str
     """The id of the fault, such as `f3`."""
     kind: str
-    """`kill`, `pause`, `restart`, `cut`, `slow`, `disk` or `request`; `exit` if no command caused it."""
+    """`kill`, `pause`, `restart`, `cut`, `slow`, `disk` or `request`; `exit` or `delete` if no command caused it."""
     signal: str | None
     target: int | str
     """A broker id, or the name of a coordination server."""
@@ -78,11 +97,13 @@ class FaultReport(ClientReport, FaultDetails):
     t_ns: int
     """The instant of the fault, on the monotonic clock."""
     detected_by: str | None
-    """`certificate`, `session_timeout`, `goodbye` (a controlled shutdown), or `exit` for a coordination server."""
+    """`certificate`, `session_timeout`, `goodbye` (a controlled shutdown), `bounced` (the broker registered again),
+    `deletion` (of its znode), `exit` (of a coordination server), or `unknown` if no event shows the cause."""
     stages_ms: dict[str, float | None]
-    """When `detected`, `controller`, `reassigned`, `serving` and `first_ack` were reached; null if they were not."""
+    """When `detected`, `controller`, `reassigned`, `serving` and `first_ack` were reached; null if they were not.
+    `reassigned` is the election of the new leaders."""
     recovered: bool
-    """Whether every affected partition has a leader again."""
+    """Whether every affected partition has a leader again. `moments` says whether clients can write."""
     settled: bool
     """Whether there is nothing left to wait for: the cluster has recovered, or the remaining partitions are offline."""
     exited_ms: float | None
@@ -114,6 +135,10 @@ class FaultReport(ClientReport, FaultDetails):
     conditions: Conditions | None
     notes: list[str]
     """Sentences about anything else that is notable."""
+    moments: NotRequired[MomentsReport]
+    """Absent for a request fault and in an external cluster, where the partitions are not checked."""
+    given_up: NotRequired[list[GivenUp]]
+    """The records of any topic that the fault, or an unclean election after it, has given up."""
     for_ms: NotRequired[int]
     """The time after which the fault is healed automatically."""
     injected_with: NotRequired[list[str]]

@@ -12,7 +12,7 @@ from typing import Final, cast
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.fault_kinds import kind_of, processes_name
-from brokerdemo.observe.fault_report import FaultReport, ReplicaMovesReport
+from brokerdemo.observe.fault_report import FaultReport, MomentsReport, ReplicaMovesReport
 from brokerdemo.observe.timeline import STAGES
 
 _LISTS: Final = ("roles", "led", "follows", "offline", "refused", "probed")
@@ -37,6 +37,10 @@ def joint_report(reports: Sequence[FaultReport]) -> FaultReport:
     joint["moved"] = [move for report in reports for move in report.get("moved", ())]
     joint["notes"] = _notes(reports)
     joint["replica_moves"] = _replica_moves(reports)
+    if given_up := max((report.get("given_up", []) for report in reports), key=len):
+        joint["given_up"] = given_up
+    if "moments" in joint:
+        joint["moments"] = _moments(measured, first["t_ns"])
     if any(report.get("healed_ms") is None for report in reports):
         joint["healed_ms"] = None
     _combine_clients(joint, reports)
@@ -70,6 +74,22 @@ def _stage_ms(reports: Sequence[FaultReport], stage: str, t0_ns: int) -> float |
         serving_ms = _stage_ms(reports, "serving", t0_ns)
         return None if serving_ms is None else max(serving_ms, *times)
     return max(times, default=None)
+
+
+def _moments(reports: Sequence[FaultReport], t0_ns: int) -> MomentsReport:
+    """Return the moments at which the last of these faults was overcome, counted from `t0_ns`."""
+    offsets_ms = [(report["t_ns"] - t0_ns) / NS_PER_MS for report in reports]
+
+    def latest(times: list[float | None]) -> float | None:
+        shifted = (round(ms + offset_ms, 3) for ms, offset_ms in zip(times, offsets_ms, strict=True) if ms)
+        return None if None in times else max(shifted, default=0.0)
+
+    moments = [report["moments"] for report in reports]
+    return {
+        "writable_ms": latest([one["writable_ms"] for one in moments]),
+        "replicated_ms": latest([one["replicated_ms"] for one in moments]),
+        "outages": max((one["outages"] for one in moments), key=len),
+    }
 
 
 def _union(lists: Iterable[Iterable[str]]) -> list[str]:

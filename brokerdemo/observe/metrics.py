@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple, cast
 
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.events import JSON, partition_of
+from brokerdemo.observe.moments import REPLICATED, SERVING, WRITABLE, describe_outages
 from brokerdemo.plurals import plural
 
 if TYPE_CHECKING:
@@ -32,15 +33,18 @@ class Metric(NamedTuple):
 
 
 _REPLACED = "there was no failover"
+_ENDS_FIRST = "the scenario ends before that"
 _READ = "there is no load, or a record cannot be read"
 
 BUILT_IN: Final[Mapping[str, Metric]] = {
-    # One value for each fault that the scenario waits for with `recovered`.
+    # One value for each fault that the scenario waits for with `recovered`, `writable` or `replicated`.
     "detect_ms": Metric("ms", "the signal", "the controller has detected the loss of the broker", _REPLACED),
     "elect_ms": Metric("ms", "detection", "a controller is active; 0 if the controller survived", _REPLACED),
-    "reassign_ms": Metric("ms", "detection or election", "the last new leader is written", _REPLACED),
+    "reassign_ms": Metric("ms", "detection or election", "the last new leader is elected; no replica moves", _REPLACED),
     "serve_ms": Metric("ms", "the write of the last new leader", "the last new leader is serving", _REPLACED),
-    "recovery_ms": Metric("ms", "the signal", "the last affected partition is served again", _REPLACED),
+    "recovery_ms": Metric("ms", "the signal", f"{SERVING}, even if they reject writes", _REPLACED),
+    "writable_ms": Metric("ms", "the signal", f"{WRITABLE}; 0 if they always could", _ENDS_FIRST),
+    "replicated_ms": Metric("ms", "the signal", f"{REPLICATED}; 0 if they always were", _ENDS_FIRST),
     "first_ack_ms": Metric(
         "ms", "the signal", "the last new leader has acknowledged a write", f"there is no load, or {_REPLACED}"
     ),
@@ -63,7 +67,9 @@ BUILT_IN: Final[Mapping[str, Metric]] = {
     "in_sync_ms": Metric("ms", "the request to restart it", "all its replicas are in sync", "it did not restart"),
     "config_delay_ms": Metric("ms", "the writing of a setting", "the broker has applied it", "nothing was set"),
 }
-OF_AWAITED_FAULTS: Final = ("detect_ms", "elect_ms", "reassign_ms", "serve_ms", "recovery_ms", "first_ack_ms")
+OF_AWAITED_FAULTS: Final = (
+    "detect_ms", "elect_ms", "reassign_ms", "serve_ms", "recovery_ms", "first_ack_ms", "writable_ms", "replicated_ms",
+)  # fmt: skip
 """The metrics that have no value unless the scenario passes a fault to `recovered`."""
 
 
@@ -94,6 +100,20 @@ def of_fault(report: JSON) -> dict[str, Value]:
     values["first_ack_ms"] = _no_first_ack(fault, why) if first_ack_ms is None else first_ack_ms
     values["unavailable_ms"] = _no_wait(fault, why) if waited_ms is None else waited_ms
     return values
+
+
+def of_moments(fault: "FaultReport") -> dict[str, Value]:
+    """Compute `writable_ms` and `replicated_ms` from the report of a fault."""
+    if "moments" not in fault:
+        return dict.fromkeys(("writable_ms", "replicated_ms"), "it is not measured for this cluster or kind of fault")
+    writable_ms, replicated_ms = fault["moments"]["writable_ms"], fault["moments"]["replicated_ms"]
+    outage = describe_outages(fault["moments"]["outages"]) or "the failover was not complete"
+    unwritable = f"at the end, {outage}; wait with `await cluster.writable(fault)`"
+    behind = "at the end, some replicas were not in sync; wait with `await cluster.replicated(fault)`"
+    return {
+        "writable_ms": unwritable if writable_ms is None else writable_ms,
+        "replicated_ms": behind if replicated_ms is None else replicated_ms,
+    }
 
 
 def _no_first_ack(fault: "FaultReport", why: str) -> str:

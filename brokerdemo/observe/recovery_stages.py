@@ -10,20 +10,27 @@
 from collections.abc import Iterable
 from typing import Final, cast
 
+from brokerdemo import znodes
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.event_types import Event, FaultInjected, LeaderStarted, LostBy, PartitionOffline, ProcessExited
 from brokerdemo.observe.events import JSON, in_display_order, partition_of
-from brokerdemo.observe.timeline import STAGES, FaultTimeline, Stages
+from brokerdemo.observe.timeline import LABELS, STAGES, FaultTimeline, Stages
 
 _FROM_BROKERS: Final = (
     "broker_lost", "controller_elected", "assignment_written", "leader_started", "partition_offline",
     "replica_moves_scheduled",
 )  # fmt: skip
+_DELETED: Final = "a client deleted the znode: times count from when that was seen"
 
 
 def timeline_of(injected: FaultInjected) -> FaultTimeline:
     """Create the timeline of a fault from its `fault_injected` event."""
-    return ServerRecovery(injected) if isinstance(injected["target"], str) else BrokerRecovery(injected)
+    if isinstance(injected["target"], str):
+        return ServerRecovery(injected)
+    timeline = ControllerRecovery(injected) if injected.get("znode") == znodes.MASTER else BrokerRecovery(injected)
+    for event in injected.get("earlier", ()):
+        timeline.feed(event)
+    return timeline
 
 
 def faults_in(events: Iterable[JSON]) -> dict[str, FaultTimeline]:
@@ -107,6 +114,24 @@ class ServerRecovery(FaultTimeline):
             yield f"meanwhile changed: {', '.join(changed)}" if changed else survived
 
 
+class ControllerRecovery(FaultTimeline):
+    """The recovery from the deletion of /master: a controller is elected, and no partition changes."""
+
+    def stages_ns(self) -> Stages:
+        elected = self._at.get("elected")
+        return dict(zip(STAGES, (self._at.get("vacant"), elected, elected, elected, None), strict=True))
+
+    def missing(self) -> list[str]:
+        return [] if "elected" in self._at else ["CONTROLLER"]
+
+    def _detected_by(self) -> str:
+        return "deletion"
+
+    def _notes(self) -> Iterable[str]:
+        yield _DELETED
+        yield "records do not pass through the controller, so the partitions keep their leaders"
+
+
 class BrokerRecovery(FaultTimeline):
     """The recovery from a fault of a broker: other brokers take over its roles as controller, leader and replica."""
 
@@ -118,7 +143,14 @@ class BrokerRecovery(FaultTimeline):
         self._unwritten = set(self._led or injected.get("follows") or ())
         self._unserved = set(self._led)
         self._was_offline: set[str] = set()
-        self._lost_by: LostBy | None = None
+        self._unclean: set[str] = set()
+        self._lost_by: dict[LostBy, int] = {}
+        """The causes that events have given for the end of the target's registration, each with its first time."""
+
+    def feed(self, event: Event) -> bool:
+        if event["event"] == "unclean_election" and partition_of(event) in self._was_offline:
+            self._unclean.add(partition_of(event))  # it may arrive after the new leader's own event
+        return super().feed(event)
 
     def _ignores(self, event: Event) -> bool:
         """Return True for an event from before the fault, or from a broker that the fault has killed."""
@@ -132,6 +164,8 @@ class BrokerRecovery(FaultTimeline):
             return True
         if event["event"] in ("process_started", "broker_registered"):
             self._gone.discard(event.get("broker", -1))  # the broker is back, so its events count again
+        if event["event"] == "broker_registered" and event["broker"] == self.target:
+            self._at.setdefault("returned", event["t_ns"])
         return False
 
     def _add_led_partition(self, event: LeaderStarted) -> None:
@@ -159,10 +193,10 @@ class BrokerRecovery(FaultTimeline):
             case "session_closed":
                 if event["broker"] == self.target and event.get("outcome") == "closed":
                     self._at.setdefault("certificate", t_ns)
-            case "broker_lost":
+            case "broker_lost" | "registration_ended":
                 if event["broker"] == self.target:
-                    self._at.setdefault("lost", t_ns)
-                    self._lost_by = self._lost_by or event.get("by")
+                    self._at.setdefault("lost" if event["event"] == "broker_lost" else "ended", t_ns)
+                    self._lost_by.setdefault(event.get("by", "unknown"), t_ns)
             case "assignment_written":
                 if written := self._unwritten & set(event["partitions"]):
                     self._unwritten -= written
@@ -235,14 +269,19 @@ class BrokerRecovery(FaultTimeline):
 
     def _replaced_ns(self) -> tuple[int | None, int | None]:
         """Return when the broker's loss was detected, and when a controller was available to act on it."""
-        elected, lost = self._at.get("elected"), self._at.get("lost")
-        if self._controller_hit or (elected is not None and lost is None):
-            # The controller that would have reported broker_lost was lost as well.
-            if self._handed_over():
-                return self._at["written"], self._at["written"]
-            seen = [self._at[what] for what in ("certificate", "vacant", "lost") if what in self._at]
-            return min(seen, default=None), elected
-        if lost is not None and self._shuts_down and not self._unwritten:
+        elected, lost, ended = self._at.get("elected"), self._at.get("lost"), self._at.get("ended")
+        if self._handed_over():
+            return self._at["written"], self._at["written"]
+        if self._at.keys().isdisjoint(("certificate", "ended", "exited", "lost", "returned")):
+            return None, None  # an election alone does not show that the target is gone: another fault may cause it
+        if self._controller_hit or lost is None or (ended is not None and ended < (elected or 0) < lost):
+            # No controller has reported broker_lost when the broker left, because there was none or it was lost too.
+            witnesses = ("certificate", "ended", "lost", *(["vacant"] if self._controller_hit or not ended else []))
+            detected = min((self._at[what] for what in witnesses if what in self._at), default=None)
+            if detected is None or elected is None:
+                return detected if ended or self._controller_hit else None, None
+            return detected, max(detected, elected)
+        if self._shuts_down and not self._unwritten:
             lost = min(lost, self._at.get("written", lost))  # it handed over its partitions before it left
         return lost, lost
 
@@ -252,7 +291,7 @@ class BrokerRecovery(FaultTimeline):
 
     def missing(self) -> list[str]:
         stages = self.stages_ns()
-        pending = [stage.upper() for stage in STAGES if stages[stage] is None]
+        pending = [LABELS.get(stage, stage).upper() for stage in STAGES if stages[stage] is None]
         if self._unserved and stages["controller"] is not None:
             pending.append("a leader for " + ", ".join(in_display_order(self._unserved)))
         if self._clients.unacked and not self._unserved and stages["controller"] is not None:
@@ -260,9 +299,17 @@ class BrokerRecovery(FaultTimeline):
         return pending
 
     def _detected_by(self) -> str:
-        if self._lost_by not in (None, "unknown", "bounced"):
-            return str(self._lost_by)
-        return "certificate" if "certificate" in self._at else "goodbye" if self._shuts_down else "session_timeout"
+        if "znode" in self.injected:
+            return "deletion"
+        if "goodbye" in self._lost_by or self._handed_over():
+            return "goodbye"
+        if "certificate" in self._lost_by or "certificate" in self._at:
+            return "certificate"
+        # Heartbeats are a third of the timeout apart, so a session that this fault has silenced cannot expire sooner.
+        soonest_ms = self.injected.get("session_timeout_ms", 0) / 3
+        if "session_timeout" in self._lost_by and self.ms(self._lost_by["session_timeout"]) >= soonest_ms:
+            return "session_timeout"
+        return "bounced" if "bounced" in self._lost_by and "ended" not in self._at else "unknown"
 
     def _notes(self) -> Iterable[str]:
         if self._harmless:
@@ -281,9 +328,12 @@ class BrokerRecovery(FaultTimeline):
         yield from self._clients.notes()
         for name in in_display_order(self._was_offline & self._moved.keys()):
             led = self._moved[name]
-            yield f"{name} was offline until broker {led['to']} returned, {led['ms'] / 1000:.1f} s after the fault"
+            how = "was elected uncleanly" if name in self._unclean else "returned"
+            yield f"{name} was offline until broker {led['to']} {how}, {led['ms'] / 1000:.1f} s after the fault"
         if "exit" in self.injected and (reason := self.injected["exit"]["reason"]):
             yield f"it stopped itself, because its disk failed: {reason}"
+        elif "znode" in self.injected:
+            yield _DELETED
         elif self.injected["kind"] == "exit":
             how = "stopped" if self._shuts_down else "ended"
             yield f"{how} from outside: times count from when that was seen"

@@ -7,7 +7,7 @@ of a host share. The same code serves `kill` while it waits and `timeline` on a 
     detected    the active controller reports broker_lost. If the controller itself was   controller, or
                 killed: its session was closed, or its successor saw that /master is gone supervisor
     controller  a new controller was elected; the same as detected if the old one lives   broker
-    reassigned  the new state of the last partition that the target led is committed      controller
+    reassigned  the last new leader is elected and written; people read it as ELECTED     controller
     serving     the last of these partitions is led again, at a higher leader epoch       broker
     first_ack   a client's write to the last of them is acknowledged by the new leader    prober
 
@@ -17,7 +17,8 @@ elected afterwards, and no client waits for the election.
 
 A fault is `recovered` once every affected partition has a leader. It is `settled` when there is nothing left to wait
 for: it is recovered, or the remaining partitions are offline until a broker returns. It is `over` when no later event
-can change it, which includes moving the replicas of a broker that stays down.
+can change it, which includes moving the replicas of a broker that stays down. Released names and JSON fields use the
+word `recovered` in this sense, but texts for people use it only once clients can write again (`moments`).
 
 A broker that was paused or cut off may still be replaced after the fault is healed, if its session expired at the last
 moment. So a fault that lasted half a session timeout or more counts as harmless only after `fault_unnoticed`.
@@ -38,14 +39,19 @@ from brokerdemo.observe.event_types import (
     CoordinationLeader,
     Event,
     FaultInjected,
+    GivenUp,
+    PartitionsChecked,
     ProcessExited,
 )
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.fault_kinds import details_of, kind_of
-from brokerdemo.observe.fault_report import FaultReport, MovedLeader, ReplicaMovesReport
+from brokerdemo.observe.fault_report import FaultReport, MomentsReport, MovedLeader, ReplicaMovesReport
+from brokerdemo.observe.moments import Moments
 
 SCHEMA: Final = "brokerdemo.fault/1"
 STAGES: Final = ("detected", "controller", "reassigned", "serving", "first_ack")
+LABELS: Final = {"reassigned": "elected"}
+"""The stages that people read under another name than their key in JSON. In Kafka, a reassignment moves replicas."""
 GRACEFUL: Final = ("TERM", "INT")
 
 _E = TypeVar("_E", bound=JSON)
@@ -83,6 +89,10 @@ class FaultTimeline(ABC):
         self._offline: set[str] = set()
         self._clients = ClientImpact(injected)
         self._replica_moves = ReplicaMoves(self.target)
+        self._moments = Moments(self.t0_ns) if injected.get("checks_partitions") else None
+        self._given_up: list[GivenUp] = []
+        self._recovered_seq: int | None = None
+        """The `seq` of the event with which the last affected partition got its leader."""
 
     def feed(self, event: Event) -> bool:
         """Process an event. Return True if it completed a stage or advanced the replica moves."""
@@ -93,14 +103,20 @@ class FaultTimeline(ABC):
             case "fault_healed" if event["fault"] == self.fault:
                 self._at.setdefault("healed", t_ns)
             case "fault_injected":
-                self._followed = True
+                self._followed |= event["fault"] not in self.injected.get("injected_with", ())
+            case "records_given_up" if not self._followed and self.needs_checks:
+                self._given_up += event["records"]
+                return True
+            case "partitions_checked":
+                self._on_partitions_checked(event)
+                return False
             case "group_resumed" | "group_stood_still":
                 # Consumer groups recover later than leaders, possibly after the fault is over.
                 if t_ns > self.t0_ns and not self._followed:
                     self._clients.group_event(event)
                 return False
         self._newest_ns = max(self._newest_ns, t_ns)
-        if self.over or self._ignores(event):
+        if self._is_failover_over or self._ignores(event):
             return False
         if self._replica_moves.feed(event):
             return True
@@ -113,7 +129,20 @@ class FaultTimeline(ABC):
         self.settled = self.settled or self._is_settled(now)
         if self.settled and (self._settled_seq is None or self.recovered):
             self._settled_seq = event.get("seq")
+        if self.settled and self.recovered:
+            self._recovered_seq = event.get("seq", 0)
+        if self._moments is not None and known["detected"] is None and now["detected"] is not None:
+            self._moments.failover_began()
         return any(known[stage] is None and now[stage] is not None for stage in STAGES)
+
+    def _on_partitions_checked(self, event: PartitionsChecked) -> None:
+        moments = self._moments
+        if moments is None or moments.is_final or event["after_seq"] < self.injected.get("seq", 0):
+            return
+        if self._followed and self.detected_by is None and moments.replicated_ns is not None and not self.settled:
+            return  # this fault has done no harm so far, so a new outage belongs to a later fault
+        is_after_failover = self._recovered_seq is not None and event["after_seq"] >= self._recovered_seq
+        moments.checked(event, is_after_failover=is_after_failover)
 
     def _ignores(self, event: Event) -> bool:
         """Return True if the event says nothing about the recovery, because it happened before the fault."""
@@ -197,13 +226,32 @@ class FaultTimeline(ABC):
         return bool(self._harmless) or self.stages_ns()["serving"] is not None
 
     @property
-    def over(self) -> bool:
-        """True once no later event can change the stages or the replica moves of this fault."""
+    def _is_failover_over(self) -> bool:
         return self.settled and self.recovered and (bool(self._harmless) or self._replica_moves.over)
 
     @property
+    def needs_checks(self) -> bool:
+        """True while a check of the partitions can change the moments of this fault."""
+        return self._moments is not None and not self._moments.is_final
+
+    @property
+    def awaits_check(self) -> bool:
+        """True between the end of the failover and the check that shows whether clients can write."""
+        return self._recovered_seq is not None and self._moments is not None and not self._moments.has_seen_failover
+
+    @property
+    def awaits_writes(self) -> bool:
+        """True until a check after the failover has shown that clients can write."""
+        return self._moments is not None and not self._moments.is_writable_final
+
+    @property
+    def over(self) -> bool:
+        """True once no later event can change the stages, the moments or the replica moves of this fault."""
+        return self._is_failover_over and not self.needs_checks
+
+    @property
     def detected_by(self) -> str | None:
-        """How the failure was detected: `certificate`, `session_timeout`, `goodbye` or `exit`; None if it was not."""
+        """How the failure was detected, such as `certificate` or `session_timeout`; None if it was not."""
         return None if self.stages_ns()["detected"] is None else self._detected_by()
 
     def events_of(self, events: Iterable[_E]) -> list[_E]:
@@ -223,7 +271,8 @@ class FaultTimeline(ABC):
         """
         injected = self.injected
         seen_ms = {what: self.ms(t_ns) for what, t_ns in self._at.items()}
-        clients = self._clients.report(self._newest_ns if now_ns is None else now_ns)
+        now_ns = self._newest_ns if now_ns is None else now_ns
+        clients = self._clients.report(now_ns)
         report: FaultReport = {
             "schema": SCHEMA,
             "fault": self.fault,
@@ -264,11 +313,27 @@ class FaultTimeline(ABC):
             "notes": list(self._notes()),
         }
         report = {**report, **details_of(injected)}
+        if self._given_up:
+            report["given_up"] = list(self._given_up)
+        if self._moments is not None:
+            report["moments"] = self._moments_report(self._moments, now_ns)
         if "for_ms" in injected:
             report["for_ms"] = injected["for_ms"]
         if "injected_with" in injected:
             report["injected_with"] = injected["injected_with"]
         return report
+
+    def _moments_report(self, moments: Moments, now_ns: int) -> MomentsReport:
+        stages = [t_ns for t_ns in self.stages_ns().values() if t_ns is not None]
+        writable_ms = replicated_ms = None
+        if moments.writable_ns is not None:
+            # Clients cannot write before the new leaders serve, and the prober shows when a client has found them.
+            was_in_isr = self._led or self._clients.probed or self.injected.get("follows")
+            had_outage = moments.had_outage or (stages and was_in_isr)
+            writable_ms = self.ms(max([moments.writable_ns, *stages])) if had_outage else 0.0
+            if moments.replicated_ns is not None:
+                replicated_ms = max(self.ms(moments.replicated_ns), writable_ms) if writable_ms else 0.0
+        return {"writable_ms": writable_ms, "replicated_ms": replicated_ms, "outages": moments.outages(now_ns)}
 
 
 class ReplicaMoves:

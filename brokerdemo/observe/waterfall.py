@@ -19,7 +19,7 @@ MARGIN = "  "
 STAMP_W, LABEL_W = 10, 11
 BAR_MIN_W, BAR_MAX_W = 14, 44
 
-_ROLES = {"detected": "warn", "controller": "accent", "reassigned": "accent", "serving": "good", "first_ack": "good"}
+_ROLES = {"detected": "warn", "controller": "accent", "reassigned": "accent", "writable": "warn"}
 
 
 def render(
@@ -45,7 +45,7 @@ def render(
             return row("-", stage.label, " " * bar_w, detail, "dim", "dim")
         if stage.end_ms is None:
             return row("?", stage.label.upper(), " " * bar_w, detail, "bad", "bad")
-        role = _ROLES[stage.name]
+        role = _ROLES.get(stage.name, "good")
         drawn = paint(bar(stage.start_ms, stage.end_ms, chart.total_ms, bar_w, unicode=unicode), role)
         stamp = f"{'+' if stage.end_ms else ''}{stage.end_ms:.1f} ms"
         return row(stamp, stage.label.upper(), drawn, detail, role, "", "strong")
@@ -56,8 +56,12 @@ def render(
     clients = [paint(line, "bad" if chart.hurt else "good") for line in textwrap.wrap(chart.clients, width)]
     timeline = f"brokerdemo timeline {chart.fault}"
     next_step = _next([*chart.repair, timeline if brief else f"{timeline} --svg {chart.fault}.svg"], width)
+    moments = [MARGIN + line for line in _moment_lines(chart)]
     if chart.harmless:
-        summary = ["   ".join([paint(chart.result, "good"), *chart.remarks])]
+        summary = [paint(line, "bad" if chart.outage else "good") for line in textwrap.wrap(chart.result, width)]
+        summary[-1] = "   ".join([summary[-1], *chart.remarks])
+        if chart.outage or chart.total_ms:
+            summary += moments
         if "strike" in fault:
             summary = textwrap.wrap(" ".join(chart.remarks), width)
         return [title, *summary, *clients, *(() if chart.is_over else next_step)]
@@ -68,6 +72,7 @@ def render(
         *map(stage_row, chart.stages),
         paint(" " * before_bar + "0" + f"{chart.total_ms:.1f} ms".rjust(bar_w - 1), "dim"),
         "",
+        *([*moments, ""] if moments else []),
     ]
     if brief:
         role = "good" if chart.recovered and not chart.hurt else "bad"
@@ -84,6 +89,11 @@ def render(
         *(MARGIN + paint("still degraded: ", "warn") + text for text in chart.degraded),
         *next_step,
     ]
+
+
+def _moment_lines(chart: Chart) -> list[str]:
+    name_w = max((len(name) for name, _when in chart.moments), default=0)
+    return [f"{name:<{name_w}}  {when}" for name, when in chart.moments]
 
 
 def bar(start_ms: float, end_ms: float, total_ms: float, width: int, *, unicode: bool = True) -> str:
@@ -114,12 +124,13 @@ def cut(text: str, width: int, unicode: bool) -> str:
 def _result(chart: Chart, width: int, paint: Paint) -> list[str]:
     """Return the total recovery time and each activity's share of it, on one line if they fit."""
     if not chart.recovered:
-        return [paint(chart.result, "bad") + (f"   after {chart.total_ms:.1f} ms" if chart.total_ms else "")]
+        return [paint(line, "bad") for line in textwrap.wrap(chart.result, width)]
     result, spent = paint(chart.result, "good"), "   ".join(f"{name} {share:.0%}" for name, share in chart.shares)
     if len(chart.shares) < 2:
         return [result]
-    fits = len(chart.result) + 5 + len(spent) <= width
-    return [result + "     " + spent] if fits else [result, MARGIN + spent.replace("   ", "  ")]
+    if len(chart.result) + 5 + len(spent) <= width:
+        return [result + "     " + spent]
+    return [result, *textwrap.wrap(spent.replace("   ", "  "), width, initial_indent=MARGIN, subsequent_indent=MARGIN)]
 
 
 def _next(commands: list[str], width: int) -> list[str]:
@@ -144,12 +155,12 @@ _STYLE = """
   text { font: 13px ui-monospace, SFMono-Regular, Menlo, Consolas, monospace; fill: #1f2328; }
   .paper { fill: #ffffff; } .title { font-weight: 700; font-size: 15px; } .dim { fill: #59636e; }
   .grid { stroke: #d1d9e0; stroke-width: 1; } .signal { stroke: #b3261e; stroke-width: 2; }
-  .detected { fill: #9a5b00; } .controller { fill: #0b57d0; } .reassigned { fill: #6f42c1; }
+  .detected, .writable { fill: #9a5b00; } .controller { fill: #0b57d0; } .reassigned { fill: #6f42c1; }
   .serving, .first_ack { fill: #116329; }
   .bad { fill: #b3261e; font-weight: 700; } .good { fill: #116329; font-weight: 700; }
   @media (prefers-color-scheme: dark) {
     text { fill: #e6edf3; } .paper { fill: #0d1117; } .dim { fill: #9198a1; } .grid { stroke: #3d444d; }
-    .signal { stroke: #ff8a80; } .detected { fill: #f0b429; } .controller { fill: #79b8ff; }
+    .signal { stroke: #ff8a80; } .detected, .writable { fill: #f0b429; } .controller { fill: #79b8ff; }
     .reassigned { fill: #c297ff; } .serving, .first_ack, .good { fill: #57d37c; } .bad { fill: #ff8a80; }
   }
 """.strip("\n")
@@ -158,11 +169,15 @@ _STYLE = """
 def draw(fault: JSON) -> str:
     """Render a fault report as an SVG document. It has no scripts, fonts or links, so a README can embed it."""
     chart = chart_of(fault)
-    notes = [*([chart.clients] if chart.clients else []), *chart.remarks]
+    notes = [
+        *(f"{name}: {when}" for name, when in chart.moments),
+        *([chart.clients] if chart.clients else []),
+        *chart.remarks,
+    ]
     notes += [f"still degraded: {text}" for text in chart.degraded]
     # Make the drawing wide enough for its longest text, because SVG text does not wrap.
     detail_w = max((len(stage.detail) for stage in chart.stages), default=0) * CHARACTER
-    note_w = max(map(len, notes), default=0) * CHARACTER
+    note_w = max(map(len, [chart.result, *notes])) * CHARACTER
     title_w = (len(chart.headline) + 2) * TITLE_CHARACTER + len(f"fault {chart.fault}") * CHARACTER
     width = round(max(LEFT + PLOT + 14 + detail_w, note_w + RIGHT, title_w + RIGHT) + RIGHT)
     bottom = TOP + ROW * len(chart.stages) + 14
@@ -175,7 +190,9 @@ def draw(fault: JSON) -> str:
         *_axis(chart, bottom),
         f'<line class="signal" x1="{LEFT}" y1="{TOP - 18}" x2="{LEFT}" y2="{bottom}"/>',
         *(line for number, stage in enumerate(chart.stages) for line in _row(stage, chart, TOP + ROW * number)),
-        _text(20, result_y, chart.result, "good" if chart.recovered or chart.harmless else "bad"),
+        _text(
+            20, result_y, chart.result, "good" if chart.recovered or (chart.harmless and not chart.outage) else "bad"
+        ),
         *(_text(20, result_y + 22 + 20 * n, note, "dim") for n, note in enumerate(notes)),
     ]
     seen = [f"{s.label} not seen" if s.end_ms is None else f"{s.label} {s.end_ms:.1f} ms" for s in chart.stages]

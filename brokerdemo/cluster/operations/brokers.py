@@ -17,6 +17,7 @@ from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import GRACE_S, ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.lost_records import reporting_losses
 from brokerdemo.cluster.operations.conditions import (
     not_recovered,
     raise_if_exited,
@@ -41,6 +42,7 @@ from brokerdemo.cluster.targets import NoDeadBrokerError, brokers_among
 from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.cluster.waiting import Obstacle, Timeout, wait_until
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.observe.event_types import GivenUp
 from brokerdemo.observe.events import in_display_order, some
 
 SHARE_SCHEDULED_WITHIN_MS = 500
@@ -74,7 +76,7 @@ async def restart(context: ClusterContext, request: Request) -> RestartReply:
         restart.asked_ns = time.monotonic_ns()  # in a rolling restart, each broker's times count from its own turn
     if ids and not restart.done:
         raise ClusterError(Code.NOT_FOUND, f"broker {ids[0]} was removed by another command", "", "brokerdemo status")
-    return {"restarted": restart.done}
+    return restart.reply
 
 
 @dataclass(slots=True)
@@ -86,6 +88,11 @@ class _Restart:
     within_ms: float
     asked_ns: int = field(default_factory=time.monotonic_ns)
     done: list[RestartedBroker | RestartedServer] = field(default_factory=list)
+    given_up: list[GivenUp] = field(default_factory=list)
+
+    @property
+    def reply(self) -> RestartReply:
+        return {"restarted": self.done, "given_up": self.given_up} if self.given_up else {"restarted": self.done}
 
     async def coordination(self, server: CoordinationServer) -> None:
         """Restart a coordination server: kill it and wait for the automatic restart, or start it if it is down."""
@@ -132,18 +139,18 @@ class _Restart:
             # A client that disconnects now must not leave the brokers stopped.
             with trio.CancelScope(shield=True):
                 await _stop(self.context, brokers, self.request)
+                if self.request.flag("clean"):
+                    self.given_up += await _remove_data(self.context, brokers, "restart --clean")
                 await _for_each(start, brokers)
             with trio.move_on_after(KEEP_LOCKS_S):
                 await _for_each(wait_in_sync, waiting)
         await _for_each(wait_in_sync, waiting)
         if failed:
-            failed[0].result = {"restarted": self.done}
+            failed[0].result = dict(self.reply)
             raise failed[0]
 
     async def _start(self, broker: LocalBroker) -> "_Started":
         """Start a broker, and wait until it has registered."""
-        if self.request.flag("clean"):
-            broker.remove_data()
         child = await broker.start(self.context.nursery)
         self.context.write_cluster_json()
         entry = RestartedBroker(broker=broker.broker_id, pid=child.pid, registered_ms=None, in_sync_ms=None)
@@ -230,6 +237,15 @@ async def _stop(context: ClusterContext, brokers: list[LocalBroker], request: Re
     await context.brokers.stop(brokers, grace_s=GRACE_S, on_stopped=lambda name: request.step("stopped", name))
 
 
+async def _remove_data(context: ClusterContext, brokers: list[LocalBroker], command: str) -> list[GivenUp]:
+    """Delete the data of brokers that have exited, and return the records that no other replica has."""
+    ids, state = [broker.broker_id for broker in brokers], context.coordination.last_known
+    async with reporting_losses(context.brokers, ids, state, command) as given_up:
+        for broker in brokers:
+            broker.remove_data()
+    return given_up
+
+
 # --- add
 
 
@@ -299,14 +315,14 @@ async def remove(context: ClusterContext, request: Request) -> RemoveReply:
             present = context.fault_registry.present
             await context.faults.heal([name for name, one in present.items() if one["target"] in ids])
             await _stop(context, brokers, request)
+            given_up = await _remove_data(context, brokers, "remove")
             for broker in brokers:
-                broker.remove_data()
                 del context.brokers.by_id[broker.broker_id]
                 context.log.emit({"event": "broker_removed", "broker": broker.broker_id})
             context.write_cluster_json()
             if not drain:
                 await clean_up(context, ids)
-    return {"removed": ids}
+    return {"removed": ids, "given_up": given_up} if given_up else {"removed": ids}
 
 
 def _check_not_last(context: ClusterContext, ids: list[int]) -> None:

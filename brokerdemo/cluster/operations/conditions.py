@@ -1,13 +1,17 @@
 """The conditions for which several operations wait: a state of the znodes, registrations, and a recovery."""
 
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+
+import trio
 
 from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
+from brokerdemo.cluster.control_socket.server import Handler, Request
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, start_failed
 from brokerdemo.cluster.waiting import Obstacle, Timeout, Unmet, wait_until
-from brokerdemo.errors import ClusterError
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.timeline import FaultTimeline
@@ -31,6 +35,36 @@ async def wait_for_state(
 
     pause_s = context.coordination.reread_pause_s
     return await wait_until(context.log, read_and_check, timeout, find_obstacle, pause_s=pause_s)
+
+
+def unless_coordination_hangs(handler: Handler) -> Handler:
+    """Return a handler that fails with UNHEALTHY instead of waiting for a coordination service that stays silent.
+
+    It waits as long as the request's `within_ms`. Without that argument, it gives up at once if the service needs a
+    repair, and waits for the end of a `pause --for`.
+    """
+
+    async def watch(context: ClusterContext, request: Request) -> None:
+        async def check() -> str:
+            return NO_COORDINATION
+
+        while True:
+            unmet = await wait_until(None, check, request.timeout(), partial(obstacles.of_coordination, context))
+            assert unmet is not None
+            has_timer = request.get("within_ms") is None and not unmet.obstacle and obstacles.has_timer(context)
+            if not has_timer and not (await context.coordination.read_or_last_known())[1]:
+                why, do = unmet.obstacle or ("", "brokerdemo status")
+                what = f"{request.verb.replace('_', ' ')}: the coordination service does not answer"
+                raise ClusterError(Code.UNHEALTHY, what, why, do)
+
+    async def guarded(context: ClusterContext, request: Request) -> object:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch, context, request)
+            result = await handler(context, request)
+            nursery.cancel_scope.cancel()
+        return result
+
+    return guarded
 
 
 async def wait_registered(context: ClusterContext, brokers: Sequence[LocalBroker], timeout: Timeout) -> Unmet | None:

@@ -18,6 +18,7 @@ from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.fault_injection import DELAY_MS_MAX, FOR_MS_MAX, SIGNALS
+from brokerdemo.cluster.lost_records import reporting_losses
 from brokerdemo.cluster.operations.conditions import not_recovered, wait_recovered
 from brokerdemo.cluster.operations.status import as_served
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
@@ -40,10 +41,20 @@ async def targets(context: ClusterContext, request: Request) -> JSON:
 
 async def timeline(context: ClusterContext, request: Request) -> FaultReport:
     """Return a fault's report and events, and the commands that would repair its processes as they are now."""
+    if context.fault_registry.get(request.text("fault", "last")).needs_checks:
+        await context.partition_checks.check_now()
     report, known = await event_log.timeline(context, request), context.fault_registry.all
     faults = [known[name] for name in report.get("injected_with", [report["fault"]]) if name in known]
-    report["repair"] = obstacles.repairs(context, [fault.target for fault in faults])
+    report["repair"] = _repairs(context, faults, report)
     return report
+
+
+def _repairs(context: ClusterContext, faults: list[FaultTimeline], report: FaultReport) -> list[str]:
+    """Return the commands that bring back the targets of these faults, and the processes that clients wait for."""
+    targets = {fault.target for fault in faults}
+    for outage in report["moments"]["outages"] if "moments" in report else ():
+        targets.update(outage["waits_for"])
+    return obstacles.repairs(context, sorted(targets, key=lambda target: (isinstance(target, str), target)))
 
 
 async def _find_targets(context: ClusterContext, texts: list[str | int]) -> tuple[list[Target], ClusterState]:
@@ -95,7 +106,11 @@ async def _kill_with_damage(
         faults = context.faults.inject(targets, "kill", signal.SIGKILL, state, fields=fields)
         with trio.CancelScope(shield=True):  # a client that disconnects must not leave the damage half done
             for broker in brokers:
-                await broker.damage_data(damage)
+                assert broker.child is not None
+                await broker.child.wait_reaped()
+            async with reporting_losses(context.brokers, ids, state, f"the {KINDS[damage].name}"):
+                for broker in brokers:
+                    await broker.damage_data(damage)
     return faults
 
 
@@ -144,13 +159,14 @@ async def _report(context: ClusterContext, request: Request, faults: list[FaultT
 
     timeout = request.timeout()
     unmet = await wait_recovered(context, faults, timeout, stream_stages) if wait else None
-    reports = [fault.report(time.monotonic_ns()) for fault in faults]
-    repair = obstacles.repairs(context, [fault.target for fault in faults])
-    for report in reports:
-        report["repair"] = repair
     if wait:
-        state, fresh = await context.coordination.read_or_last_known()
-        for report in reports:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(context.partition_checks.check_now)
+            state, fresh = await context.coordination.read_or_last_known()
+    reports = [fault.report(time.monotonic_ns()) for fault in faults]
+    for report in reports:
+        report["repair"] = _repairs(context, faults, report)
+        if wait:
             report["degraded"] = as_served(context, state, fresh).degraded() if fresh else None
     if unmet:
         raise not_recovered(unmet, reports)

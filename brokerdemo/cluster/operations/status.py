@@ -5,18 +5,19 @@
 
 import os
 import time
-from contextlib import suppress
+from functools import partial
 
 import trio
 
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.config_znodes import read_config
+from brokerdemo.broker.controller_context import side_by_side
 from brokerdemo.cluster import stalls
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.coordination_client import READ_WITHIN_S
+from brokerdemo.cluster.coordination_client import READ_EXTENSION_S, READ_WITHIN_S
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer
 from brokerdemo.cluster.processes.host import rss_bytes
@@ -48,9 +49,14 @@ async def ping(context: ClusterContext, request: Request) -> PingReply:
 
 
 async def status(context: ClusterContext, request: Request) -> Status:
+    return await read_status(context)
+
+
+async def read_status(context: ClusterContext) -> Status:
+    """Read the znodes, and return the state of the cluster as `status` reports it."""
     last_seq = context.log.last_seq  # from before the read, so that a client can wait for changes after this state
     stored, fresh = await context.coordination.read_or_last_known()
-    min_isr = await _min_insync_replicas(context, stored) if fresh else {}
+    min_isr = await _min_insync_replicas(context, stored, fresh)
     state = as_served(context, stored, fresh)
     controller, last, prober = state.controller, context.fault_registry.last, context.prober.running
     servers = {server.name: _coordination(server) for server in context.coordination_servers}
@@ -73,7 +79,7 @@ async def status(context: ClusterContext, request: Request) -> Status:
         "listeners": _listeners(state),
         "topics": _explained(state.topics_json(), stored, min_isr),
         "replica_moves_due": _replica_moves_due(context, state),
-        "internal_topics": _explained(state.topics_json(internal=True), stored, {}),
+        "internal_topics": _explained(state.topics_json(internal=True), stored, min_isr),
         "prober": None
         if prober is None
         else {
@@ -103,21 +109,27 @@ async def status(context: ClusterContext, request: Request) -> Status:
     return reply
 
 
-async def _min_insync_replicas(context: ClusterContext, state: ClusterState) -> dict[str, int]:
-    """Read `min.insync.replicas` of the user's topics that lack an in-sync replica. Return {} if that fails."""
-    topics = {topic for (topic, _), one in state.users().partitions.items() if len(one.isr) < len(one.replicas)}
-    if not topics:
-        return {}
+async def _min_insync_replicas(context: ClusterContext, state: ClusterState, fresh: bool) -> dict[str, int]:
+    """Return `min.insync.replicas` of the topics that may lack in-sync replicas; the last known if the read fails."""
+    brokers, known = context.brokers.by_id.values(), context.coordination.min_insync_replicas
+    has_fault = context.fault_registry.present or any(state_of(broker, None) != "live" for broker in brokers)
+    topics = {topic for (topic, _), one in state.partitions.items() if has_fault or len(one.isr) < len(one.replicas)}
     scopes = {znodes.CONFIG_CLUSTER: model.CLUSTER} | {znodes.topic_config_path(topic): model.TOPIC for topic in topics}
     values = {}
-    with trio.move_on_after(READ_WITHIN_S), suppress(ClusterError, coordination.CoordinationError):
-        zk = await context.coordination.session()
-        for path, scope in scopes.items():
-            config, _version = await read_config(zk, path)
-            values[path] = SETTINGS.check(scope, config.config)[0]
-        settings = model.Settings.of({}, values, -1)
-        return {topic: settings.find(MIN_INSYNC_REPLICAS, topic)[0] for topic in topics}
-    return {}
+
+    async def read(path: str) -> None:
+        config, _version = await read_config(await context.coordination.session(), path)
+        values[path] = SETTINGS.check(scopes[path], config.config)[0]
+
+    if topics and fresh:
+        with trio.move_on_after(READ_WITHIN_S + READ_EXTENSION_S * len(scopes)):
+            try:
+                await side_by_side([partial(read, path) for path in scopes])
+                settings = model.Settings.of({}, values, -1)
+                known |= {topic: settings.find(MIN_INSYNC_REPLICAS, topic)[0] for topic in topics}
+            except* (ClusterError, coordination.CoordinationError):
+                pass
+    return {topic: known[topic] for topic in topics if topic in known}
 
 
 def _explained(topics: list[TopicStatus], stored: ClusterState, min_isr: dict[str, int]) -> list[TopicStatus]:
@@ -127,7 +139,7 @@ def _explained(topics: list[TopicStatus], stored: ClusterState, min_isr: dict[st
             partition = stored.partitions[topic["name"], entry["partition"]]
             if entry["leader"] != partition.leader:
                 entry["elected_leader"] = partition.leader
-            if topic["name"] in min_isr and len(partition.isr) < len(partition.replicas):
+            if topic["name"] in min_isr:
                 # As in `replication.partition`, the setting is capped at the old and the new number of replicas.
                 counts = len(partition.replicas) - len(partition.adding), len(partition.target)
                 entry["min_isr"] = min(min_isr[topic["name"]], *counts)
@@ -191,18 +203,24 @@ def _brokers(context: ClusterContext, state: ClusterState, fresh: bool) -> list[
         if child is not None:
             entry["uptime_ms"] = round((time.monotonic_ns() - child.started_ns) / 1e6, 1)
             entry["rss_mib"] = _mib(child.pid)
+            if child.stopped and (resumes_in_ms := context.faults.resumes_in_ms(broker_id)) is not None:
+                entry["resumes_in_ms"] = resumes_in_ms
         entries.append(entry)
     return entries
 
 
 def as_served(context: ClusterContext, state: ClusterState, fresh: bool) -> ClusterState:
-    """Return the state as clients experience it: a partition whose leader is dead or fenced has no leader."""
+    """Return the state as clients experience it: a partition whose leader is dead or fenced has no leader.
+
+    A paused leader counts as long as it is registered, because it may resume and continue.
+    """
     local = context.brokers.by_id
     states = {
         broker: state_of(local.get(broker), broker in state.workers if fresh else None)
         for broker in {partition.leader for partition in state.partitions.values()}
     }
-    return state.led_only_by({broker for broker, broker_state in states.items() if broker_state in ("live", "paused")})
+    hanging = {broker for broker in states if states[broker] == "paused" and (broker in state.workers or not fresh)}
+    return state.led_only_by({broker for broker in states if states[broker] == "live"} | hanging)
 
 
 def _coordination(server: CoordinationServer) -> MemberStatus:

@@ -12,11 +12,13 @@ from brokerdemo.observe.event_types import (
     Event,
     FirstAck,
     LeaderStarted,
+    PartitionsChecked,
     RecordsChecked,
 )
-from brokerdemo.observe.events import in_display_order, is_internal, partition_name, partition_of
+from brokerdemo.observe.events import describe_given_up, in_display_order, is_internal, partition_name, partition_of
 from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.moments import SERVING, WRITABLE, describe_outages
 from brokerdemo.observe.timeline import FaultTimeline
 from brokerdemo.plurals import noun_for, plural
 
@@ -43,6 +45,8 @@ class FailoverCaptions:
         """The last check's number of lost records, and whether any were unreadable."""
         self._is_written = False
         self._has_offline = False
+        self._shown_moments = 0
+        """1 once a caption has said that clients cannot write, and 2 once another has said that they can again."""
         self._stale_leader: int | None = None
         """A broker that kept leading after it was replaced."""
 
@@ -57,8 +61,13 @@ class FailoverCaptions:
             case "partition_offline" if (name := partition_of(event)) in self._leaderless and name in self._captioned:
                 stands_s, self._has_offline = GLANCE_S if self._has_offline else READING_S, True
                 return Caption(f"{name} is offline.", "No live replica is known to have all of its records.", stands_s)
+            case "records_given_up" if event["records"] and event.get("fault") in self._ids:
+                detail = describe_given_up(event["records"])[0]
+                return Caption("Records are lost.", f"{detail[0].upper()}{detail[1:]}.")
             case "first_ack":
                 return self._on_first_ack(event)
+            case "partitions_checked" if not self._leaderless:
+                return self._on_partitions_checked(event)
             case "records_checked" if event.get("fault") in self._ids:
                 return self._on_records_checked(event)
             case "client_checked" if event["fault"] in self._ids:
@@ -74,7 +83,7 @@ class FailoverCaptions:
     def _on_controller_elected(self, event: ControllerElected) -> Caption:
         title = f"Broker {event['broker']} is the new controller."
         why = "It created /master first."
-        if self._old_controller in self._targets and self._report["certificate_ms"] is None:
+        if self._old_controller in self._targets and self._report["detected_by"] in ("session_timeout", "goodbye"):
             why = "The session of the old one has ended."
         return Caption(title, f"{why} The epoch rises to {event['controller_epoch']}.")
 
@@ -122,6 +131,19 @@ class FailoverCaptions:
             if value["state"] == "stale" and value["faults"] and partition in value["led"]:
                 return broker
         return ""
+
+    def _on_partitions_checked(self, event: PartitionsChecked) -> Caption | None:
+        """Say so if clients cannot write although no leader is missing, and when they can again."""
+        lasting = [outage for outage in event["outages"] if outage["waits_for"]]
+        if lasting and self._shown_moments == 0:
+            self._shown_moments = 1
+            title = f"{SERVING.capitalize()}, but writes fail." if self._led else "Writes fail."
+            return Caption(title, f"{describe_outages(lasting)}.", 2 * READING_S)
+        if not event["outages"] and self._shown_moments == 1:
+            self._shown_moments = 2
+            writable_ms = self._report["moments"]["writable_ms"]
+            return Caption(f"{WRITABLE.capitalize()}.", f"That took {duration(writable_ms)}." if writable_ms else "")
+        return None
 
     def _on_first_ack(self, event: FirstAck) -> Caption | None:
         name = partition_of(event)

@@ -26,7 +26,7 @@ _ROLES: Final = {
 }
 _OF_TARGET: Final = {
     "process_exited", "disk_failed", "broker_fenced", "session_closed", "broker_lost", "session_expired",
-    "broker_registered",
+    "broker_registered", "registration_ended",
 }  # fmt: skip
 """The events that get a caption only if they are about the fault's target."""
 
@@ -42,6 +42,8 @@ def opening(faults: Sequence[FaultTimeline], values: Mapping[str, Any]) -> Capti
         title = f"{who} {noun_for(len(faults), 'is', 'are')} asked to stop."
     if "strike" in event:
         detail = f"{event['strike']}."
+    if "znode" in event:
+        detail = f"{who} is alive, and so is its session. Watches report the deletion."
     if detail:
         return Caption(title, detail)
     if event["kind"] in ("pause", "cut") and isinstance(event["target"], int) and is_silenced(event):
@@ -90,7 +92,19 @@ class TargetCaptions:
     def caption_of(self, event: Event) -> Caption | None:
         if event["event"] in _OF_TARGET and event.get("broker", event.get("process")) != self._target:
             return None
+        if "znode" in self._injected:
+            return self._about_deletion(event)
         return self._about_fault(event) or self._about_session(event) or self._about_server(event)
+
+    def _about_deletion(self, event: Event) -> Caption | None:
+        match event["event"]:
+            case "controller_resigned" if event["broker"] == self._target:
+                return Caption(f"{self.who} resigns as the controller.", "It may stand for election again.")
+            case "broker_fenced":
+                return Caption(f"{self.who} fences itself.", "It is not registered, so it rejects requests.")
+            case "broker_registered":
+                return Caption(f"{self.who} registers again.", "Its broker epoch is new, as after a restart.")
+        return None
 
     def _about_fault(self, event: Event) -> Caption | None:
         match event["event"]:
@@ -119,11 +133,15 @@ class TargetCaptions:
             case "session_closed" if event["outcome"] == "closed":
                 self._is_lost = True
                 return Caption("Its session is closed.", f"{self._gone()}.")
+            case "registration_ended" if event["by"] == self._report["detected_by"] == "session_timeout":
+                was_lost, self._is_lost = self._is_lost, True
+                return None if was_lost else Caption("Its session has expired.", f"{self._gone()}.")
             case "broker_lost" if not self._is_lost:
                 self._is_lost = True
                 if event["by"] == "bounced":
                     return Caption("The controller sees a new registration.", "It treats the broker as restarted.")
-                how = "Its session has expired." if event["by"] == "session_timeout" else "Its session has ended."
+                has_expired = self._report["detected_by"] == "session_timeout"
+                how = "Its session has expired." if has_expired else "Its registration has ended."
                 return Caption(how, f"{self._gone()}.")
         return None
 

@@ -88,6 +88,7 @@ function heardOf(id) {
     interrupt();
     if (predict.isOn) watch(id);
   }
+  if (notice?.fault === id) Object.assign(notice, verdict); // the cluster has moved on since the announcement
   const shown = opened.get(id);
   if (acts <= shown) return;
   opened.set(id, acts);
@@ -96,7 +97,7 @@ function heardOf(id) {
   if (still.matches || player.open || upcoming?.id === id) return; // the upcoming replay will show this act, too
   if (shown && id !== faultsInOrder().at(-1)) return; // do not interrupt the account of a newer fault
   if (predict.dialog.open || (predict.isOn && !shown)) return; // the replay starts once the questions are answered
-  announce(verdict, total_ms ? VERDICT_MS : 2 * VERDICT_MS);
+  announce({ ...verdict, fault: id }, total_ms ? VERDICT_MS : 2 * VERDICT_MS);
   if (!total_ms) return; // no broker was replaced
   clearTimeout(upcoming?.timer);
   const open = () => {

@@ -4,9 +4,10 @@
 const STAGES = {
   detected: "detect",
   controller: "elect a controller",
-  reassigned: "write leaders",
+  reassigned: "elect leaders",
   serving: "take over",
   first_ack: "first record",
+  writable: "writable",
 };
 
 class Waterfall {
@@ -20,7 +21,8 @@ class Waterfall {
       { class: "legend", "aria-hidden": "true" },
       Object.entries(STAGES).map(([name, text]) => element("span", {}, element("i", { class: `stage ${name}` }), text)),
     );
-    const rows = element("div", { class: "rows" }, this.list, this.empty);
+    this.moments = element("p", { class: "moments" });
+    const rows = element("div", { class: "rows" }, this.moments, this.list, this.empty);
     section.append(element("h2", { id: "faults-title" }, "Time to recover"), rows, this.legend);
   }
 
@@ -33,6 +35,8 @@ class Waterfall {
     this.legend.hidden = faults.length === 0;
     const longestMs = Math.max(1, ...faults.map((fault) => fault.total_ms));
     faults.sort((a, b) => b.t_ms - a.t_ms);
+    const { moments = [] } = faults.find((fault) => fault.id === chosen) ?? faults[0] ?? {};
+    this.moments.replaceChildren(...moments.map(([name, when]) => element("span", {}, `${name}: `, element("b", {}, when))));
     this.list.replaceChildren(...faults.map((fault) => this.row(fault, fault.id === chosen, longestMs)));
   }
 

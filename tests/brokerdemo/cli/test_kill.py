@@ -43,7 +43,7 @@ def test_kill_draws_the_waterfall(fake: Fake, cli: Cli) -> None:
         assert said in out
     assert out.splitlines()[-3:] == [
         "",
-        "recovered in 36.0 ms; longest wait 38 ms; 0 of 120 acknowledged records lost",
+        "recovered in 36.0 ms; longest wait 38 ms; 0 of 120 acknowledged records lost (the prober's)",
         "  next: brokerdemo restart 2     brokerdemo timeline f7",
     ]
     assert max(map(len, out.splitlines())) <= 100

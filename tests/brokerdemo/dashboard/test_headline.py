@@ -14,7 +14,8 @@ def status(states=("live",) * 3, *, registered=(1, 2, 3), leaders=None, **fields
         {**broker, "state": state, "epoch": broker["epoch"] if broker["id"] in registered else None}
         for broker, state in zip(STATUS["brokers"], states, strict=True)
     ]
-    partitions = [{**one, "leader": leaders or one["leader"]} for one in STATUS["topics"][0]["partitions"]]
+    isr = list(registered) or [1, 2, 3]
+    partitions = [{**one, "leader": leaders or one["leader"], "isr": isr} for one in STATUS["topics"][0]["partitions"]]
     return STATUS | {"brokers": brokers, "topics": [{"name": "demo", "partitions": partitions}]} | fields
 
 
@@ -28,7 +29,7 @@ CUT = {"fault": "f1", "kind": "cut", "target": 2, "peers": ["clients"], "directi
         (status(), "Every partition is served.", "Kill a broker"),
         (None, "Waiting for the cluster's status.", ""),
         (ALL_DEAD, "6 of 6 partitions are offline.", "Brokers 1,2,3 are dead; there is no controller; demo/0"),
-        (status(("paused", "live", "live")), "Broker 1 is silent.", "Broker 1 is paused."),
+        (status(("paused", "live", "live")), "Broker 1 is silent.", "Clients cannot write to demo/0, demo/3 until"),
         (status(("dead", "live", "live"), registered=(2, 3), leaders=2), "Every partition has a leader.", "Broker 1"),
         (status(faults=[CUT]), "2 of 6 partitions are not writable.", "Clients cannot write to demo/1, demo/4"),
         (status(coordination={"state": "unreachable"}), "The coordination service does not answer.", "The coord"),

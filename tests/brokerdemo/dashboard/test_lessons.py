@@ -44,19 +44,25 @@ def headline_when(cluster, words):
 
 def test_the_replay_continues_with_the_reassignment(start):
     cluster = start(topics=(TopicSpec(name="t", partitions=1, rf=2),), session_timeout_ms=LONG_TIMEOUT_MS)
-    cluster.call("config_set", scope="cluster", settings={"reassign.delay.ms": "1000"})
+    settings = {"reassign.delay.ms": "1000", "leader.imbalance.check.interval.seconds": "0"}
+    cluster.call("config_set", scope="cluster", settings=settings)
     old, other = cluster.call("status")["topics"][0]["partitions"][0]["replicas"]
     new = 6 - old - other
     cluster.call("kill", targets=old)
     wait_for(cluster, "replica_moves_finished", partitions=[["t/0"]])
+    wait_for(cluster, "partitions_checked", outages=[[]])
     recording = recording_of(cluster)
     replay = recording.replay("f1")
-    assert titles_of(replay)[-7:] == [
+    assert f"Now broker {new} leads t/0." in [step["detail"] for step in replay["steps"]]
+    outage = ["New leaders serve, but writes fail.", "Clients can write again."]  # one replica is too few
+    assert [title for title in titles_of(replay) if title in outage] == outage
+    assert [title for title in titles_of(replay) if title not in outage][-8:] == [
         f"Broker {other} leads t/0.",
         "The controller waits 1 s.",
         f"Broker {new} gets a replica of t/0.",
         f"Broker {new} copies t/0.",
         f"Broker {new} joins the ISR of t/0.",
+        "The controller moves a leadership.",
         f"Broker {old} loses its replica of t/0.",
         "The reassignment is complete.",
     ]

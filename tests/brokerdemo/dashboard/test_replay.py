@@ -261,7 +261,10 @@ def test_a_loss_that_a_later_check_finds_reaches_the_summary_and_the_replay() ->
     checks = [{**check, "t_ns": injected["t_ns"] + 10**9 * n, "lost": lost} for n, lost in enumerate((0, 0, 4), 1)]
     recorded = Recording([{**injected, "damage": "power-cut"}, *events, *checks])
     summary = recorded.values["fault f1"]
-    assert (summary["name"], summary["harm"]) == ("power cut of broker 1", "4 of 9 acknowledged records lost")
+    assert (summary["name"], summary["harm"]) == (
+        "power cut of broker 1",
+        "4 of 9 acknowledged records lost (the prober's)",
+    )
     assert sentences(recorded.replay("f1"))[-2:] == [
         "The prober has lost no record. 9 records were read back (acks=all). Clients waited up to 70.0 ms.",
         "4 of 9 acknowledged records are lost. Clients waited up to 70.0 ms.",

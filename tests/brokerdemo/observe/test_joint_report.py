@@ -26,7 +26,7 @@ def test_a_cut_that_nobody_has_noticed_does_not_hide_the_failover_of_another_bro
 
 def test_a_record_that_every_check_misses_is_lost_once():
     joint = joint_report([{**FAULT, "acked_lost": 9}, {**OTHER, "acked": 130, "acked_lost": 9, "unavailable_ms": 50}])
-    assert chart_of(joint).effects == ("longest wait 50 ms", "9 of 130 acknowledged records lost")
+    assert chart_of(joint).effects == ("longest wait 50 ms", "9 of 130 acknowledged records lost (the prober's)")
 
 
 def test_only_a_note_about_a_process_names_that_process():

@@ -75,7 +75,7 @@ def test_unobserved_stages_are_marked() -> None:
     lines = render(fault)
     assert [line.split()[1] for line in lines if line.lstrip().startswith("?")] == [
         "CONTROLLER",
-        "REASSIGNED",
+        "ELECTED",
         "SERVING",
     ]
     assert any(line.startswith("not recovered yet") for line in lines)
@@ -120,8 +120,8 @@ def test_the_chart_ends_with_the_impact_on_clients() -> None:
              "acked": 120, "acked_lost": 0, "duplicates": 0, "unavailable_ms": 57.2}  # fmt: skip
     lines = render(fault)
     assert any("FIRST ACK" in line and "a write to __prober/1" in line for line in lines)
-    said = "First acknowledgement after 55 ms, longest wait 57 ms; 0 of 120 acknowledged records lost"
-    assert said in lines
+    said = "First acknowledgement after 55 ms, longest wait 57 ms; 0 of 120 acknowledged records lost (the prober's)"
+    assert said in render(fault, width=120)
     assert said in draw(fault)
     assert "3 of 120 acknowledged records lost, 2 stored twice" in "\n".join(
         render({**fault, "acked_lost": 3, "duplicates": 2}, width=140)

@@ -1,0 +1,98 @@
+"""Finds the records that an operation gives up, by comparing the log files of this host's brokers.
+
+An unclean election gives up the records that only the former in-sync replicas have. Deleting or damaging a broker's
+data gives up the records that no other replica has. Either is reported as a `records_given_up` event.
+"""
+
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from brokerdemo.cluster.cluster_state import ClusterState, Key
+from brokerdemo.cluster.processes.broker_processes import LocalBrokers
+from brokerdemo.kafka.record_batch import CorruptBatchError
+from brokerdemo.observe.event_types import Event, GivenUp, UncleanElection
+from brokerdemo.observe.events import partition_name
+from brokerdemo.storage.segment import Segment
+
+
+@asynccontextmanager
+async def reporting_losses(
+    brokers: LocalBrokers, damaged: Collection[int], state: ClusterState, cause: str
+) -> AsyncIterator[list[GivenUp]]:
+    """Report the records that the block deletes from the `damaged` brokers, and that no other replica has.
+
+    The brokers must have exited. The yielded list is filled when the block ends.
+    """
+    here = brokers.by_id
+    safe = {b for b in state.workers if b not in damaged and (b not in here or here[b].alive)}
+    logs = {
+        key: _directories(brokers, key, partition.replicas)
+        for key, partition in state.partitions.items()
+        if safe.isdisjoint(partition.isr) and not set(damaged).isdisjoint(partition.replicas)
+    }
+    before = await trio.to_thread.run_sync(_stored_offsets, logs)
+    given_up: list[GivenUp] = []
+    yield given_up
+    for key, after in (await trio.to_thread.run_sync(_stored_offsets, logs)).items():
+        if lost := range(max(before[key].start, after.stop), before[key].stop):
+            given_up.append({"partition": partition_name(*key), "first": lost[0], "last": lost[-1], "cause": cause})
+    if given_up:
+        brokers.log.emit({"event": "records_given_up", "records": given_up})
+
+
+def follow_elections(brokers: LocalBrokers, nursery: trio.Nursery, event: Event) -> None:
+    """Report the records that an unclean election gives up. This is a listener of the event log."""
+    if event["event"] == "unclean_election" and event["leader"] in brokers.by_id:
+        nursery.start_soon(_report_election, brokers, event)
+
+
+async def _report_election(brokers: LocalBrokers, election: UncleanElection) -> None:
+    key = election["topic"], election["partition"]
+    (leader,), others = _directories(brokers, key, [election["leader"]]), _directories(brokers, key, election["isr"])
+    first = await trio.to_thread.run_sync(partial(_end_before_epoch, leader, election["leader_epoch"]))
+    stored = (await trio.to_thread.run_sync(_stored_offsets, {key: others}))[key]
+    last = stored.stop - 1 if len(others) == len(election["isr"]) else None  # a log on another host cannot be read
+    given_up: list[GivenUp] = []
+    if last is None or last >= first:
+        cause = f"the unclean election of broker {election['leader']}"
+        given_up.append({"partition": partition_name(*key), "first": first, "last": last, "cause": cause})
+    brokers.log.emit({"event": "records_given_up", "records": given_up, "elected": partition_name(*key)})
+
+
+def _directories(brokers: LocalBrokers, key: Key, replicas: Iterable[int]) -> list[Path]:
+    """Return the log directories of those replicas of a partition that are on this host."""
+    return [brokers.by_id[broker].data_dir / f"{key[0]}-{key[1]}" for broker in replicas if broker in brokers.by_id]
+
+
+def _segments(directory: Path) -> list[Segment]:
+    files = sorted(file for file in directory.glob("*.log") if file.stem.isdigit())
+    return [Segment(str(directory), int(file.stem), file.stat().st_size) for file in files]
+
+
+def _stored_offsets(logs: Mapping[Key, list[Path]]) -> dict[Key, range]:
+    """Return for each partition the offsets that the longest of its logs holds."""
+    longest = dict.fromkeys(logs, range(0))
+    for key, directories in logs.items():
+        for directory in directories:
+            with suppress(OSError):  # a live broker has just deleted a segment
+                if segments := _segments(directory):
+                    offsets = range(segments[0].base_offset, segments[-1].stored_end_offset())
+                    longest[key] = max(longest[key], offsets, key=lambda offsets: offsets.stop)
+    return longest
+
+
+def _end_before_epoch(directory: Path, leader_epoch: int) -> int:
+    """Return the offset at which a leader epoch begins in a log, to which its leader may be appending."""
+    end_offset = 0
+    with suppress(OSError, CorruptBatchError):
+        for segment in reversed(_segments(directory)):
+            headers = (header for _position, header in segment.headers(0, segment.size_bytes))
+            ends = [header.last_offset + 1 for header in headers if header.partition_leader_epoch < leader_epoch]
+            if ends:
+                return ends[-1]
+            end_offset = segment.base_offset
+    return end_offset

@@ -1,0 +1,84 @@
+"""Reports why the registration of a local broker has ended, and records a znode that was deleted by hand as a fault.
+
+The coordination service does not say why an ephemeral znode is gone. A session timeout is named as the cause only if
+the broker was silent. A deletion by hand is certain when the znode's owner reads that the znode is gone, because that
+read proves that its session is alive.
+"""
+
+from brokerdemo import znodes
+from brokerdemo.cluster.fault_injection import FaultInjector
+from brokerdemo.cluster.fault_registry import FaultRegistry
+from brokerdemo.cluster.processes.broker_processes import LocalBrokers
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.observe.event_types import ControllerResigned, Event
+
+LOOK_BACK_EVENTS = 200
+LOOK_BACK_MS = 1_000
+"""How long before the owner of a deleted znode the other brokers may have reacted, for that to count as the fault."""
+
+
+class Registrations:
+    """Follows the registrations of this host's brokers. `listen` must see each event before the timelines do."""
+
+    def __init__(self, brokers: LocalBrokers, registry: FaultRegistry, faults: FaultInjector) -> None:
+        self._brokers = brokers
+        self._registry = registry
+        self._faults = faults
+        self._unheard: set[int] = set()
+        """The brokers that have fenced themselves because their sessions may have expired."""
+
+    def ended(self, broker_id: int) -> None:
+        """Emit `registration_ended` for a broker that has left /workers, if it runs on this host."""
+        broker = self._brokers.by_id.get(broker_id)
+        if broker is not None and not self._brokers.stopping:
+            self._brokers.log.emit({"event": "registration_ended", "broker": broker_id, "by": broker.lost_by()})
+
+    def listen(self, event: Event) -> None:
+        """Withdraw a cause of a broker's loss for which there is no evidence."""
+        match event["event"]:
+            case "broker_lost" | "registration_ended":
+                if event.get("by") == "session_timeout" and not self._was_silent(event["broker"]):
+                    event["by"] = "unknown"
+            case "broker_fenced" if not event["reason"].startswith(znodes.WORKERS):
+                self._unheard.add(event["broker"])
+            case "broker_registered" | "broker_unfenced":
+                self._unheard.discard(event["broker"])
+
+    def _was_silent(self, broker_id: int) -> bool:
+        broker = self._brokers.by_id.get(broker_id)
+        if broker is None or not broker.alive or broker.paused or broker_id in self._unheard:
+            return True
+        return self._registry.may_be_silent(broker_id)
+
+    def record_deletion(self, event: Event) -> None:
+        """Record a fault if a broker reports that its znode is gone. This is the last listener of the event log."""
+        if event["event"] == "broker_fenced" and event["reason"].startswith(znodes.WORKERS):
+            broker = event["broker"]
+            recent = self._recent(event)
+            losses = [
+                e for e in recent if e["event"] in ("broker_lost", "registration_ended") and e["broker"] == broker
+            ]
+            t0_ns = min(one["t_ns"] for one in [event, *losses])
+            self._record(broker, znodes.worker_path(broker), t0_ns, recent)
+        elif event["event"] == "controller_resigned" and event["reason"].startswith(f"{znodes.MASTER} "):
+            self._record_deleted_master(event)
+
+    def _record_deleted_master(self, event: ControllerResigned) -> None:
+        recent, t0_ns, epoch = self._recent(event), event["t_ns"], event["controller_epoch"]
+        elections = [one for one in recent if one["event"] == "controller_elected" and one["controller_epoch"] > epoch]
+        for elected in elections:
+            t0_ns = min(t0_ns, elected["t_ns"] - round(elected.get("vacant_ms", 0) * NS_PER_MS))
+        # A controller that was paused finds out late, and its replacement belongs to the timeline of the pause.
+        if elections or self._faults.controller_epoch == epoch:
+            self._record(event["broker"], znodes.MASTER, t0_ns, recent, epoch)
+
+    def _recent(self, event: Event) -> list[Event]:
+        """Return the last events up to this one, except those that are part of another fault's recovery."""
+        since_ns = event["t_ns"] - LOOK_BACK_MS * NS_PER_MS
+        recent = self._brokers.log.kept(event["seq"] - LOOK_BACK_EVENTS)
+        ends = [one["seq"] for one in recent if one["event"] in ("fault_injected", "fault_recovered")]
+        return [one for one in recent if one["t_ns"] > since_ns and one["seq"] > max(ends, default=0)]
+
+    def _record(self, broker: int, znode: str, t0_ns: int, recent: list[Event], epoch: int | None = None) -> None:
+        if broker in self._brokers.by_id and not self._brokers.stopping:
+            self._faults.note_deletion(broker, znode, t0_ns, [one for one in recent if one["t_ns"] >= t0_ns], epoch)
