@@ -202,6 +202,16 @@ class ProducerStateManager:
         )
         return None
 
+    def forget_transactions_before(self, log_start_offset: int) -> None:
+        """Forget the open transactions whose records have all been deleted. A later batch opens one again.
+
+        A replica that started at `log_start_offset` does not know them, and would never abort them as their leader.
+        """
+        for producer in self.with_open_transaction().values():
+            if producer.batches and max(producer.last_offset, producer.batches[-1].last_offset) < log_start_offset:
+                del self._transactions[producer.transaction_offset]
+                producer.transaction_offset = NO_OFFSET
+
     def expire(self, before_ms: int) -> None:
         """Forget the producers whose last batch is older than `before_ms`, unless they have an open transaction."""
         old = [

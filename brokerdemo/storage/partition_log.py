@@ -165,6 +165,7 @@ class PartitionLog:
                 log.flushed_offset = read_offset(log.files.recovery_point_path)
                 log._lower_checkpoints(log.log_end_offset)
                 log.files.written_epochs, log.leader_epochs = load_epochs(log.files.epochs_path, log._segments)
+                log.producers.forget_transactions_before(log.log_start_offset)
         return log
 
     # --- appending
@@ -463,6 +464,7 @@ class PartitionLog:
             sync_files([self.directory])
             self.leader_epochs.truncate_to(self.log_end_offset)
             self._producers.replay(self._segments)
+        self.producers.forget_transactions_before(self.log_start_offset)
         self._save()
 
     def restart_at(self, offset: int) -> None:
@@ -546,6 +548,7 @@ class PartitionLog:
         self._deleted_segments += self._segments.remove_before(offset)
         self.leader_epochs.advance_start_to(self.first_offset)
         self._producers.aborted.advance_start_to(self.first_offset)
+        self.producers.forget_transactions_before(offset)
 
     # --- compaction
 

@@ -97,7 +97,7 @@ BREAKAGES = {
         {"segments.start_offset <= ": ""},
         also=Breakage(
             "brokerdemo.storage.partition_log",
-            {"replay(self._segments)\n        self._save()": "replay(self._segments)"},
+            {"(self.log_start_offset)\n        self._save()": "(self.log_start_offset)"},
         ),
     ),
     "stable-offset-above-high-watermark": Breakage(

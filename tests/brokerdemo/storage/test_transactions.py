@@ -51,3 +51,22 @@ def test_an_abort_between_two_truncations_reaches_the_transaction_index(open_log
     append(log)
     log.close()
     assert [(each.first_offset, each.last_offset) for each in open_log().aborted_transactions(0, 3)] == [(0, 1)]
+
+
+def test_a_transaction_whose_records_are_all_deleted_holds_back_nothing(open_log: Open) -> None:
+    def write(sequence: int) -> None:
+        batch = build([Record(b"v")], producer_id=7, producer_epoch=0, base_sequence=sequence, is_transactional=True)
+        log.append_as_leader(memoryview(batch), 0)
+
+    log = open_log()
+    write(0)
+    write(1)
+    append(log)
+    log.delete_records(1)
+    assert log.last_stable_offset(3) == 1
+    log.delete_records(2)
+    assert log.last_stable_offset(3) == open_log().last_stable_offset(3) == 3
+    write(2)
+    assert log.last_stable_offset(4) == 3
+    log.truncate_to(3)
+    assert log.last_stable_offset(3) == 3

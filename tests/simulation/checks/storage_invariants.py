@@ -120,10 +120,14 @@ def problems_of_replica(replica: Replica, model: CommittedLog) -> Iterator[str]:
 
 
 def _problems_of_transactions(log: PartitionLog, batches: list[Batch], model: CommittedLog) -> Iterator[str]:
-    outcomes = outcomes_of(batches)
-    aborted = log.aborted_transactions(log.first_offset, log.log_end_offset)
+    """Yield how the open and aborted transactions differ from those of the readable records."""
+    outcomes, start = outcomes_of(batches), log.log_start_offset
+    aborted = log.aborted_transactions(start, log.log_end_offset)
     first_offsets: dict[int, int] = {}  # of the open transactions, by producer id
-    for header in (batch.header for batch in batches if batch.header.is_transactional and batch.commits is None):
+    for batch in batches:
+        header = batch.header
+        if not header.is_transactional or header.is_control or batch.end <= start:
+            continue
         offset, outcome = header.base_offset, outcomes[header.base_offset]
         ranges = (range(each.first_offset, each.last_offset) for each in aborted if each[0] == header.producer_id)
         if any(offset in each for each in ranges) != (outcome is False):
@@ -131,16 +135,12 @@ def _problems_of_transactions(log: PartitionLog, batches: list[Batch], model: Co
         if outcome is None:
             first_offsets.setdefault(header.producer_id, offset)
     known = {id_: producer.transaction_offset for id_, producer in log.producers.with_open_transaction().items()}
-    ended = {batch.header.producer_id for batch in batches if batch.header.is_control}
+    markers = {batch.header.producer_id: batch.header.base_offset for batch in batches if batch.header.is_control}
     for producer_id in known.keys() | first_offsets.keys():
-        offset = known.get(producer_id)
-        if offset is not None and offset < log.first_offset and producer_id not in ended:
-            # Its first records were deleted, so only the committed history shows whether it is still open.
-            is_open = outcomes_of(model.between(0, log.first_offset)).get(offset, False) is None
-            is_right = is_open or any(batch.header.base_offset == offset for batch in model.lost)
-        else:
-            is_right = offset == first_offsets.get(producer_id)
-        if not is_right:
+        offset, first_offset = known.get(producer_id), first_offsets.get(producer_id)
+        # A transaction may have begun with records that are deleted.
+        has_begun_earlier = None not in (offset, first_offset) and markers.get(producer_id, -1) < offset < start
+        if offset != first_offset and not has_begun_earlier:
             yield f"has the open transactions {known} in {model}, but its batches imply {first_offsets}"
 
 
