@@ -90,6 +90,7 @@ class StateLog(Generic[State]):
         An unreadable log counts as a disk failure, which stops the broker, so that another replica can take over.
         """
         log = self._replica.log
+        log.cancel_deferred_deletion()  # it would remove segments during the replay
         offset, end = log.log_start_offset, log.log_end_offset
         try:
             while offset < end and not self.closed:

@@ -350,7 +350,7 @@ class PartitionLog:
             delete_segment(segment)
         removed = set(flush.deleted_segments)
         self._deleted_segments = [segment for segment in self._deleted_segments if segment not in removed]
-        if flush.next_start_offset > self.log_start_offset:
+        if self.log_start_offset < flush.next_start_offset <= self._start_after_sync:
             self._advance_start(flush.next_start_offset)
 
     def _lower_checkpoints(self, end_offset: int) -> None:
@@ -525,6 +525,10 @@ class PartitionLog:
         """
         if offset > self.first_offset:
             self._start_after_sync = self._segments.holding(offset)[0].base_offset
+
+    def cancel_deferred_deletion(self) -> None:
+        """Undo `delete_after_sync`, even if the sync has begun."""
+        self._start_after_sync = 0
 
     def size_bytes_from(self, offset: int) -> int:
         """Return the size of the segments that end after `offset`."""

@@ -54,3 +54,23 @@ async def test_compaction_deletes_nothing_before_the_copies_are_synced(tmp_path:
         while log.has_deferred_deletion:
             await wait_all_tasks_blocked(0.01)
     assert 0 < log.log_start_offset < log.flushed_offset == log.log_end_offset
+
+
+async def test_a_sync_during_the_load_deletes_no_segment(tmp_path: Path, nursery: trio.Nursery, monkeypatch) -> None:
+    monkeypatch.setattr("brokerdemo.broker.coordinator_runtime.READ_BYTES", 1)
+    broker, failures = Broker(tmp_path, nursery), []
+    broker.replicas.disk_failed = failures.append
+    broker.reads(1, 0)
+    shard, log = await broker.shard(), broker.replicas.replicas[OFFSETS_TOPIC, 0].log
+    while log.size_bytes < 3 * SEGMENT_BYTES:
+        broker.commit(shard, 1)
+    await wait_all_tasks_blocked()
+    flush = log.begin_flush()
+    assert flush.next_start_offset > 0
+    broker.reads(-1, 1)
+    broker.reads(1, 2)
+    for _ in range(3):
+        await trio.lowlevel.checkpoint()
+    log.finish_flush(flush)
+    await wait_all_tasks_blocked()
+    assert (failures, [shard.loaded for shard in broker.groups.shards]) == ([], [True])
