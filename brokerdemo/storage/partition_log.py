@@ -589,7 +589,8 @@ class PartitionLog:
         """Save the indexes and the producer snapshot, so that the next start replays nothing, and reject appends."""
         if self._unsaved_batches:
             self._save()
-        self._segments.last.close()
+        with suppress(OSError):
+            self._segments.last.close()
         self.files.rejection = f"the log {self.directory} is closed"
 
     def _discard(self) -> None:

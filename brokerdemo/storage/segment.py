@@ -179,13 +179,13 @@ class Segment:
         self._time_index.write()
 
     def close(self) -> None:
-        """Finish appending: write the indexes and drop them from memory. They are loaded again on demand."""
+        """Finish appending: write the indexes and drop them from memory. They are loaded again on demand.
+
+        After an `OSError`, no later segment may be created. Retention would trust the outdated time index of this one.
+        """
         self.release()
         if self.size_bytes:
-            try:
-                self.write_indexes()
-            except OSError:
-                return  # a full disk: they stay in memory
+            self.write_indexes()
         self._offset_index.clear()
         self._time_index.clear()
         self._indexes_loaded = self.size_bytes == 0

@@ -130,9 +130,9 @@ class Segments:
         new.rename(f"{path}.{old[-1].base_offset}{SWAP}")
         sync_directory(Path(path).parent)
         _complete_swap(new, old[0], old[1:])
-        new.close()
         at = self._segments.index(old[0])
         self._segments[at : at + len(old)] = [new]
+        new.close()
 
     # --- timestamps
 

@@ -243,6 +243,18 @@ def test_a_full_disk_rejects_records_and_loses_none(open_log: Open) -> None:
     assert (values(again), again.cut_bytes) == ([b"before", b"after"], 0)
 
 
+def test_retention_never_trusts_a_time_index_that_a_full_disk_left_outdated(open_log: Open) -> None:
+    log = open_log(segment_bytes=200 * 71 + 80)
+    for _ in range(200):  # enough to save the indexes
+        append(log, b"old", timestamp_ms=1)
+    append(log, b"recent", timestamp_ms=6 * DAY_MS)
+    with files_end_at(12), pytest.raises(KafkaError, match="File too large"):
+        append(log, b"begins a segment", timestamp_ms=6 * DAY_MS)
+    log = open_log()
+    log.delete_old_segments(8 * DAY_MS, 201)
+    assert values(log)[-1:] == [b"recent"]
+
+
 def test_a_log_gets_its_topic_id_although_the_first_attempt_failed(open_log: Open) -> None:
     log = open_log()
     with files_end_at(5), pytest.raises(KafkaError, match="File too large"):
