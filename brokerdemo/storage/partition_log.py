@@ -475,6 +475,8 @@ class PartitionLog:
                 self._delete_all_in_place()
                 return
             self._discard()
+            if self.size_bytes:
+                sync_files([os.path.dirname(self.directory)])  # an election would trust records that came back
             self._begin_at(offset)
             if offset > 0:
                 self.files.make()

@@ -101,7 +101,8 @@ def _truncate_at_damage(files: LogDirectory) -> None:
             continue
         segment.resume_at(segment.base_offset)
         for _ in segment.recover():
-            pass
+            if later and segment.end_offset == later[0].base_offset:
+                break  # the power cut may have undone a truncation here
         is_last = not later or segment.end_offset != later[0].base_offset
         if is_last:
             _delete(later)

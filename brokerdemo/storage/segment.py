@@ -255,6 +255,8 @@ class Segment:
                     check(header, batch)
                     if header.base_offset < self.end_offset:
                         return  # left over from a truncation; a forward gap is valid and comes from compaction
+                    if header.last_offset - self.base_offset > RELATIVE_OFFSET_MAX:
+                        return  # garbage in the offset, which the checksum does not cover
                     self.note(header)
                     yield header, read_marker(batch) if header.is_control else None
                 if self.size_bytes == begin:

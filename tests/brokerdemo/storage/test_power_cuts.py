@@ -119,11 +119,13 @@ def test_a_clean_stop_leaves_nothing_to_lose(open_log: Open, tmp_path: Path) -> 
     assert values(open_log()) == [b"v"]
 
 
-def test_a_truncation_that_the_power_cut_undid_is_repeated(open_log: Open) -> None:
+@pytest.mark.parametrize("was_flushed", [True, False])
+def test_a_truncation_that_the_power_cut_undid_is_repeated(open_log: Open, was_flushed: bool) -> None:
     log = open_log()
     for value in (b"0", b"1", b"diverged"):
         append(log, value)
-    log.finish_flush(log.begin_flush())
+    if was_flushed:
+        log.finish_flush(log.begin_flush())
     (first,) = Path(log.directory).glob("*.log")
     synced = first.read_bytes()
     log.truncate_to(2)
@@ -171,3 +173,25 @@ def test_a_deleted_segment_that_the_power_cut_brought_back_leaves_no_hole(open_l
     first.write_bytes(content)
     repair_log(Path(log.directory))
     assert values(open_log()) == [b"2", b"3"]
+
+
+def test_a_power_cut_cannot_bring_back_a_log_that_started_over(open_log: Open, tmp_path: Path, monkeypatch) -> None:
+    log, synced = open_log(), []
+    append(log, b"diverged")
+    monkeypatch.setattr("brokerdemo.storage.partition_log.sync_files", synced.extend)
+    log.restart_at(5)
+    assert synced == [str(tmp_path)]
+
+
+def test_a_batch_whose_offset_is_garbage_is_torn(open_log: Open) -> None:
+    """The checksum does not cover the offset, and a sector can end within it."""
+    log = open_log()
+    append(log, b"synced")
+    intact_bytes = log.size_bytes
+    append(log, b"torn")
+    with Path(log.directory, f"{0:020}.log").open("r+b") as file:
+        file.seek(intact_bytes)
+        file.write(b"\x01\x02\x03")
+    repair_log(Path(log.directory))
+    log = open_log()
+    assert (values(log), log.log_end_offset) == ([b"synced"], 1)
