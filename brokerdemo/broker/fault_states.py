@@ -16,6 +16,7 @@ from brokerdemo.broker.replica import Replica
 from brokerdemo.broker.request_handlers.reassignments import request_elections
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
 from brokerdemo.coordinator.group.classic_group import ClassicGroup, State
+from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.fetch import FetchPartition, FetchRequest
 from brokerdemo.kafka.api.group_membership import MemberIdentity
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
@@ -92,7 +93,7 @@ def expire(apis: KafkaApis, transactional_id: str) -> None:
 def delete_next_record(apis: KafkaApis, point: Point, body: FetchRequest) -> None:
     """Delete the records up to and including the fetch offset, as retention would."""
     for replica, asked in list(_unread(apis, point, body)):
-        replica.log.delete_records(asked.fetch_offset + 1)
+        apis.replica_manager.delete_records(replica, asked.fetch_offset + 1)
         apis.replica_manager.notify_followers(replica)
 
 
@@ -139,8 +140,10 @@ def _led(apis: KafkaApis, point: Point, body: FetchRequest) -> Iterator[tuple[To
 
 
 def _unread(apis: KafkaApis, point: Point, body: FetchRequest) -> Iterator[tuple[Replica, FetchPartition]]:
-    led = _led(apis, point, body)
-    return ((replica, asked) for _, replica, asked in led if asked.fetch_offset < replica.partition.high_watermark)
+    """Yield the partitions whose next record may be deleted. Those of the coordinators are no client's to delete."""
+    for _, replica, asked in _led(apis, point, body):
+        if asked.fetch_offset < replica.partition.high_watermark and replica.topic not in INTERNAL_TOPICS:
+            yield replica, asked
 
 
 def _transferable(apis: KafkaApis, point: Point, body: FetchRequest) -> frozenset[TopicPartition]:
