@@ -189,7 +189,8 @@ class Cleaner:
         """Run the pass step by step. When a step yields paths, the caller must sync those files before resuming.
 
         A power cut must not lose the new segments after the old ones are deleted, and recovery must not mistake their
-        offset gaps for data loss. The log's recovery point is therefore moved past them first.
+        offset gaps for data loss. The log's recovery point is therefore moved past them first. The clean offset and
+        the log start offset are synced too, because what the pass removes depends on them.
 
         The pass ends early if the log is truncated or loses segments meanwhile. Raise `KafkaError` for a corrupt log,
         and `OSError` if the disk fails. The log is consistent after every step.
@@ -222,7 +223,8 @@ class Cleaner:
             try:
                 for segment in old:
                     yield from self._copy(segment, new, end_offset)
-                yield [new.path, self._log.files.recovery_point_path]
+                files = self._log.files
+                yield [new.path, files.recovery_point_path, files.clean_path, files.start_path]
                 self._log.replace_segments(old, new)
             finally:
                 if new.path.endswith(CLEANED):
@@ -292,7 +294,9 @@ class Cleaner:
         if record.key is None or self._newest.get(_short(record.key), -1) > record.offset:
             return False
         has_expired = header.delete_horizon_ms is not None and header.delete_horizon_ms <= self._now_ms
-        return not (record.is_tombstone and has_expired and self.may_remove_tombstones)
+        # A horizon may have been copied from another replica, while this log still has the key's older values.
+        was_cleaned = record.offset < self._clean_offset
+        return not (record.is_tombstone and has_expired and was_cleaned and self.may_remove_tombstones)
 
     def _batch_of(
         self, header: BatchHeader, batch: bytes, body: bytes, kept: list[KeyedRecord]

@@ -32,7 +32,8 @@ from itertools import count
 
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.znodes import LogEnd, PartitionState, ReplicaAssignment
+from brokerdemo.replication.leader_epochs import LeaderEpochs
+from brokerdemo.znodes import NEVER_A_MEMBER, LogEnd, PartitionState, ReplicaAssignment
 
 UNKNOWN = -1
 FIRST_FETCH_GRACE = 5  # times replica.lag.time.max.ms
@@ -293,6 +294,16 @@ class Partition:
         """Return True if a reassignment is adding this follower, and none of its fetches has been recorded yet."""
         remote = self._remotes.get(replica)
         return replica in self.assignment.adding and remote is not None and remote.log_end_offset == UNKNOWN
+
+    def is_first_fetch(self, replica: int, broker_epoch: int) -> bool:
+        """Return True if no fetch with this broker epoch has been recorded in the current leader epoch."""
+        remote = self._remotes.get(replica)
+        return remote is not None and remote.broker_epoch < broker_epoch
+
+    def last_in_sync_epoch(self, replica: int) -> int:
+        """Return the broker epoch with which a follower is or last was in the ISR, or -1."""
+        assert self.state is not None
+        return self.state.broker_epochs.get(replica, self.state.former_isr.get(replica, NEVER_A_MEMBER).broker_epoch)
 
     def is_level(self, replica: int) -> bool:
         """Return whether further fetches of this follower can change nothing until the log grows.

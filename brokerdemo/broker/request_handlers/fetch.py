@@ -136,7 +136,7 @@ class _Fetch:
                 if asked.log_start_offset != replica.follower_starts.get(self._follower):
                     replica.follower_starts[self._follower] = asked.log_start_offset
                     self._apis.metadata.notify()
-                is_prefix = self._diverging(replica, asked) is None and not self._must_start_over(replica, asked)
+                is_prefix = self._diverging(replica, asked) is None and not self._follower_error(replica, asked)
                 if is_prefix and asked.fetch_offset <= replica.log.log_end_offset:
                     self._apis.replica_manager.follower_fetched(
                         replica, self._follower, epoch, asked.fetch_offset, asked.topic_version
@@ -147,17 +147,27 @@ class _Fetch:
         own = EpochEnd(*log.leader_epochs.end_offset_for(asked.last_fetched_epoch, log.log_end_offset))
         return diverging(asked.last_fetched_epoch, asked.fetch_offset, own)
 
-    def _must_start_over(self, replica: Replica, asked: FetchPartition) -> bool:
-        """Return True if a follower outside the ISR has a log whose epochs cannot prove that it matches this one.
+    def _follower_error(self, replica: Replica, asked: FetchPartition) -> ErrorCode:
+        """Return OFFSET_OUT_OF_RANGE if a follower must start over, because epochs cannot prove that its log matches.
 
         An empty log has no epoch to compare, and this log may have been rewritten below its end. A log that is left
-        over from an earlier assignment may have a key whose tombstone has been compacted away since.
+        over from an earlier assignment, or that has lost its end, may have a key whose tombstone has been compacted
+        away. Whether it may have lost its end is known once its broker's registration has been read.
         """
-        partition, log = replica.partition, replica.log
-        if self._follower in partition.maximal_isr or asked.fetch_offset <= log.log_start_offset:
-            return False
-        is_compacted = log.settings.compact or log.clean_offset > 0
-        return asked.last_fetched_epoch < 0 or (is_compacted and partition.is_new_follower(self._follower))
+        partition, log, broker_epoch = replica.partition, replica.log, self._body.replica.replica_epoch
+        if asked.fetch_offset <= log.log_start_offset:
+            return ErrorCode.NONE
+        if self._follower not in partition.maximal_isr:
+            is_compacted = log.settings.compact or log.clean_offset > 0
+            if asked.last_fetched_epoch < 0 or (is_compacted and partition.is_new_follower(self._follower)):
+                return ErrorCode.OFFSET_OUT_OF_RANGE
+        if asked.fetch_offset < log.clean_offset and partition.is_first_fetch(self._follower, broker_epoch):
+            broker = self._apis.metadata.brokers.get(self._follower)
+            if broker is None or broker.epoch != broker_epoch:
+                return ErrorCode.BROKER_NOT_AVAILABLE
+            if broker.intact_since > partition.last_in_sync_epoch(self._follower):
+                return ErrorCode.OFFSET_OUT_OF_RANGE
+        return ErrorCode.NONE
 
     def _read(self) -> FetchResponse:
         self._found_bytes = 0
@@ -207,8 +217,8 @@ class _Fetch:
         """Add to `data` the records that the sender may read from its fetch offset on. May raise `KafkaError`."""
         log = replica.log
         if self._follower >= 0:
-            if self._must_start_over(replica, asked):
-                raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE)
+            if error := self._follower_error(replica, asked):
+                raise KafkaError(error)
             end = log.log_end_offset
             # Report a new log start offset promptly, so that the follower deletes the same records.
             self._urgent |= asked.log_start_offset < log.log_start_offset <= asked.fetch_offset

@@ -12,7 +12,7 @@ from brokerdemo.broker.connection import PendingResponse
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.live_settings import LiveSettings
-from brokerdemo.broker.metadata_cache import MetadataCache
+from brokerdemo.broker.metadata_cache import LiveBroker, MetadataCache
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.request_handlers.fetch import fetch
 from brokerdemo.broker.timers import Timers
@@ -22,7 +22,7 @@ from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.replication.fetch_session import NEW_SESSION, FetchSessionHandler
 from brokerdemo.storage.log_validator import LogSettings
-from brokerdemo.znodes import PartitionState, ReplicaAssignment
+from brokerdemo.znodes import PartitionState, ReplicaAssignment, Worker
 
 TOPIC_ID = b"x" * 16
 FOLLOWER_EPOCH = 20
@@ -263,4 +263,32 @@ async def test_a_new_follower_starts_over_unless_its_epochs_prove_that_its_log_m
         return follower.asks({0: offset}, last_fetched_epoch=epoch).answers[0].responses[0].partitions[0].error_code
 
     assert error_at(1, last_fetched_epoch) == error
+    assert (error_at(0, -1), error_at(1, 3)) == (ErrorCode.NONE, ErrorCode.NONE)
+
+
+@pytest.mark.parametrize(
+    ("intact_since", "clean_offset", "error"),
+    [
+        (5, 2, ErrorCode.NONE),
+        (FOLLOWER_EPOCH, 1, ErrorCode.NONE),
+        (FOLLOWER_EPOCH, 2, ErrorCode.OFFSET_OUT_OF_RANGE),
+        (None, 2, ErrorCode.BROKER_NOT_AVAILABLE),
+    ],
+)
+async def test_a_follower_starts_over_if_it_may_have_lost_a_tombstone_that_is_compacted_away(
+    apis: Any, intact_since: int | None, clean_offset: int, error: ErrorCode
+) -> None:
+    before_restart = PartitionState(1, 3, (1, 2), 1, {1: 10, 2: 5})
+    apis.replica_manager.become_leader_or_follower("t", TOPIC_ID, 0, ReplicaAssignment((1, 2)), before_restart, 1)
+    for _ in range(3):
+        append(apis, 0)
+    apis.replica_manager.replicas["t", 0].log.note_cleaned(clean_offset)
+    if intact_since is not None:
+        apis.metadata.put_broker(2, LiveBroker(FOLLOWER_EPOCH, Worker("", 0, "", "o", "i", intact_since=intact_since)))
+    follower = Follower(apis)
+
+    def error_at(offset: int, epoch: int) -> int:
+        return follower.asks({0: offset}, last_fetched_epoch=epoch).answers[0].responses[0].partitions[0].error_code
+
+    assert error_at(1, 3) == error
     assert (error_at(0, -1), error_at(1, 3)) == (ErrorCode.NONE, ErrorCode.NONE)

@@ -343,3 +343,23 @@ def test_a_segment_that_compaction_has_emptied_does_not_delay_retention(tmp_path
         pass
     log.delete_old_segments(2000, 20)
     assert log.log_start_offset == 20
+
+
+def test_a_copied_tombstone_stays_until_this_log_has_dropped_the_older_values(tmp_path: Path) -> None:
+    """A new replica may be copying the older values during the pass, and must then find the tombstone too."""
+    log, copy = (PartitionLog.open(tmp_path, name, 0, bytes(16), SETTINGS) for name in ("t", "copy"))
+
+    def replicate() -> None:
+        while part := log.read(copy.log_end_offset, 1 << 20, 20):
+            copy.append_as_follower(memoryview(part.read_bytes()))
+
+    log.append_as_leader(memoryview(build([Record(b"v", b"key")])), 0)
+    replicate()
+    for record in (Record(None, b"key"), *[Record(b"v", b"other")] * 9):
+        log.append_as_leader(memoryview(build([record])), 0)
+    list(Cleaner(log, 11, 0).run())
+    replicate()
+    for expected in ([None], []):
+        list(Cleaner(copy, 11, 2 * SETTINGS.delete_retention_ms).run())
+        first_batches = batches(copy.read(0, 1 << 20, 11).read_bytes())
+        assert [r.value for _, batch in first_batches for r in records(batch) if r.key == b"key"] == expected
