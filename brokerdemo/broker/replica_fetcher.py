@@ -43,6 +43,8 @@ RETRY_MAX_S = 0.5
 RETRY_EACH_S = 0.0005
 # With more rejected partitions than this, retries are collected into a few large requests instead of many small ones.
 MANY_REJECTED = 100
+# Each truncation syncs a directory on the event loop. The other partitions of a response are fetched again.
+TRUNCATIONS_MAX = 20
 
 
 def question(replica: Replica) -> FetchPartition:
@@ -304,11 +306,14 @@ class ReplicaFetcher:
             raise ConnectionResetError(f"broker {self.leader} is not reading requests")
 
     def _apply(self, response: FetchResponse) -> None:
+        truncations = 0
         for key, asked, data in self._session.answered(response):
             replica = self._replicas[key]
-            if not fits(replica, asked):
+            truncates = data.diverging_epoch is not None or data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE
+            if not fits(replica, asked) or (truncates and truncations >= TRUNCATIONS_MAX):
                 self._due.add(key)
                 continue
+            truncations += truncates
             try:
                 error = self._apply_partition(replica, data)
             except KafkaError as failure:

@@ -28,6 +28,7 @@ LIMITS = {
     "broker.replica_fetcher.NAMED_MAX": (1, 4),
     "broker.replica_fetcher.PARTITION_BYTES_MAX": (1, 300),
     "broker.replica_fetcher.RESPONSE_TIMEOUT_S": (3,),
+    "broker.replica_fetcher.TRUNCATIONS_MAX": (1,),
     "broker.replica_manager.CHECKPOINT_INTERVAL_S": (0.5,),
     "broker.replica_manager.CONNECTED_MAX": (0,),
     "broker.transaction_coordinator_service.BLOCK_SIZE": (1,),

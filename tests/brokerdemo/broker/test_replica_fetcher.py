@@ -302,3 +302,24 @@ async def test_a_follower_forgets_a_transaction_whose_offsets_the_leader_has_del
     assert replica.log.last_stable_offset(2) == 2
     reopened = PartitionLog.open(Path(replica.log.directory).parent, "t", 0, TOPIC_ID, replica.log.settings)
     assert (reopened.log_start_offset, reopened.last_stable_offset(2)) == (1, 2)
+
+
+async def test_a_response_truncates_only_a_few_logs_at_once(follow, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("brokerdemo.broker.replica_fetcher.TRUNCATIONS_MAX", 2)
+    behind_counts, done = [], trio.Event()
+
+    async def leader(request: FetchRequest) -> FetchResponse | None:
+        behind = [asked.partition for topic in request.topics for asked in topic.partitions if not asked.fetch_offset]
+        if request.topics and not behind:
+            done.set()
+            return None
+        behind_counts.append(len(behind))
+        error = {"error_code": ErrorCode.OFFSET_OUT_OF_RANGE, "high_watermark": 5, "log_start_offset": 5}
+        partitions = [PartitionData(partition_index=number, records=b"", **error) for number in behind]
+        return FetchResponse(responses=[FetchableTopicResponse(topic_id=TOPIC_ID, partitions=partitions)])
+
+    replicas = await follow(leader, 5, [])
+    with trio.fail_after(20):
+        await done.wait()
+    assert list(dict.fromkeys(behind_counts)) == [0, 5, 3, 1]
+    assert [replica.log.log_end_offset for replica in replicas.replicas.values()] == [5] * 5
