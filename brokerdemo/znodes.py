@@ -28,7 +28,7 @@ Kafka counterpart: ZkData (`/master` is its `/controller`, and `/workers` is its
 """
 
 import re
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from typing import NamedTuple, TypeVar
 from urllib.parse import quote, unquote
@@ -455,11 +455,16 @@ NEVER_A_MEMBER = FormerMember(-1, -1, 0)
 
 
 class LogEnd(NamedTuple):
-    """A replica's report of its log end: the leader epoch of its last record (-1 if none) and its log end offset."""
+    """A replica's report of its log end: the leader epoch of its last record (-1 if none) and its log end offset.
+
+    `uncommitted` has (leader epoch, first offset) for the records from the replica's high watermark on. Series 0.2 does
+    not report it.
+    """
 
     broker_epoch: int
     leader_epoch: int
     offset: int
+    uncommitted: tuple[tuple[int, int], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -494,6 +499,7 @@ class PartitionState:
         return replace(self, isr=isr, broker_epochs=epochs, former_isr=former)
 
     def encode(self) -> bytes:
+        former = {str(broker): member._asdict() for broker, member in sorted(self.former_isr.items())}
         return to_json(
             self.extra,
             leader=self.leader,
@@ -502,8 +508,8 @@ class PartitionState:
             controller_epoch=self.controller_epoch,
             broker_epochs={str(b): epoch for b, epoch in sorted(self.broker_epochs.items())},
             **({"topic_id": self.topic_id} if self.topic_id else {}),
-            **({"former_isr": _by_broker_to_json(self.former_isr)} if self.former_isr else {}),
-            **({"log_ends": _by_broker_to_json(self.log_ends)} if self.log_ends is not None else {}),
+            **({"former_isr": former} if former else {}),
+            **({"log_ends": _log_ends_to_json(self.log_ends)} if self.log_ends is not None else {}),
             **({"loss_epoch": self.loss_epoch} if self.loss_epoch else {}),
         )
 
@@ -518,8 +524,8 @@ class PartitionState:
             raise ZnodeValueError(znode, "leader", leader, f"not in the ISR {list(isr)}")
         if not isr:
             raise ZnodeValueError(znode, "isr", [], "an ISR is never empty: the last one is kept when all are gone")
-        former = _by_broker(znode, "former_isr", read.objects("former_isr", {}), FormerMember)
-        log_ends = _by_broker(znode, "log_ends", read.objects("log_ends", {}), LogEnd) if "log_ends" in read else None
+        former = _by_broker(znode, "former_isr", read.objects("former_isr", {}), _former_member)
+        log_ends = _by_broker(znode, "log_ends", read.objects("log_ends", {}), _log_end) if "log_ends" in read else None
         topic_id, loss = read.text("topic_id", ""), read.whole("loss_epoch", 0, 0)
         return cls(leader, leader_epoch, isr, controller_epoch, epochs, topic_id, read.rest(), former, log_ends, loss)
 
@@ -537,18 +543,33 @@ def _broker_epochs(znode: str, read: Reader) -> dict[int, int]:
     return epochs
 
 
-def _by_broker_to_json(records: Mapping[int, _Record]) -> dict[str, object]:
-    return {str(broker): record._asdict() for broker, record in sorted(records.items())}
+def _log_ends_to_json(log_ends: Mapping[int, LogEnd]) -> dict[str, object]:
+    return {
+        str(broker): end._asdict() | {"uncommitted": [{"leader_epoch": e, "offset": o} for e, o in end.uncommitted]}
+        for broker, end in sorted(log_ends.items())
+    }
 
 
-def _by_broker(znode: str, key: str, objects: Mapping[str, object], kind: type[_Record]) -> dict[int, _Record]:
-    """Decode a JSON object that maps broker ids to records of integers."""
+def _former_member(read: Reader) -> FormerMember:
+    return FormerMember._make(read.whole(name, -1) for name in FormerMember._fields)
+
+
+def _log_end(read: Reader) -> LogEnd:
+    epochs = read.items("uncommitted", "leader epochs", [])
+    uncommitted = tuple((epoch.whole("leader_epoch", 0), epoch.whole("offset", 0)) for epoch in epochs)
+    return LogEnd(read.whole("broker_epoch", -1), read.whole("leader_epoch", -1), read.whole("offset", -1), uncommitted)
+
+
+def _by_broker(
+    znode: str, key: str, objects: Mapping[str, object], decode: Callable[[Reader], _Record]
+) -> dict[int, _Record]:
+    """Decode a JSON object that maps broker ids to records."""
     records: dict[int, _Record] = {}
     for name, value in objects.items():
         broker, read = parse_id(name), Reader(znode, value, f"{key}.{name}.")
         if broker is None:
             raise ZnodeValueError(znode, f"{key}.{name}", name, "a broker id is a whole number from 0 up")
-        records[broker] = kind._make(read.whole(field_name, -1) for field_name in kind._fields)
+        records[broker] = decode(read)
     return records
 
 

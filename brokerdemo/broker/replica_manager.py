@@ -371,7 +371,7 @@ class ReplicaManager:
         if partition.role is Role.LEADER:
             change = partition.isr_change(monotonic_ms())
         else:
-            change = partition.log_end_report(replica.log.leader_epochs.latest)
+            change = partition.log_end_report(replica.log.leader_epochs)
         if change is not None:
             self.isr_writer.write(replica, change)
 

@@ -137,7 +137,7 @@ def next_state(
         if unclean:
             awaited = tuple(b for b in awaited if b in live)
         if log_ends and (forced or not awaited):
-            return after_possible_loss(log_recovery.most_complete(log_ends))
+            return after_possible_loss(log_recovery.most_complete(state, log_ends))
         if forced and (guess := _last_in_sync(assignment, state, live)) is not None:
             return after_possible_loss(guess)
         is_asking = state.leader == NO_LEADER and state.log_ends is not None

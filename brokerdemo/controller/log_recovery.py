@@ -7,18 +7,22 @@ waits for every replica that may hold an acknowledged record which the others la
 An acknowledged record therefore survives if any replica that was in sync at the time still has it. The rule relies on
 every leader starting its epoch with all such records, which implies:
 
-(1) A log with a record of leader epoch N has all acknowledged records of the epochs before N.
+(1) A log with a record of leader epoch N has all records that were acknowledged before epoch N began.
 (2) Of two logs that end in the same epoch, the shorter one is a prefix of the longer one.
 (3) A replica that has lost nothing since it left the ISR has all records that were acknowledged before it left.
 
 (1) and (2) order the logs. (1) and (3) determine which former ISR members the election need not wait for.
+
+The order has one exception, known from figure 8 of the Raft paper. Epoch N may have committed nothing, and a later
+leader may then have committed older records that the log of epoch N lacks. So a log is ruled out if it diverges from
+that of a replica which was still in the ISR afterwards.
 
 Kafka counterpart: eligible leader replicas and unclean recovery (KIP-966).
 """
 
 from collections.abc import Mapping
 
-from brokerdemo.znodes import NO_LEADER, LogEnd, PartitionState, ReplicaAssignment
+from brokerdemo.znodes import NEVER_A_MEMBER, NO_LEADER, LogEnd, PartitionState, ReplicaAssignment
 
 
 def is_intact(broker: int, broker_epoch: int, intact_since: Mapping[int, int]) -> bool:
@@ -38,12 +42,27 @@ def current_log_ends(
     return {b: reports[b] for b in replicas if b in reports and reports[b].broker_epoch == live.get(b)}
 
 
-def most_complete(log_ends: Mapping[int, LogEnd]) -> int:
+def most_complete(state: PartitionState, log_ends: Mapping[int, LogEnd]) -> int:
     """Return the broker with the most complete log. The first broker wins a tie."""
     # A log whose records were all deleted by retention has no epoch, but everything before its end was committed.
     deleted_before = max((end.offset for end in log_ends.values() if end.leader_epoch < 0), default=0)
-    candidates = [broker for broker, end in log_ends.items() if end.offset >= deleted_before]
-    return max(candidates, key=lambda broker: (log_ends[broker].leader_epoch, log_ends[broker].offset))
+    ends = {broker: end for broker, end in log_ends.items() if end.offset >= deleted_before}
+    candidates = [b for b in ends if not any(_rules_out(state, ends, other, b) for other in ends)]
+    return max(candidates, key=lambda broker: (ends[broker].leader_epoch, ends[broker].offset))
+
+
+def _rules_out(state: PartitionState, log_ends: Mapping[int, LogEnd], witness: int, broker: int) -> bool:
+    """Return True if the log of `witness` proves that the last epoch in the log of `broker` committed nothing."""
+    older, newer = log_ends[witness], log_ends[broker]
+    if broker in state.isr or not 0 <= older.leader_epoch < newer.leader_epoch:
+        return False
+    if witness not in state.isr:
+        left = state.former_isr.get(witness, NEVER_A_MEMBER)
+        if left.leader_epoch <= newer.leader_epoch or left.rank <= state.former_isr.get(broker, NEVER_A_MEMBER).rank:
+            return False
+    # Unless the logs diverge, the last record of the witness has the same epoch in both.
+    epochs = [epoch for epoch, start_offset in newer.uncommitted if start_offset < older.offset]
+    return bool(epochs) and epochs[-1] != older.leader_epoch
 
 
 def awaited(

@@ -37,6 +37,7 @@ from brokerdemo.znodes import NEVER_A_MEMBER, LogEnd, PartitionState, ReplicaAss
 
 UNKNOWN = -1
 FIRST_FETCH_GRACE = 5  # times replica.lag.time.max.ms
+REPORTED_EPOCHS_MAX = 10  # in a log end report, which must keep the state znode small
 NOT_ASSIGNED = ReplicaAssignment(())
 
 Acknowledge = Callable[[ErrorCode], None]
@@ -409,17 +410,25 @@ class Partition:
         epochs |= {b: self._remotes[b].broker_epoch for b in isr if b not in before}
         return self._begin_write(self.state.with_isr(isr, epochs, self.assignment.replicas))
 
-    def log_end_report(self, last_epoch: int) -> IsrChange | None:
+    def log_end_report(self, epochs: LeaderEpochs) -> IsrChange | None:
         """Return the write that reports this log's end, if the controller has asked for it; see `log_recovery`.
 
-        `last_epoch` is the leader epoch of the last record. The log cannot change while the partition has no leader.
+        `epochs` are those of the log's records. The log cannot change while the partition has no leader.
         """
-        state, report = self.state, LogEnd(self.broker_epoch, last_epoch, self.log_end_offset)
+        state = self.state
         if state is None or state.log_ends is None or state.leader != UNKNOWN:
             return None
+        report = self.log_end(epochs)
         if state.log_ends.get(self.broker_id) == report or not self._may_write:
             return None
         return self._begin_write(replace(state, log_ends={**state.log_ends, self.broker_id: report}))
+
+    def log_end(self, epochs: LeaderEpochs) -> LogEnd:
+        """Return the description of this replica's log, whose records have these leader epochs."""
+        uncommitted = LeaderEpochs(epochs.entries[-REPORTED_EPOCHS_MAX:])
+        uncommitted.advance_start_to(self.high_watermark)
+        uncommitted.truncate_to(self.log_end_offset)
+        return LogEnd(self.broker_epoch, epochs.latest, self.log_end_offset, tuple(uncommitted.entries))
 
     @property
     def _may_write(self) -> bool:

@@ -17,10 +17,12 @@ ALL_IN_SYNC = PartitionState(-1, 6, (1, 2, 3), 1, dict.fromkeys((1, 2, 3), BEFOR
 LAST_STANDING = PartitionState(
     -1, 6, (1,), 1, {1: BEFORE}, former_isr={3: FormerMember(BEFORE, 3, 1), 2: FormerMember(BEFORE, 4, 2)}
 )
+# Broker 3 led epoch 3 and left the ISR, whose other members stayed.
+TWO_STANDING = PartitionState(-1, 6, (1, 2), 1, {1: BEFORE, 2: BEFORE}, former_isr={3: FormerMember(BEFORE, 3, 1)})
 EMPTY = (-1, 0)
 
 
-def settle(state: PartitionState, brokers: dict[int, tuple[int, tuple[int, int]]], **options: bool) -> object:
+def settle(state: PartitionState, brokers: dict[int, tuple[int, tuple]], **options: bool) -> object:
     """Run elections and log end reports until nothing changes. Return the leader, or the awaited brokers."""
     live = dict.fromkeys(brokers, NOW)
     intact_since = {broker: since for broker, (since, _) in brokers.items()}
@@ -54,8 +56,23 @@ TABLE = {
     "not if it may have lost records": (LAST_STANDING, {1: (LOSSY, EMPTY), 2: (LOSSY, (2, 9))}, (3,)),
     "the one that left first is not enough": (LAST_STANDING, {1: (LOSSY, EMPTY), 3: (INTACT, (2, 9))}, (2,)),
     "former members do not lead without the last": (LAST_STANDING, {2: (INTACT, (4, 9)), 3: (INTACT, (3, 5))}, (1,)),
+    "an epoch that committed nothing loses": (
+        TWO_STANDING, {1: (LOSSY, (2, 7)), 2: (LOSSY, EMPTY), 3: (LOSSY, (3, 9, ((3, 5),)))}, 1
+    ),
+    "also if the logs diverge before that epoch": (
+        TWO_STANDING, {1: (LOSSY, (2, 7)), 2: (LOSSY, EMPTY), 3: (LOSSY, (3, 9, ((1, 5), (3, 8))))}, 1
+    ),
+    "also against a member that left later": (
+        LAST_STANDING, {1: (LOSSY, EMPTY), 2: (LOSSY, (2, 7)), 3: (LOSSY, (3, 6, ((3, 5),)))}, 2
+    ),
+    "but not against one that left earlier": (
+        LAST_STANDING, {1: (LOSSY, EMPTY), 2: (LOSSY, (4, 6, ((4, 5),))), 3: (LOSSY, (2, 7))}, 2
+    ),
+    "nor against a prefix of its log": (
+        TWO_STANDING, {1: (LOSSY, (2, 5)), 2: (LOSSY, EMPTY), 3: (LOSSY, (3, 9, ((2, 4), (3, 5))))}, 3
+    ),
     "a state of an earlier release names nobody": (replace(LAST_STANDING, former_isr={}), {1: (LOSSY, (5, 9))}, (2, 3)),
-}
+}  # fmt: skip
 
 
 @pytest.mark.parametrize(("state", "brokers", "expected"), TABLE.values(), ids=TABLE)

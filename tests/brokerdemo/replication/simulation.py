@@ -177,8 +177,7 @@ class Simulation:
         due, partition.acknowledgements = partition.acknowledgements, []
         for acknowledge, error in due:
             acknowledge(error)
-        last_epoch = node.log.records[-1][0] if node.log.records else -1
-        change = partition.isr_change(self.now_ms) or partition.log_end_report(last_epoch)
+        change = partition.isr_change(self.now_ms) or partition.log_end_report(node.log.epochs)
         if change is not None:
             self.log.append(f"{node.broker_id} asks for ISR {change.state.isr} on version {change.version}")
             self.messages.append(("isr", node.broker_id, (partition, change, node.assignment_version)))

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.replication.leader_epochs import EpochEnd, diverging, truncation_offset
+from brokerdemo.replication.leader_epochs import EpochEnd, LeaderEpochs, diverging, truncation_offset
 from brokerdemo.replication.partition import Partition, ReplicationSettings, Role
 from brokerdemo.znodes import LogEnd, PartitionState, ReplicaAssignment
 
@@ -252,9 +252,9 @@ def test_a_log_end_report_of_an_expired_session_is_sent_again() -> None:
     partition = Partition(1, ReplicationSettings(2, 1000), 10, 10)
     asking = replace(state(leader=-1), log_ends={})
     partition.apply_state(asking, 7, ASSIGNED, 11, 0)
-    assert partition.log_end_report(4) is not None
+    assert partition.log_end_report(LeaderEpochs([(4, 0)])) is not None
     partition.apply_state(asking, 7, ASSIGNED, 21, 0)
-    assert partition.log_end_report(4).state.log_ends == {1: LogEnd(21, 4, 10)}
+    assert partition.log_end_report(LeaderEpochs([(4, 0)])).state.log_ends[1][:3] == (21, 4, 10)
 
 
 def test_the_latest_offset_is_unknown_until_a_new_leader_has_committed_what_it_began_with() -> None:
@@ -349,3 +349,9 @@ def test_growing_a_topic_of_one_replica_does_not_stop_its_writes() -> None:
     partition = Partition(1, ReplicationSettings(2, 1000))
     partition.apply_state(state(isr=(1,)), 0, ReplicaAssignment((1, 2, 3), adding=(2, 3)), 11, 0)
     assert partition.produce_error(-1) is ErrorCode.NONE
+
+
+@pytest.mark.parametrize(("high_watermark", "uncommitted"), [(4, ((2, 4), (5, 8))), (8, ((5, 8),)), (10, ())])
+def test_a_log_end_report_has_the_epochs_of_the_uncommitted_records(high_watermark: int, uncommitted: tuple) -> None:
+    partition = Partition(1, ReplicationSettings(2, 100), high_watermark, 10, broker_epoch=21)
+    assert partition.log_end(LeaderEpochs([(1, 0), (2, 3), (5, 8)])) == LogEnd(21, 5, 10, uncommitted)

@@ -34,7 +34,7 @@ from brokerdemo.kafka.server_connection import Request
 from brokerdemo.replication.fetch_session import NEW_SESSION
 from brokerdemo.storage import power_cuts
 from brokerdemo.storage.log_directory import remove_discarded
-from brokerdemo.znodes import LogEnd, PartitionState, ReplicaAssignment, topic_config_path
+from brokerdemo.znodes import PartitionState, ReplicaAssignment, topic_config_path
 from coordination import durable_file
 from coordination.faults import disk
 from tests.simulation.checks.committed_log import NAME, CommittedLog, read_log
@@ -338,8 +338,8 @@ class History:
         for broker in brokers:
             broker.disk.lose_power()
             self._start(broker, has_lost_power=True)
-        ends = {each.id: LogEnd(0, each.log.leader_epochs.latest, each.log.log_end_offset) for each in brokers}
-        leader = self.brokers[most_complete(ends)]
+        ends = {each.id: each.partition.log_end(each.log.leader_epochs) for each in brokers}
+        leader = self.brokers[most_complete(self.state, ends)]
         committed = {(batch.end, batch.header.partition_leader_epoch) for batch in model.batches}
         batches = read_log(leader.log, leader.log.first_offset, leader.log.log_end_offset)
         kept = [batch.end for batch in batches if (batch.end, batch.header.partition_leader_epoch) in committed]
