@@ -49,7 +49,7 @@ class ScriptedKafka(Clients):
 
     now_ns = property(lambda self: time.monotonic_ns())
 
-    def access(self):
+    def access(self, *, is_under_test=False):
         return "127.0.0.1:1", {}
 
     def armed(self):
