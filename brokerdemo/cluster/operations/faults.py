@@ -159,11 +159,12 @@ async def _report(context: ClusterContext, request: Request, faults: list[FaultT
 
     timeout = request.timeout()
     unmet = await wait_recovered(context, faults, timeout, stream_stages) if wait else None
+    at_timeout = [fault.report(time.monotonic_ns()) for fault in faults] if unmet else []
     if wait:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(context.partition_checks.check_now)
             state, fresh = await context.coordination.read_or_last_known()
-    reports = [fault.report(time.monotonic_ns()) for fault in faults]
+    reports = at_timeout or [fault.report(time.monotonic_ns()) for fault in faults]
     for report in reports:
         report["repair"] = _repairs(context, faults, report)
         if wait:

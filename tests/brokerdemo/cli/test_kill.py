@@ -56,7 +56,7 @@ def test_timeline_explains_what_kill_leaves_out(fake: Fake, cli: Cli) -> None:
 def test_kill_of_several_draws_one_chart_that_ends_with_the_slowest_recovery(fake: Fake, cli: Cli) -> None:
     slow = {**FAULT, "fault": "f8", "target": 3, "stages_ms": {**FAULT["stages_ms"], "first_ack": 90.0}}
     fake.answers["kill"] = lambda request: {"faults": [slow, FAULT]}
-    ran = cli("kill 3 2")
+    ran = cli("kill 3 2", COLUMNS="100")
     assert ran.lines[0].startswith("SIGKILL -> brokers 2,3 (controller, leaders of demo/1 and 1 more)")
     assert ran.out.count("DETECTED") == 1
     assert ran.lines[-2].startswith("recovered in 90.0 ms")
