@@ -7,7 +7,7 @@ from brokerdemo.scenario import Cluster, scenario
     brokers=5,
     topics={"demo": (6, 3)},
     # Other load on the machine only adds time, so the best of three runs is judged. `make bench` judges the budgets.
-    thresholds={"recovery_ms": "min<500", "epoch_changes": "max==1"},
+    thresholds={"writable_ms": "min<500", "epoch_changes": "max==1"},
     repeat=3,
 )
 async def kill_master(cluster: Cluster) -> None:
@@ -23,7 +23,7 @@ async def kill_master(cluster: Cluster) -> None:
     old, epoch = cluster.controller, cluster.controller_epoch
 
     fault = await cluster.kill("controller")
-    recovery = await cluster.recovered(fault)
+    recovery = await cluster.writable(fault)
 
     assert recovery.detected_by == "certificate" or cluster.external, "nobody waited for the session timeout"
     assert recovery.new_controller not in (None, old)

@@ -8,7 +8,7 @@ from brokerdemo.scenario import Cluster, scenario
     away=2,
     topics={"demo": (12, 3)},
     # Other load on the machine only adds time, so the best of three runs is judged. `make bench` judges the budgets.
-    thresholds={"recovery_ms": "min<500"},
+    thresholds={"detect_ms": "min<500", "writable_ms": "min<3000"},
     repeat=3,
 )
 async def kill_master_and_worker(cluster: Cluster) -> None:
@@ -16,7 +16,8 @@ async def kill_master_and_worker(cluster: Cluster) -> None:
 
     The new controller gets no watch event for the other broker, which is already unregistered when the election ends.
     It detects the loss by comparing the partition states with the registered brokers. With three replicas on five
-    brokers, every partition keeps at least one in-sync replica.
+    brokers, every partition keeps at least one in-sync replica. A partition that keeps only one has a new leader at
+    once, but rejects writes until one of the two brokers is back.
 
     Watch for: one controller election and one plan recover both faults.
     """
@@ -33,4 +34,5 @@ async def kill_master_and_worker(cluster: Cluster) -> None:
     assert leaders <= set(cluster.live), f"led by {leaders}, alive are {cluster.live}"
 
     await cluster.restart(f"{master},{worker}")
-    await cluster.in_sync()
+    for fault in faults:
+        await cluster.replicated(fault)

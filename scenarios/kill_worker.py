@@ -7,7 +7,7 @@ from brokerdemo.scenario import Cluster, scenario
     brokers=5,
     topics={"demo": (6, 3)},
     # Other load on the machine only adds time, so the best of three runs is judged. `make bench` judges the budgets.
-    thresholds={"recovery_ms": "min<500", "elect_ms": "max==0"},
+    thresholds={"writable_ms": "min<500", "elect_ms": "max==0"},
     repeat=3,
 )
 async def kill_worker(cluster: Cluster) -> None:
@@ -26,7 +26,7 @@ async def kill_worker(cluster: Cluster) -> None:
     victim = cluster.random.choice([broker for broker in cluster.live if broker != controller])
 
     fault = await cluster.kill(victim)
-    recovery = await cluster.recovered(fault)
+    recovery = await cluster.writable(fault)
 
     assert recovery.detected_by == "certificate" or cluster.external
     assert (cluster.controller, cluster.controller_epoch) == (controller, epoch), (

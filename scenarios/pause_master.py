@@ -11,7 +11,7 @@ SESSION_TIMEOUT_MS = 600
     session_timeout=f"{SESSION_TIMEOUT_MS}ms",
     thresholds={
         # Other load on the machine only adds time, so the minimum of two runs is judged strictly.
-        "recovery_ms": f"min<{SESSION_TIMEOUT_MS + 300}",
+        "writable_ms": f"min<{SESSION_TIMEOUT_MS + 300}",
         "detect_ms": f"min>{SESSION_TIMEOUT_MS / 2}",
     },
     repeat=2,

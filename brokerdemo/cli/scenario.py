@@ -28,7 +28,7 @@ def add(app: typer.Typer) -> None:
         epilog=opt.examples(
             "brokerdemo scenario run kill_master",
             "brokerdemo scenario run kill_worker --repeat 10 --seed 7",
-            "brokerdemo scenario run kill_worker --threshold 'recovery_ms:p(95)<200'",
+            "brokerdemo scenario run kill_worker --threshold 'writable_ms:p(95)<200'",
             "brokerdemo scenario run ./my_scenario.py --json --junit junit.xml",
             "brokerdemo scenario run kill_master --self-test   # verify that it can fail",
             "brokerdemo scenario run kill_leader_under_load --bootstrap localhost:9092 \\",

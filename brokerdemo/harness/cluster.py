@@ -27,13 +27,14 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.checker import problems_of, shown
 from brokerdemo.harness.observer import WITHIN, ClusterObserver
 from brokerdemo.harness.selected_request import RequestFault, SelectedRequest
-from brokerdemo.harness.view import HEAL_WITHIN_MS, Checked, ConfigChange, Fault, FaultBlock, Recovery, Restarted
+from brokerdemo.harness.view import HEAL_WITHIN_MS, Checked, ConfigChange, Fault, FaultBlock, Recovery, Restarted, View
 from brokerdemo.harness.waiting import Event, NotInTime, NotRecovered
 from brokerdemo.harness.watch import Watch
 from brokerdemo.kafka.request_faults import Rule
 from brokerdemo.observe import event_types
 from brokerdemo.observe.event_types import RecordsChecked
-from brokerdemo.observe.fault_kinds import damage_of
+from brokerdemo.observe.fault_kinds import damage_of, kind_of
+from brokerdemo.observe.metrics import MOMENTS, of_moments
 
 Record = Callable[[str, float, str], None]
 # Timeout for each restart attempt of `heal`. It retries, because a restarted broker may depend on another broker
@@ -147,7 +148,7 @@ class Cluster(ClusterObserver):
         async def end(faults: tuple[Fault, ...]) -> None:
             await self.resume(faults[0].target)
 
-        return FaultBlock(begin, end)
+        return FaultBlock(begin, end, "paused")
 
     def cut(self, target: int | str, peer: int | str | None = None, *, one_way: bool = False) -> FaultBlock:
         """Return a context manager that cuts network links on entry, yields the `Fault`, and heals them on exit.
@@ -232,7 +233,7 @@ class Cluster(ClusterObserver):
             fault.faults = tuple(Fault.of(raw, raw["seq"]) for raw in strikes["faults"])
 
     def _lasting(self, verb: str, target: int | str, **args: Any) -> FaultBlock:
-        return FaultBlock(partial(self.begin, verb, target, **args), self.end)
+        return FaultBlock(partial(self.begin, verb, target, **args), self.end, verb)
 
     async def begin(self, /, verb: str, target: int | str, **args: Any) -> tuple[Fault, ...]:
         """Inject a network or disk fault that lasts until `end` is called. Prefer `cut`, `slow` and `disk`.
@@ -305,9 +306,10 @@ class Cluster(ClusterObserver):
         await self._waiter.view(look, since=self._since, within_ms=within_ms)
 
     async def recovered(self, fault: Fault, *, within: str = WITHIN) -> Recovery:
-        """Wait until every partition that a fault affected is being served again.
+        """Wait until new leaders serve every partition that a fault affected.
 
-        If a load is running, also wait until the acknowledged records have been read back.
+        If a load is running, also wait until the acknowledged records have been read back. The new leaders may still
+        reject writes, because too few replicas are in sync. `writable` waits for that, too.
 
         Args:
             fault: The result of `kill`, `pause` or another method that injects a fault.
@@ -340,6 +342,60 @@ class Cluster(ClusterObserver):
         recovery = Recovery.of(await self.timeline(fault.id))
         await self.refresh()
         return recovery
+
+    async def writable(self, fault: Fault, *, within: str = "20s") -> Recovery:
+        """Wait until clients can write to every partition again with `acks=all`.
+
+        On an external cluster, only wait until every partition has a leader.
+
+        Args:
+            fault: The result of `kill`, `pause` or another method that injects a fault.
+            within: The timeout. The default is longer than `reassign.delay.ms`, after which replicas move.
+
+        Returns:
+            The timings of the recovery, including `writable_ms`.
+
+        Raises:
+            NotRecovered: If the timeout expires. The message says which partitions take no writes, and why.
+        """
+        return await self._reach(fault, "writable_ms", View.not_led, within)
+
+    async def replicated(self, fault: Fault, *, within: str = "20s") -> Recovery:
+        """Wait until all replicas are in sync again, because the broker has returned or its replicas have moved.
+
+        Args:
+            fault: The result of `kill`, `pause` or another method that injects a fault.
+            within: The timeout. The default is longer than `reassign.delay.ms`, after which replicas move.
+
+        Returns:
+            The timings of the recovery, including `writable_ms` and `replicated_ms`.
+
+        Raises:
+            NotRecovered: If the timeout expires.
+        """
+        return await self._reach(fault, "replicated_ms", View.not_in_sync, within)
+
+    async def _reach(self, fault: Fault, metric: str, unmet: Callable[[View], list[str]], within: str) -> Recovery:
+        """Wait for the moment that `metric` dates. Where that is not measured, wait until `unmet` returns nothing."""
+        self.awaited[fault.id] = None
+        # A broker that is cut from the coordination service takes writes at first, so its outage has yet to begin.
+        servers = (await self.refresh()).status.get("coordination", {}).get("members") or [targets.COORDINATION]
+        is_isolated = fault.kind == "cut" and set(servers) <= set(fault.raw.get("peers", ()))
+        if is_isolated or kind_of(fault.raw).ends_process or not kind_of(fault.raw).part:
+            await self.recovered(fault, within=within)
+
+        async def look() -> list[str]:
+            report = await self.timeline(fault.id)
+            if "moments" not in report:
+                return unmet(await self.refresh())
+            return [f"the moment when {MOMENTS[metric]}"] if isinstance(of_moments(report)[metric], str) else []
+
+        try:
+            await self._waiter.view(look, since=fault.seq, within_ms=parse_ms(within))
+        except NotInTime as late:
+            raise NotRecovered(str(late), await self.timeline(fault.id)) from None
+        await self.refresh()
+        return Recovery.of(await self.timeline(fault.id))
 
     # --- topics and settings
 
@@ -519,7 +575,7 @@ class Cluster(ClusterObserver):
 
 def _check_names_one(verb: str, target: int | str) -> None:
     """Raise ClusterError if `target` can match several processes, for methods that return a single `Fault`."""
-    parts = targets.parse(target)
+    parts = [part for part in targets.parse(target) if not part.excluded]
     if len(parts) > 1 or parts[0].kind == "all" or len(parts[0].ids) > 1:
         do = f'kill_together("{target}")' if verb == "kill" else f"{verb} them one by one"
         raise ClusterError(Code.USAGE, f"{verb}({target!r}): the target must be a single process", "", do)

@@ -13,6 +13,7 @@ from typing import Any, Protocol, Self
 
 from brokerdemo.broker.request_tally import Tally
 from brokerdemo.durations import parse_ms
+from brokerdemo.harness.unentered import warn_unless_entered
 from brokerdemo.harness.view import Fault
 from brokerdemo.kafka.request_faults import Action, Point, Rule
 
@@ -74,6 +75,7 @@ class RequestFault:
         self._owner = owner
         self._blocking = blocking
         self._must_strike = must_strike
+        self._entered = warn_unless_entered(self, "on", "async with" if blocking is None else "with")
         self.tally: Tally | None = None
         """The state that the fault shares with the brokers. Set on entry."""
 
@@ -96,6 +98,7 @@ class RequestFault:
         return [] if self.tally is None else self.tally.entries()
 
     async def __aenter__(self) -> Self:
+        self._entered()
         armed = await self._owner._arm(self.rule, self._pid)
         self.id, self.tally = armed["fault"], Tally(Path(armed["tally"]))
         return self

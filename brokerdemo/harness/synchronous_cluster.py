@@ -34,6 +34,7 @@ from brokerdemo.harness.isolation import Baseline
 from brokerdemo.harness.observer import WITHIN
 from brokerdemo.harness.selected_request import SelectedRequest
 from brokerdemo.harness.service import Service
+from brokerdemo.harness.unentered import warn_unless_entered
 from brokerdemo.harness.view import ConfigChange
 from brokerdemo.harness.waiting import ASK_AGAIN_S, Condition, NotInTime, run_in_real_time, wants_view
 from brokerdemo.harness.watch import WatchStart
@@ -74,9 +75,18 @@ def _blocking_block(
     """Wrap a `Cluster` method that returns an async context manager, for use in a plain `with` statement."""
 
     @wraps(method)
+    def blocking(self: "Brokers", /, *args: _P.args, **kwargs: _P.kwargs) -> AbstractContextManager[_T]:
+        def begin() -> AbstractAsyncContextManager[_T]:
+            entered()
+            return method(self.aio, *args, **kwargs)
+
+        manager = run_block(self, begin)
+        entered = warn_unless_entered(manager, method.__name__, "with")
+        return manager
+
     @contextmanager
-    def blocking(self: "Brokers", /, *args: _P.args, **kwargs: _P.kwargs) -> Iterator[_T]:
-        block = method(self.aio, *args, **kwargs)
+    def run_block(self: "Brokers", begin: Callable[[], AbstractAsyncContextManager[_T]]) -> Iterator[_T]:
+        block = begin()
         found = self._run(block.__aenter__, method.__name__)
         try:
             yield found
@@ -177,6 +187,8 @@ class Brokers:
     last_check = _blocking(Cluster.last_check)
 
     recovered = _blocking(Cluster.recovered)
+    writable = _blocking(Cluster.writable)
+    replicated = _blocking(Cluster.replicated)
     steady = _blocking(Cluster.steady)
     in_sync = _blocking(Cluster.in_sync)
     led = _blocking(Cluster.led)

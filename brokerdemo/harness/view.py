@@ -12,10 +12,11 @@ from typing import Any
 import trio
 
 from brokerdemo.cluster.replies import ControllerStatus, PartitionStatus, RejectedSetting, Status
+from brokerdemo.harness.unentered import warn_unless_entered
 from brokerdemo.observe.event_types import RecordsChecked
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_report import FaultReport
-from brokerdemo.observe.metrics import of_fault
+from brokerdemo.observe.metrics import of_fault, of_moments
 
 JSON = Mapping[str, Any]
 
@@ -57,12 +58,15 @@ class FaultBlock(AbstractAsyncContextManager[Fault]):
         self,
         begin: Callable[[], Awaitable[tuple[Fault, ...]]],
         end: Callable[[tuple[Fault, ...]], Awaitable[None]],
+        call: str = "a fault",
     ) -> None:
+        self._entered = warn_unless_entered(self, call, "async with")
         self._begin = begin
         self._end = end
         self._faults: tuple[Fault, ...] = ()
 
     async def __aenter__(self) -> Fault:
+        self._entered()
         self._faults = await self._begin()
         return self._faults[0]
 
@@ -91,9 +95,9 @@ class Recovery:
     controller_ms: float | None
     """When a controller was ready to act. This includes the election, if the target was the controller."""
     reassigned_ms: float | None
-    """When the controller had written the last new partition leader."""
+    """When the controller had elected the last new partition leader. No replica has moved at that point."""
     serving_ms: float | None
-    """When all affected partitions were being served again."""
+    """When new leaders served all affected partitions. They may still reject writes: see `writable_ms`."""
     new_controller: int | None
     """The broker id of the newly elected controller, or None if there was no election."""
     first_ack_ms: float | None
@@ -112,6 +116,16 @@ class Recovery:
     """The number of records that were stored more than once. None in the same cases as `acked_lost`."""
     raw: FaultReport = field(repr=False)
     """The complete `brokerdemo.fault/1` object, as printed by `brokerdemo timeline --json`."""
+
+    @property
+    def writable_ms(self) -> float | None:
+        """When clients could write to every partition again. None if they cannot yet, and on an external cluster."""
+        return self.raw["moments"]["writable_ms"] if "moments" in self.raw else None
+
+    @property
+    def replicated_ms(self) -> float | None:
+        """When all replicas were in sync again. None if they are not yet, and on an external cluster."""
+        return self.raw["moments"]["replicated_ms"] if "moments" in self.raw else None
 
     @classmethod
     def of(cls, raw: FaultReport) -> "Recovery":
@@ -136,7 +150,12 @@ class Recovery:
 
     def metrics(self) -> dict[str, float]:
         """Return the built-in metrics of this recovery that have a value."""
-        values = {**of_fault(self.raw), "acked_lost": self.acked_lost, "duplicates": self.duplicates}
+        values = {
+            **of_fault(self.raw),
+            **of_moments(self.raw),
+            "acked_lost": self.acked_lost,
+            "duplicates": self.duplicates,
+        }
         return {name: value for name, value in values.items() if isinstance(value, int | float)}
 
 

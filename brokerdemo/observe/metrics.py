@@ -32,6 +32,9 @@ class Metric(NamedTuple):
     missing: str
 
 
+MOMENTS: Final = {"recovery_ms": SERVING, "writable_ms": WRITABLE, "replicated_ms": REPLICATED}
+"""The metric for each of the three moments of a recovery."""
+NOT_CHECKED: Final = "it is not measured for an external cluster or a request fault"
 _REPLACED = "there was no failover"
 _ENDS_FIRST = "the scenario ends before that"
 _READ = "there is no load, or a record cannot be read"
@@ -105,7 +108,7 @@ def of_fault(report: JSON) -> dict[str, Value]:
 def of_moments(fault: "FaultReport") -> dict[str, Value]:
     """Compute `writable_ms` and `replicated_ms` from the report of a fault."""
     if "moments" not in fault:
-        return dict.fromkeys(("writable_ms", "replicated_ms"), "it is not measured for this cluster or kind of fault")
+        return dict.fromkeys(("writable_ms", "replicated_ms"), NOT_CHECKED)
     writable_ms, replicated_ms = fault["moments"]["writable_ms"], fault["moments"]["replicated_ms"]
     outage = describe_outages(fault["moments"]["outages"]) or "the failover was not complete"
     unwritable = f"at the end, {outage}; wait with `await cluster.writable(fault)`"

@@ -2,7 +2,7 @@
 
     def test_my_consumer_survives(brokers):
         fault = brokers.kill("leader:demo/0")
-        assert brokers.recovered(fault, within="2s").serving_ms < 500
+        assert brokers.writable(fault, within="2s").writable_ms < 500
 
 * The cluster runs in separate processes, so the fixtures work in synchronous, asyncio and trio tests.
 * Tests with the same marker arguments (`@pytest.mark.brokers(n=5, session_timeout="1s")`) share one cluster per worker

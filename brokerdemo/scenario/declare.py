@@ -20,6 +20,8 @@ from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import ExternalOptions, only_here
 from brokerdemo.observe.metrics import BUILT_IN, Kind
+from brokerdemo.scenario.assertions import ExplainingLoader
+from brokerdemo.scenario.mistakes import explain
 from brokerdemo.scenario.thresholds import Threshold, parse_all
 from coordination.text_files import TextFileError, read_text
 
@@ -144,6 +146,10 @@ def scenario(
     if clash := sorted(own.keys() & BUILT_IN.keys()):
         raise ValueError(f"metrics: {', '.join(clash)} is measured by every run already; choose another name")
     wanted = {"demo": (6, min(3, brokers))} if topics is None else topics
+    try:
+        specs = tuple(TopicSpec(name=name, partitions=count, rf=rf) for name, (count, rf) in wanted.items())
+    except (AttributeError, TypeError, ValueError):
+        raise ValueError(f"topics={topics!r}: give partitions and replicas, as in {{'orders': (6, 3)}}") from None
 
     def declare(story: Story) -> Scenario:
         if not inspect.iscoroutinefunction(story):
@@ -152,10 +158,10 @@ def scenario(
             name=story.__name__,
             story=story,
             brokers=brokers,
-            topics=tuple(TopicSpec(name=name, partitions=count, rf=rf) for name, (count, rf) in wanted.items()),
+            topics=specs,
             session_timeout_ms=parse_ms(session_timeout),
             certificates=certificates,
-            load_per_s=parse_load(load),
+            load_per_s=parse_load(str(load)),
             coordination=coordination,
             thresholds=parse_all(thresholds or {}, metrics=own),
             metrics=own,
@@ -176,7 +182,7 @@ def scenario(
 def load_file(path: Path) -> list[Scenario]:
     """Import a file and return its scenarios in order. Raise ClusterError if the import fails."""
     name = f"brokerdemo_scenarios.{path.stem}_{abs(hash(str(path.resolve()))):x}"
-    spec = importlib.util.spec_from_file_location(name, path)
+    spec = importlib.util.spec_from_file_location(name, path, loader=ExplainingLoader(name, str(path)))
     assert spec is not None, path
     assert spec.loader is not None, path
     module = importlib.util.module_from_spec(spec)
@@ -186,7 +192,7 @@ def load_file(path: Path) -> list[Scenario]:
     except Exception as error:
         del sys.modules[name]
         raise ClusterError(
-            Code.SCENARIO_BROKEN, f"{path} cannot be loaded", f"{type(error).__name__}: {error}", f"correct {path}"
+            Code.SCENARIO_BROKEN, f"{path} cannot be loaded", explain(error, path), f"correct {path}"
         ) from error
     return [value for value in vars(module).values() if isinstance(value, Scenario) and value.file.name == path.name]
 

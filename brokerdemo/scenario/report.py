@@ -22,9 +22,11 @@ from xml.etree import ElementTree
 import brokerdemo
 from brokerdemo.errors import ClusterError
 from brokerdemo.observe.fault_report import FaultReport
-from brokerdemo.observe.metrics import OF_AWAITED_FAULTS, Value
+from brokerdemo.observe.metrics import MOMENTS, NOT_CHECKED, OF_AWAITED_FAULTS, Value
 from brokerdemo.observe.visible_text import visible_lines
 from brokerdemo.plurals import plural
+from brokerdemo.scenario import mistakes
+from brokerdemo.scenario.assertions import Operands
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.thresholds import NoValue, Sample, Verdict, is_maximum, judge, summary
 from coordination import exception_groups
@@ -48,13 +50,11 @@ class Trouble:
     def summary(self) -> str:
         """One line of the message: the failed assertion, or the exception that ends a traceback."""
         first, *rest = self.message.splitlines() or [""]
-        if "Traceback (most recent call last)" in first:
-            return next((line.strip(" |") for line in reversed(rest) if line.strip(" |+-")), first)
-        return rest[-1].strip() if first == _NO_MESSAGE and rest else first
+        return ", ".join(line.strip() for line in rest) if first == _NO_MESSAGE and rest else first
 
     @classmethod
-    def of(cls, error: Exception) -> "Trouble":
-        """Classify an exception from a scenario: an AssertionError is a failure, anything else is "could not run"."""
+    def of(cls, error: Exception, file: Path) -> "Trouble":
+        """Classify an exception from the scenario in `file`. Only an AssertionError is a failure of the cluster."""
         leaves = exception_groups.leaves(error)
         if all(isinstance(leaf, AssertionError) for leaf in leaves):
             where = traceback.extract_tb(leaves[0].__traceback__)
@@ -62,10 +62,16 @@ class Trouble:
             line = next(
                 (f"{at.filename}:{at.lineno}  {at.line}" for at in where if Path(at.filename).parent != own), ""
             )
-            return cls("assertion", "story", f"{str(leaves[0]) or _NO_MESSAGE}\n{line}".rstrip())
+            message = str(leaves[0])
+            if message and isinstance(leaves[0].args[0], Operands):
+                line, message = f"{where[-1].filename}:{where[-1].lineno}  {where[-1].line}\n  where {message}", ""
+            return cls("assertion", "story", f"{message or _NO_MESSAGE}\n{line}".rstrip())
         if all(isinstance(leaf, ClusterError) for leaf in leaves):
             return cls("could_not_run", "story", str(leaves[0]))
-        return cls("could_not_run", "story", "".join(traceback.format_exception(error)).rstrip())
+        first = next(leaf for leaf in leaves if not isinstance(leaf, AssertionError | ClusterError))
+        # Without advice, the cause may lie outside the user's file.
+        details = "" if mistakes.advice_for(first) else "".join(traceback.format_exception(error))
+        return cls("could_not_run", "story", f"{mistakes.explain(first, file)}\n{details}".rstrip())
 
 
 @dataclass(slots=True)
@@ -80,8 +86,10 @@ class Run:
     trouble: Trouble | None = None
     up_ms: float = 0.0
     story_ms: float = 0.0
-    missing_awaits: list[str] = field(default_factory=list)
-    """A sentence for each call of an async function that the scenario did not await."""
+    idle_calls: list[str] = field(default_factory=list)
+    """A sentence for each call that did nothing, because it lacked its `await` or its `async with`."""
+    warnings: list[str] = field(default_factory=list)
+    """A sentence for each fault whose recovery was not measured."""
 
     def record(self, metric: str, value: float, fault: str) -> None:
         self.samples.setdefault(metric, []).append(Sample(value, self.number, fault))
@@ -145,6 +153,24 @@ class Result:
                 found.setdefault(metric, []).extend(samples)
         return found
 
+    def warnings(self) -> list[str]:
+        """Return a sentence for each reason why the scenario tests less than it seems to."""
+        thresholds = self.scenario.thresholds
+        times = {one.metric for one in thresholds if self.scenario.kind_of(one.metric) == "ms"}
+        of_runs = [sentence for run in self.runs for sentence in (*run.idle_calls, *run.warnings)]
+        return list(dict.fromkeys([*self._hidden_outages(), *of_runs, *mistakes.of_thresholds(thresholds, times)]))
+
+    def _hidden_outages(self) -> Iterator[str]:
+        """Yield a sentence for each threshold on `recovery_ms` that is met although clients could not write."""
+        samples = self.samples().get("writable_ms", [])
+        missing = [one for run in self.runs for one in run.missing.get("writable_ms", ()) if one.why != NOT_CHECKED]
+        for verdict in self.verdicts:
+            threshold = verdict.threshold
+            is_limit = threshold.metric == "recovery_ms" and threshold.op in ("<", "<=") and verdict.passed
+            if is_limit and (samples or missing) and not (same := judge(threshold, samples, "ms", missing)).passed:
+                why = missing[0].why if missing else f"{_value(same.value)} ms"
+                yield f"clients could write only later: writable_ms {threshold.expr} would fail ({why})"
+
     def changes(self) -> list[str]:
         """Return the lines of a table that compares each metric's median with that of the previous result."""
         before, now = self.last.get("metrics", {}), self.as_json()["metrics"]
@@ -191,6 +217,7 @@ class Result:
             "status": self.status,
             "exit_code": self.exit_code if self.finished else None,
             "trouble": asdict(self.trouble) if self.trouble else None,
+            "warnings": self.warnings(),
             "seed": self.seed,
             "repeat": self.repeat,
             "thresholds": [verdict.as_json() for verdict in self.verdicts],
@@ -306,7 +333,7 @@ def html(result: Result) -> str:
         result.scenario.name,
         list(runs.values()),
         status=result.status,
-        message=trouble,
+        message="\n".join(filter(None, [trouble, *(f"warning: {sentence}" for sentence in result.warnings())])),
         comparison="\n".join(result.changes()),
         external="bootstrap" in result.environment,
         thresholds=[verdict.as_json() for verdict in result.verdicts],
@@ -339,19 +366,16 @@ def verdict_line(result: Result, paint: Paint) -> str:
     name, trouble = result.scenario.name, result.trouble
     if trouble is None:
         checked = f"{plural(len(result.runs), 'run')}, {plural(len(result.verdicts), 'threshold')} met"
-        return f"{paint('PASSED', 'good')}  {name}: {checked}"
+        warning = "".join(paint(f"; but {sentence}", "warn") for sentence in result.warnings()[:1])
+        return f"{paint('PASSED', 'good')}  {name}: {checked}{warning}"
     if trouble.kind == "threshold":
         why = f"threshold {trouble.message}"
     else:
         numbers = [f"run {run.number}: " for run in result.runs if run.trouble is trouble]
         why = "".join(numbers) + trouble.summary
-    if missing_awaits := _missing_awaits(result):
-        why += f"; {missing_awaits[0]}"
+    if idle_calls := [sentence for run in result.runs for sentence in run.idle_calls]:
+        why += f"; {idle_calls[0]}"
     return f"{paint(_END[trouble.kind], 'bad')}  {name}: {why}"
-
-
-def _missing_awaits(result: Result) -> list[str]:
-    return list(dict.fromkeys(sentence for run in result.runs for sentence in run.missing_awaits))
 
 
 def lines(result: Result, paint: Paint) -> list[str]:
@@ -368,7 +392,8 @@ def lines(result: Result, paint: Paint) -> list[str]:
             row = summary(values, result.scenario.kind_of(metric))
             numbers = "".join(f"{_short(row[key]):>9}" for key in ("min", "med", "p95", "max"))
             note = "   p95 = max" if is_maximum([s.value for s in values], 95) else ""
-            found.append(f"  {metric:<18}{numbers}{row['n']!s:>5}{note}")
+            moment = f"   {MOMENTS[metric]}" if metric in MOMENTS else ""
+            found.append(f"  {metric:<18}{numbers}{row['n']!s:>5}{note}{moment}")
         found.append(_conditions(result.environment))
         if limited := [event for event in _events(result) if event["event"] == "load_limited" and event["skipped"]]:
             reached = statistics.median(event["reached_per_s"] for event in limited)
@@ -378,7 +403,7 @@ def lines(result: Result, paint: Paint) -> list[str]:
     for run in result.runs:
         if run.trouble:
             found += ["", paint(f"run {run.number}, {run.trouble.phase}:", "bad"), *_indent(run.trouble.message)]
-    found += [paint(f"warning: {sentence}", "warn") for sentence in _missing_awaits(result)]
+    found += [paint(f"warning: {sentence}", "warn") for sentence in result.warnings()]
     if result.trouble and not any(run.trouble for run in result.runs) and result.trouble.kind == "could_not_run":
         found += ["", paint(f"{result.trouble.phase}:", "bad"), *_indent(result.trouble.message)]
     return found

@@ -36,8 +36,8 @@ from brokerdemo.harness.fresh_cluster import fresh_cluster
 from brokerdemo.harness.waiting import Event, NotInTime
 from brokerdemo.observe import metrics
 from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.scenario import mistakes
 from brokerdemo.scenario.declare import Scenario, why_impossible
-from brokerdemo.scenario.missing_awaits import noting_missing_awaits
 from brokerdemo.scenario.report import Result, Run, Trouble, environment_of, html, junit
 from brokerdemo.scenario.thresholds import ThresholdError, parse_all
 
@@ -172,13 +172,14 @@ async def _run_story(result: Result, one: Run, cluster: Cluster, patience_ms: fl
     began = trio.current_time()
     timeout_ms = scenario.timeout_ms + patience_ms * len(cluster.brokers)  # allow for a rolling restart
     try:
-        with noting_missing_awaits(one.missing_awaits):
+        with mistakes.noting_idle_calls(one.idle_calls):
             one.trouble = await _call(scenario, cluster, timeout_ms)
     finally:
         one.story_ms = round((trio.current_time() - began) * 1000, 1)
         heal_within_s = HEAL_WITHIN_S + patience_ms / 1000
         with trio.CancelScope(shield=True, deadline=trio.current_time() + heal_within_s):
             try:
+                await _measure_moments(one, scenario, cluster, start)
                 await _measure(one, cluster, start, start_ns, before)
             except (AssertionError, ClusterError) as error:
                 one.trouble = one.trouble or Trouble("could_not_run", "heal", str(error))
@@ -198,8 +199,19 @@ async def _call(scenario: Scenario, cluster: Cluster, timeout_ms: float) -> Trou
     except trio.TooSlowError:
         return Trouble("assertion", "story", f"the scenario took longer than its timeout ({timeout_ms} ms)")
     except Exception as error:
-        return Trouble.of(error)
+        return Trouble.of(error, scenario.file)
     return None
+
+
+async def _measure_moments(one: Run, scenario: Scenario, cluster: Cluster, since: int) -> None:
+    """Record `writable_ms` and `replicated_ms` before the cluster is healed, which would bring these moments about."""
+    injected = [event["fault"] for event in await cluster.events(since=since) if event["event"] == "fault_injected"]
+    reports = {fault: await cluster.timeline(fault) for fault in dict.fromkeys([*injected, *cluster.awaited])}
+    for fault in cluster.awaited:
+        for metric, value in metrics.of_moments(reports[fault]).items():
+            one.note(metric, value, fault)
+    if one.trouble is None:
+        one.warnings += mistakes.of_faults(list(reports.values()), cluster.awaited, scenario.thresholds)
 
 
 async def _measure(one: Run, cluster: Cluster, since: int, since_ns: int, before: metrics.Assignment) -> None:

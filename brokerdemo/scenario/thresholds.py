@@ -138,7 +138,7 @@ def parse_all(
     """
     found: list[Threshold] = []
     for metric, written in declared.items():
-        expressions = [written] if isinstance(written, str) else list(written)
+        expressions = [str(written)] if isinstance(written, (str, int, float)) else list(written)
         found += [parse_threshold(metric, expr) for expr in expressions]
     found += [parse_flag(text) for text in extra]
     for threshold in found:

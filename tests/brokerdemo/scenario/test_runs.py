@@ -158,6 +158,9 @@ def test_a_breached_threshold_is_10(home: Path, call: Call, shared: Shared) -> N
         ("1 / 0", {}, 11, "COULD NOT RUN  mine: run 1: ZeroDivisionError: division by zero"),
         ("pass", {"recovery_ms": "max<500"}, 10, "never calls `await cluster.recovered(fault)`"),
         ("fault = cluster.kill(1)\nawait cluster.recovered(fault)", {}, 11, "mine.py:6 calls `kill` without `await`"),
+        ("cluster.cut(1)", {}, 0, "mine.py:6 calls `cut` without `async with`"),
+        ("await cluster.cut(1)", {}, 11, "(mine.py:6)"),
+        ("assert len(cluster.live) == 77", {}, 10, "where len(cluster.live) is 2"),
         ("cluster.kill(1)", {"epoch_changes": "max==1"}, 10, "mine.py:6 calls `kill` without `await`"),
     ],
 )
@@ -318,7 +321,7 @@ def test_built_in_scenarios_load_and_are_documented() -> None:
         "reassign_while_killing", "random_faults", "kill_coordination_leader", "stale_read",
         "isolate_controller", "isolate_leader_from_coordination", "leader_without_followers", "one_way_link",
         "slow_follower", "flapping_link", "partition_coordination", "full_disk", "lost_disk", "last_replica_standing",
-        "power_cut",
+        "power_cut", "lose_broker",
     }  # fmt: skip
     for story in stories:
         assert story.thresholds, story.name

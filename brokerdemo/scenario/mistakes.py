@@ -1,0 +1,121 @@
+"""Recognises typical mistakes in a scenario, and says what to write instead.
+
+Some mistakes raise no error, but leave a scenario that tests less than it seems to: a call without `await`, or a fault
+whose recovery is never measured. They get a warning. Others end in a Python error, which gets the line of the user's
+file and advice.
+"""
+
+import difflib
+import gc
+import inspect
+import os
+import re
+import sys
+import traceback
+import warnings
+from collections.abc import Container, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from types import CoroutineType
+
+from brokerdemo.harness.unentered import UnenteredFaultWarning
+from brokerdemo.observe.fault_kinds import process_name
+from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.metrics import OF_AWAITED_FAULTS
+from brokerdemo.scenario.thresholds import Threshold
+
+_ADVICE = {
+    r"'coroutine' object|coroutine.* is not": "an `await` is missing in this line or before it",
+    r"(FaultBlock|RequestFault|Watch)\b.*await": "write `async with` instead of `await`",
+    r"does not support the context manager": "write `async with` instead of `with`",
+    r"can't be used in 'await'|can't be awaited": "this value is there at once: remove the `await`",
+    r"'(int|tuple|str|View)' object is not callable": "this is a property: remove the parentheses",
+    r"'tuple' object has no attribute 'id'": "`kill_together` returns several faults: pass one at a time",
+    r"'(str|int|NoneType)' object has no attribute 'id'": "pass the fault, as in `fault = await cluster.kill(1)`",
+    r"'FaultBlock' object has no attribute": "get the fault with `async with cluster.cut(...) as fault:`",
+    r"'NoneType' and '(int|float)'|'(int|float)' and 'NoneType'": (
+        "the value is None: it was not measured, for example because there was no failover or no `load`"
+    ),
+    r"event loop|unrecognized yield|asyncio": "scenarios run under trio, not asyncio: write `await trio.sleep(1)`",
+    r"^scenario\(\) takes 0": "write `@scenario()` with parentheses, and name its arguments",
+    r"takes 0 positional arguments but 1": "the function must take the cluster: `async def name(cluster):`",
+    r"'await' outside|'async with' outside": "the function must begin with `async def`",
+}
+"""What to write instead, keyed by a regular expression that matches the message of an error."""
+
+
+def explain(error: BaseException, file: Path) -> str:
+    """Describe an error in a scenario's file: the error, its line, and what to write if that is known."""
+    lines = [f"{type(error).__name__}: {error}"]
+    frames = [at for at in traceback.extract_tb(error.__traceback__) if Path(at.filename).resolve() == file.resolve()]
+    if frames:
+        lines[0] += f" ({file.name}:{frames[-1].lineno})"
+    lines += [f"{at.filename}:{at.lineno}  {at.line}" for at in frames]
+    if advice := advice_for(error):
+        lines.append(advice)
+    return "\n".join(lines)
+
+
+def advice_for(error: BaseException) -> str:
+    """Return what to write instead of the code that has raised this error, or an empty string."""
+    if advice := next((text for pattern, text in _ADVICE.items() if re.search(pattern, str(error))), ""):
+        return advice
+    if isinstance(error, AttributeError) and error.name:
+        names = [name for name in dir(error.obj) if not name.startswith("_")]
+        return "".join(f"did you mean `{name}`?" for name in difflib.get_close_matches(error.name, names, 1))
+    if isinstance(error, NameError) and error.name in ("trio", "time", "random"):
+        return f"add `import {error.name}`"
+    if isinstance(error, TypeError) and (call := re.match(r"Cluster(?:Observer)?\.(\w+)\(\)", str(error))):
+        from brokerdemo.harness.cluster import Cluster  # it imports trio, which listing scenarios does not need
+
+        _self, *parameters = inspect.signature(getattr(Cluster, call[1])).parameters.values()
+        plain = inspect.Signature([one.replace(annotation=one.empty) for one in parameters])
+        return f"the call is `cluster.{call[1]}{plain}`"
+    return ""
+
+
+def of_thresholds(thresholds: Sequence[Threshold], times: Container[str]) -> Iterator[str]:
+    """Yield a warning for each upper limit on the number of samples of a metric that is among the `times`."""
+    for one in thresholds:
+        if one.aggregation == "count" and one.op in ("<", "<=") and one.metric in times:
+            limit = f"max{one.op}{one.limit:g}"
+            yield f"`{one.expr}` counts the samples of {one.metric}; to limit the time, write `{limit}`"
+
+
+def of_faults(faults: Sequence[FaultReport], awaited: Container[str], thresholds: Sequence[Threshold]) -> Iterator[str]:
+    """Yield a warning for each fault whose recovery the scenario seems to measure, but does not.
+
+    `faults` are the reports from the moment at which the scenario's function returned.
+    """
+    is_measuring = not thresholds or any(one.metric in OF_AWAITED_FAULTS for one in thresholds)
+    for fault in faults:
+        if fault["kind"] not in ("kill", "pause", "cut") or "strike" in fault:
+            continue
+        is_awaited = any(name in awaited for name in fault.get("injected_with", [fault["fault"]]))
+        is_pending = fault["kind"] != "cut" and not fault["settled"] and fault["healed_ms"] is None
+        if not is_awaited and (is_pending or (is_measuring and fault["detected_by"] is not None)):
+            name = f"{fault['kind']} of {process_name(fault['target'])} ({fault['fault']})"
+            yield f"the {name} is never passed to `await cluster.recovered(fault)`, so its recovery is not measured"
+
+
+@contextmanager
+def noting_idle_calls(sentences: list[str]) -> Iterator[None]:
+    """Append a sentence to `sentences` for each call in the block that lacks its `await` or its `async with`."""
+    depth = sys.get_coroutine_origin_tracking_depth()
+    sys.set_coroutine_origin_tracking_depth(1)
+    try:
+        with warnings.catch_warnings(record=True) as caught:
+            warnings.filterwarnings("always", "coroutine .* was never awaited")
+            yield
+            gc.collect()  # Python warns when it frees the coroutine, which a traceback may still refer to
+    finally:
+        sys.set_coroutine_origin_tracking_depth(depth)
+        for warning in caught:
+            coroutine = warning.source
+            if isinstance(coroutine, CoroutineType) and coroutine.cr_origin:
+                file, line, _function = coroutine.cr_origin[0]
+                sentences.append(f"{os.path.basename(file)}:{line} calls `{coroutine.__name__}` without `await`")
+            elif warning.category is UnenteredFaultWarning:
+                sentences.append(f"{os.path.basename(warning.filename)}:{warning.lineno} {warning.message}")
+            else:
+                warnings.showwarning(warning.message, warning.category, warning.filename, warning.lineno)
