@@ -17,7 +17,7 @@ from coordination.testing.process import Process
 
 from .stored_data import ROOT, check_out
 
-LAST_RELEASE = "c7aea2b5"
+LAST_RELEASE = "9cb20d55"
 PATIENCE_S = 60
 
 
@@ -68,6 +68,8 @@ class Brokers:
             self._running[broker].stop()
         about = ("--id", str(broker), "--port", str(self._ports[broker]), "--data", str(self._directory / str(broker)))
         words = python(source, "-m", "brokerdemo", "broker", "--connect", self._connect, *about)
+        if source == ROOT:  # the released brokers must be able to read a registration with a second listener
+            words += ["--advertise", "DOCKER://host.docker.internal"]
         self._running[broker] = Process(words, self._directory / f"{broker}.out")
         self._running[broker].start()
 
@@ -84,7 +86,6 @@ def brokers(released: Path, tmp_path: Path) -> Iterator[Brokers]:
         yield running
 
 
-@pytest.mark.long
 def test_rolling_upgrade_of_brokers(brokers: Brokers, released: Path) -> None:
     """Each write needs all three replicas, so it succeeds only once the replaced broker is back in the ISR."""
     topic = NewTopic("orders", 3, 3, config={"min.insync.replicas": "3"})
