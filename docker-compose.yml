@@ -12,6 +12,7 @@
 #
 #   docker compose down -v
 #
+# Containers connect to broker-1:9092. With docker-compose.host.yml, clients on the host connect to 127.0.0.1:29092.
 # With docker-compose.coordination.yml the ensemble is this project's own.
 #
 # A container is healthy while every broker that it has seen is registered and every replica of the cluster is in sync.
@@ -82,7 +83,8 @@ services:
     volumes: ["broker-1:/var/lib/brokerdemo"]
     command: >-
       up -n 1 --broker-ids 1 --connect zoo1:2181,zoo2:2181,zoo3:2181 --session-timeout 3s
-      --host 0.0.0.0 --advertise broker-1 --base-port 9092 --data /var/lib/brokerdemo/data --topic none --wait 120s
+      --host 0.0.0.0 --base-port 9092 --advertise broker-1,HOST://127.0.0.1:29092
+      --data /var/lib/brokerdemo/data --topic none --wait 120s
   broker-2:
     <<: *broker
     hostname: broker-2
@@ -90,7 +92,8 @@ services:
     volumes: ["broker-2:/var/lib/brokerdemo"]
     command: >-
       up -n 1 --broker-ids 2 --connect zoo1:2181,zoo2:2181,zoo3:2181 --session-timeout 3s
-      --host 0.0.0.0 --advertise broker-2 --base-port 9092 --data /var/lib/brokerdemo/data --topic none --wait 120s
+      --host 0.0.0.0 --base-port 9092 --advertise broker-2,HOST://127.0.0.1:29093
+      --data /var/lib/brokerdemo/data --topic none --wait 120s
   broker-3:
     <<: *broker
     hostname: broker-3
@@ -98,7 +101,8 @@ services:
     volumes: ["broker-3:/var/lib/brokerdemo"]
     command: >-
       up -n 1 --broker-ids 3 --connect zoo1:2181,zoo2:2181,zoo3:2181 --session-timeout 3s
-      --host 0.0.0.0 --advertise broker-3 --base-port 9092 --data /var/lib/brokerdemo/data --topic none --wait 120s
+      --host 0.0.0.0 --base-port 9092 --advertise broker-3,HOST://127.0.0.1:29094
+      --data /var/lib/brokerdemo/data --topic none --wait 120s
   broker-4:
     <<: *broker
     hostname: broker-4
@@ -106,7 +110,8 @@ services:
     volumes: ["broker-4:/var/lib/brokerdemo"]
     command: >-
       up -n 1 --broker-ids 4 --connect zoo1:2181,zoo2:2181,zoo3:2181 --session-timeout 3s
-      --host 0.0.0.0 --advertise broker-4 --base-port 9092 --data /var/lib/brokerdemo/data --topic none --wait 120s
+      --host 0.0.0.0 --base-port 9092 --advertise broker-4,HOST://127.0.0.1:29095
+      --data /var/lib/brokerdemo/data --topic none --wait 120s
   # The last one creates the topic, when there are brokers for its replicas.
   broker-5:
     <<: *broker
@@ -119,7 +124,8 @@ services:
     volumes: ["broker-5:/var/lib/brokerdemo"]
     command: >-
       up -n 1 --broker-ids 5 --connect zoo1:2181,zoo2:2181,zoo3:2181 --session-timeout 3s
-      --host 0.0.0.0 --advertise broker-5 --base-port 9092 --data /var/lib/brokerdemo/data --topic demo:6:3 --wait 120s
+      --host 0.0.0.0 --base-port 9092 --advertise broker-5,HOST://127.0.0.1:29096
+      --data /var/lib/brokerdemo/data --topic demo:6:3 --wait 120s
 
 networks:
   coordination: {}

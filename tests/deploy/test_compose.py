@@ -14,12 +14,14 @@ import typer
 import yaml
 
 from brokerdemo.cli import app as cli
+from brokerdemo.listeners import parse_endpoints
 from coordination.server.server_config import build, parse_properties
 
 ROOT = Path(__file__).resolve().parents[2]
 TEXT = (ROOT / "docker-compose.yml").read_text()
 COMPOSE: dict[str, Any] = yaml.safe_load(TEXT)
 SERVICES: dict[str, dict[str, Any]] = COMPOSE["services"]
+PUBLISHED: dict[str, Any] = yaml.safe_load((ROOT / "docker-compose.host.yml").read_text())["services"]
 ZOOS = [name for name in SERVICES if name.startswith("zoo")]
 BROKERS = [name for name in SERVICES if name.startswith("broker-")]
 # The Dockerfile's instructions, split into words, with continuation lines joined.
@@ -92,7 +94,12 @@ def test_a_broker(name: str) -> None:
     assert settings["brokers"] == "1"
     assert settings["connect"] == ",".join(f"{zoo}:2181" for zoo in ZOOS)
     assert settings["host"] == "0.0.0.0"
-    assert settings["advertise"] == service["hostname"] == name
+    advertised = parse_endpoints(settings["advertise"])
+    assert advertised["PLAINTEXT"] == (service["hostname"], 0) == (name, 0)
+    # Only the override file publishes a port, and it is the one that clients on the host are told.
+    host, port = advertised["HOST"]
+    assert (host, service.get("ports")) == ("127.0.0.1", None)
+    assert PUBLISHED[name] == {"ports": [f"{host}:{port}:{port}"]}
     # A timeout outside of 2 to 20 ticks would be changed by the server.
     tick_ms = int(SERVICES["zoo1"]["environment"]["ZOO_TICK_TIME"])
     assert settings["session-timeout"] == "3s"

@@ -24,6 +24,7 @@ RUN_ELSEWHERE = {
     "README.md": "tests/brokerdemo/pytest_plugin/test_plugin.py",
     "certify.md": "tests/brokerdemo/certify/test_certify.py",
     "discovery.md": "tests/coordination/recipes/test_docs.py",
+    "docker.md": "tests/deploy/test_testcontainers.py",
     "recipes.md": "tests/coordination/recipes/test_docs.py",
 }
 
