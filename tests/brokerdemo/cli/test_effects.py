@@ -1,0 +1,168 @@
+"""What the options of the commands do to a real cluster: to its records, offsets, replicas and data directories."""
+
+import json
+import shlex
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.harness.fresh_cluster import fresh_cluster
+from tests.brokerdemo.cli.conftest import Cli, Ran, in_a_process, stop_all_clusters
+
+Shell = Callable[..., Ran]
+
+
+@pytest.fixture(scope="module")
+def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    home = tmp_path_factory.mktemp("home")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("BROKERDEMO_HOME", str(home))
+        yield home
+        stop_all_clusters()
+
+
+@pytest.fixture(scope="module")
+def shared(home: Path) -> Iterator[str]:
+    """The name of a cluster with the brokers 1 and 2. Each test has its own topics."""
+    with fresh_cluster(UpOptions(name="shared", brokers=2, topics=(), base_port=0, session_timeout_ms=20_000)) as name:
+        yield name
+
+
+def shell_of(cli: Cli, cluster: str) -> Shell:
+    def run(line: str, stdin: str = "", code: int = 0) -> Ran:
+        ran = cli(shlex.split(line), stdin.encode(), BROKERDEMO_CLUSTER=cluster)
+        assert ran.code == code, ran.err
+        return ran
+
+    return run
+
+
+@pytest.fixture
+def shell(cli: Cli, shared: str) -> Shell:
+    """A function that runs a command line on the shared cluster, and checks its exit code."""
+    return shell_of(cli, shared)
+
+
+def partitions(shell: Shell, topic: str) -> list[dict[str, Any]]:
+    return shell(f"topics describe {topic} --json").json["partitions"]
+
+
+def move(shell: Shell, directory: Path, topic: str, *replicas: list[int]) -> None:
+    plan = [{"topic": topic, "partition": number, "replicas": one} for number, one in enumerate(replicas)]
+    (directory / "plan.json").write_text(json.dumps({"partitions": plan}))
+    shell(f"reassign apply {directory}/plan.json")
+
+
+# --- records and offsets
+
+
+def test_produce_and_consume_options(shell: Shell) -> None:
+    shell("topics create lines -p 3 -r 1")
+    for partition, values in enumerate(["a\nb\nc\nd\n", "e\n", "f\n"]):
+        shell(f"produce lines --partition {partition}", values)
+    for options, values in {
+        "--partition 1": "e",
+        "--partition 2": "f",
+        "-p 0": "abcd",
+        "-p 0 --count 2": "ab",
+        "-p 0 --from 1": "bcd",
+        "-p 0 --from -1": "d",
+        "-p 0 --from 1h": "abcd",
+        "--from end": "",
+        "--from 2100-01-01T00:00": "",
+    }.items():
+        assert shell(f"consume lines --exit --format %s {options}").out == values, options
+
+    shell("produce lines -p 1 --key k --header h=1 --header i=2", "g\n")
+    shell("produce lines -p 1 --key-delimiter : --null", "k:\n")
+    shell("produce lines -p 1 --key-delimiter :", "k:\n")
+    assert shell("consume lines -e -p 1 --from 1 -f '%k %S %h;'").out == "k 1 h=1,i=2;k -1 ;k 0 ;"
+
+
+def test_reset_offsets_moves_only_the_chosen_topic_and_describe_shows_the_lag(shell: Shell) -> None:
+    def offsets_and_lags() -> list[tuple[int, int]]:
+        return [(one["offset"], one["lag"]) for one in shell("groups describe shop --json").json["partitions"]]
+
+    for topic in ("orders", "payments"):
+        shell(f"topics create {topic} -p 1 -r 1")
+        shell(f"produce {topic}", "a\nb\nc\n")
+        shell(f"groups reset-offsets shop --to end --topic {topic}")
+    for options, expected in {
+        "--to 1 --topic orders": [(1, 2), (3, 0)],
+        "--to beginning": [(0, 3), (0, 3)],
+        "--to 99": [(3, 0), (3, 0)],
+        "--to 1h --topic payments": [(3, 0), (0, 3)],
+        "--to -1": [(2, 1), (2, 1)],
+    }.items():
+        shell(f"groups reset-offsets shop {options}")
+        assert offsets_and_lags() == expected, options
+    assert shell("consume orders --group shop --exit").out == "c\n"
+    assert offsets_and_lags() == [(3, 0), (2, 1)]
+
+
+# --- replicas
+
+
+def test_elect_and_rebalance_move_leaders_and_replicas(shell: Shell, tmp_path: Path) -> None:
+    shell("topics create mirrored -p 2 -r 2")
+    leaders = [one["leader"] for one in partitions(shell, "mirrored")]
+    move(shell, tmp_path, "mirrored", *([3 - leader, leader] for leader in leaders))
+    assert shell("elect mirrored/0 --json").json["partitions"] == ["mirrored/0"]
+    assert partitions(shell, "mirrored")[0]["leader"] == 3 - leaders[0]
+
+    shell("topics create lopsided -p 8 -r 1")
+    move(shell, tmp_path, "lopsided", *[[1]] * 8)
+    shell("topics rebalance")
+    assert {one["leader"] for one in partitions(shell, "lopsided")} == {1, 2}
+
+
+# --- data
+
+
+def test_data_is_deleted_only_on_request(home: Path, cli: Cli) -> None:
+    def up() -> None:
+        words = "-m brokerdemo up -d -n 2 --name own --topic t:1:2 --base-port auto --load 0 --session-timeout 20s"
+        ran = in_a_process(home, [sys.executable, *words.split()])
+        assert ran.code == 0, ran.err
+
+    shell, place = shell_of(cli, "own"), state_dir.layout("own")
+    witness = place.broker_dir(2) / "data" / "witness"
+    up()
+    shell("produce t", "paid\n")
+    shell("kill 1")
+    shell("reset --heal-only")
+    shell("status --check")
+    for line, is_kept in {
+        "kill 2": True,
+        "restart 2": True,
+        "restart 2 --clean": False,
+        "kill 2 --lose-disk": False,
+    }.items():
+        witness.touch()
+        shell(line)
+        shell("restart dead")
+        assert witness.exists() == is_kept, line
+
+    shell("down --keep-data")
+    up()
+    assert shell("consume t --exit").out == "paid\n"
+    shell("remove 2")
+    assert not witness.parent.exists()
+    shell("down")
+    assert [*place.state_dir.glob("coordination"), *place.state_dir.glob("brokers/*/data")] == []
+
+
+def test_down_keeps_the_directory_of_the_data_option(home: Path, cli: Cli, tmp_path: Path) -> None:
+    shell = shell_of(cli, "kept")
+    words = f"-m brokerdemo up -d -n 1 --name kept --topic t:1:1 --base-port auto --load 0 --data {tmp_path}"
+    assert in_a_process(home, [sys.executable, *words.split()]).code == 0
+    shell("produce t", "paid\n")
+    shell("reset", code=4)
+    shell("down")
+    assert any(b"paid" in segment.read_bytes() for segment in tmp_path.glob("brokers/1/data/t-0/*.log"))
+    assert list(tmp_path.glob("coordination/**/log.*"))

@@ -1,0 +1,216 @@
+"""Each option of the commands that start clusters reaches the code that acts on it, and verdicts become exit codes.
+
+That code is replaced here, so no cluster starts. The tests of its own package check what it does with its options.
+"""
+
+from collections.abc import Callable
+from operator import attrgetter
+from pathlib import Path
+from typing import Any
+from xml.etree import ElementTree
+
+import pytest
+
+from brokerdemo.certify import certification
+from brokerdemo.certify.outcome import Outcome
+from brokerdemo.cluster.processes import launcher
+from brokerdemo.cluster.up_options import TopicSpec
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.explore import exploration
+from brokerdemo.harness import fresh_cluster
+from brokerdemo.harness.shell_fixture import ShellFixture
+from brokerdemo.judge.expectations import Expectation
+from brokerdemo.scenario import runner
+from brokerdemo.scenario.report import Result, Trouble
+from tests.brokerdemo.cli.conftest import Cli, Fake
+
+Passed = Callable[[str], tuple[Any, ...]]
+ORDERS = (TopicSpec(name="orders", partitions=2, rf=1),)
+
+
+@pytest.fixture(autouse=True)
+def _project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(launcher, "spawn_early", lambda: None)
+    monkeypatch.chdir(tmp_path)
+    Path("orders.txt").write_text("k:v\n")
+
+
+@pytest.fixture
+def passed(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> Passed:
+    """A function that runs a command up to the call that would do its work, and returns the arguments of that call."""
+    calls = []
+
+    def stop(*arguments: Any) -> None:
+        calls.append(arguments)
+        raise ClusterError(Code.CONFLICT, "stopped by the test")
+
+    for owner, name in [
+        (launcher, "start"), (fresh_cluster, "fresh_cluster"), (exploration, "explore"), (certification, "certify"),
+        (runner, "run"), (ShellFixture, "begin_watch"), (ShellFixture, "end_watch"),
+    ]:  # fmt: skip
+        monkeypatch.setattr(owner, name, stop)
+
+    def run(line: str) -> tuple[Any, ...]:
+        ran = cli(line)
+        assert "stopped by the test" in ran.err, ran.err
+        return calls.pop()
+
+    return run
+
+
+def assert_changes(before: object, after: object, expected: dict[str, Any]) -> None:
+    """Assert that `after` has the expected attributes, and that `before`, which lacks the option, has none of them."""
+    assert {path: attrgetter(path)(after) for path in expected} == expected
+    assert [path for path, value in expected.items() if attrgetter(path)(before) == value] == []
+
+
+CLUSTER = {
+    "--brokers 4": {"brokers": 4},
+    "--name shop": {"name": "shop"},
+    "--connect 127.0.0.1:1": {"connect": "127.0.0.1:1"},
+    "--coordination 3 --observers 2": {"coordination": 3, "observers": 2},
+    "--topic orders:2:1": {"topics": ORDERS},
+    "--topic none": {"topics": ()},
+    "--load 7/s": {"load_per_s": 7},
+    "--session-timeout 7s --wait 9s": {"session_timeout_ms": 7000, "ready_within_ms": 9000},
+    "--base-port 21000": {"base_port": 21000},
+    "--data /data": {"data": "/data"},
+    "--seed 7": {"seed": 7},
+    "--no-certificates": {"certificates": False},
+    "--racks a,b": {"racks": ("a", "b")},
+    "--broker-ids 4-6": {"ids": (4, 5, 6)},
+    "--unsafe no-fence": {"unsafe": "no-fence"},
+}
+LISTENERS = {
+    "--host 127.0.0.2": {"host": "127.0.0.2"},
+    "--advertise localhost": {"advertise": "localhost"},
+    "--tls": {"tls": True},
+    "--sasl me:secret": {"sasl": "me:secret"},
+}
+
+
+@pytest.mark.parametrize("command", ["up -d {}", "run {} -- true"])
+@pytest.mark.parametrize("option", CLUSTER | LISTENERS)
+def test_cluster_options(command: str, option: str, passed: Passed) -> None:
+    assert_changes(passed(command.format(""))[0], passed(command.format(option))[0], (CLUSTER | LISTENERS)[option])
+
+
+def test_only_up_needs_an_option_to_log_requests(passed: Passed) -> None:
+    lines = ("up -d", "up -d --log-requests", "run -- true")
+    assert [passed(line)[0].certifies for line in lines] == [False, True, True]
+
+
+def below(prefix: str, table: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
+    return {option: {f"{prefix}.{path}": value for path, value in row.items()} for option, row in table.items()}
+
+
+EXPLORE = below("cluster", LISTENERS) | {
+    "--once": {"subject.plan.once": True},
+    "--ordered": {"subject.plan.ordered": True},
+    "--strict": {"strict": True, "subject.plan.strict": True},
+    "--first": {"first": True},
+    "--list": {"only_lists": True},
+    "--odd-input --feed 2": {"odd_input": True},
+    "--setup true": {"subject.setup": "true", "subject.plan.has_setup": True},
+    "--check true": {"subject.check": "true", "subject.plan.has_check": True, "jobs": 1},
+    "--feed-command cat": {"subject.feed_command": "cat", "subject.plan.has_feed_command": True},
+    "--destination 127.0.0.1:1": {"subject.destination": ("127.0.0.1", 1), "needs_destination": True},
+    "--instances 2": {"subject.plan.instances": 2},
+    "--accept Produce:* --accept Fetch:after:drop": {"accept": ("Produce:*", "Fetch#1:after:drop")},
+    "--within 7s": {"subject.plan.within_ns": 7 * 10**9},
+    "--jobs 3": {"jobs": 3, "are_jobs_chosen": True},
+    "--id-field order": {"clean.id_field": "order"},
+    "--host 127.0.0.3": {"subject.host": "127.0.0.3"},
+}
+
+
+@pytest.mark.parametrize("option", EXPLORE)
+def test_explore_options(option: str, passed: Passed) -> None:
+    line = "explore true --topic orders:2:1"
+    assert_changes(passed(line)[0], passed(f"{line} {option}")[0], EXPLORE[option])
+
+
+def test_explore_feeds_a_file_and_resumes_with_the_same_options(passed: Passed) -> None:
+    first = passed("explore true --topic orders:2:1 --feed-from orders.txt -K : --feed 3 --at Fetch:after:drop")[0]
+    for one in (first, passed(f"explore --resume {first.directory}")[0]):
+        assert [(record.key, record.value) for record in one.subject.plan.inputs] == [(b"k", b"v")] * 3
+        assert (one.subject.topics, list(map(str, one.points))) == (ORDERS, ["Fetch#1:after:drop"])
+        assert one.directory == first.directory
+
+
+CERTIFY = below("listeners", LISTENERS) | {
+    "--topic orders:2:1 --feed 7/s": {"topics": ORDERS, "feed_per_s": 7},
+    "--topic orders --feed-from orders.txt --key-delimiter :": {"feed.templates": ((b"k", b"v"),), "feed_per_s": 100},
+    "--fault kill_leader": {"faults": ("kill_leader",)},
+    "--check true": {"check": "true"},
+    "--brokers 4": {"brokers": 4},
+    "--within 7s --stop-within 9s": {"within_ms": 7000, "stop_within_ms": 9000},
+    "--script": {"is_script": True},
+}
+
+
+@pytest.mark.parametrize("option", CERTIFY)
+def test_certify_options(option: str, passed: Passed) -> None:
+    assert_changes(passed("certify true")[0], passed(f"certify true {option}")[0], CERTIFY[option])
+
+
+def test_expectations_reach_certify_and_watch(fake: Fake, passed: Passed) -> None:
+    options = "--expect invoices=orders --id-field order --group billing"
+    assert passed(f"certify true {options}")[0].expect == (Expectation("invoices", "orders", "order", "billing"),)
+    for verb in ("begin", "end"):
+        _, given = passed(f"watch {verb} {options}")
+        assert given == {"expect": {"invoices": "orders"}, "id_field": "order", "group": "billing"}
+
+
+@pytest.mark.parametrize(
+    ("last", "code", "verdict", "junit"),
+    [
+        (Outcome("check"), 0, "passed", []),
+        (Outcome("check", check_failure="a row is missing"), 10, "failed", ["failure"]),
+        (Outcome("kill_program", missing=["to write a record"]), 10, "failed", ["failure"]),
+        (Outcome("kill_program", not_judged="nothing was read"), 11, "not judged", ["error", "skipped"]),
+    ],
+)
+def test_certify_gives_one_verdict_as_exit_code_json_and_junit(
+    last: Outcome, code: int, verdict: str, junit: list[str], cli: Cli, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(certification, "certify", lambda _, __, show: [show(Outcome("kill_leader")), show(last)])
+    ran = cli("certify true --json --junit junit.xml")
+    assert (ran.code, ran.json["verdict"], ran.json["survived"]) == (code, verdict, code == 0)
+    assert sorted(result.tag for result in ElementTree.parse("junit.xml").findall("*/testcase/*")) == junit
+
+
+SCENARIO = {
+    "--repeat 3 --seed 7 --only-run 2": {"repeat": 3, "seed": 7, "only_run": 2},
+    "--threshold recovery_ms:max<9": {"thresholds": ("recovery_ms:max<9",)},
+    "--out results --junit junit.xml": {"out": Path("results"), "junit": Path("junit.xml")},
+    "--self-test": {"self_test": True},
+    "--on default": {"cluster": "default"},
+}
+
+
+@pytest.mark.parametrize("option", SCENARIO)
+def test_scenario_options(option: str, fake: Fake, passed: Passed) -> None:
+    line = "scenario run kill_master"
+    assert_changes(passed(line)[1], passed(f"{line} {option}")[1], SCENARIO[option])
+
+
+def test_a_scenario_gets_the_commands_for_an_external_cluster(passed: Passed) -> None:
+    verbs = ("kill", "restart", "pause", "resume")
+    commands = " ".join(f"--{verb} {verb}-{{broker}}" for verb in verbs)
+    external = passed(f"scenario run kill_master --bootstrap 127.0.0.1:1 {commands}")[1].external
+    assert attrgetter("bootstrap", *verbs)(external) == ("127.0.0.1:1", *(f"{verb}-{{broker}}" for verb in verbs))
+
+
+@pytest.mark.parametrize("failing", ["kill_master", "kill_worker"])
+def test_one_failed_scenario_fails_the_command(failing: str, cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    def run(scenario: Any, *_: object) -> Result:
+        result = Result(scenario, 1, 1, Path("results"), {})
+        if scenario.name == failing:
+            result.trouble = Trouble("assertion", "story", "a record was lost")
+        return result
+
+    monkeypatch.setattr(runner, "run", run)
+    assert cli("scenario run kill_master kill_worker --junit junit.xml").code == 10
+    suites = ElementTree.parse("junit.xml").iter("testsuite")
+    assert len(list(suites)) == 2

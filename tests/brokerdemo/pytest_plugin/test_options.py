@@ -1,0 +1,125 @@
+"""The arguments of the markers and the options of the plugin take effect, and its failures fail a test."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from brokerdemo.cluster.up_options import TopicSpec, UpOptions
+from brokerdemo.harness import fresh_cluster
+from brokerdemo.pytest_plugin.fixtures import Clusters
+from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
+
+
+@pytest.mark.usefixtures("project")
+@pytest.mark.parametrize(
+    ("argument", "value", "option", "expected"),
+    [
+        ("n", 2, "brokers", 2),
+        ("session_timeout", "7s", "session_timeout_ms", 7000),
+        ("topics", {"t": (2, 1)}, "topics", (TopicSpec(name="t", partitions=2, rf=1),)),
+        ("certificates", False, "certificates", False),
+        ("seed", 7, "seed", 7),
+        ("tls", True, "tls", True),
+        ("sasl", "me:secret", "sasl", "me:secret"),
+        ("host", "127.0.0.2", "host", "127.0.0.2"),
+        ("advertise", "localhost", "advertise", "localhost"),
+    ],
+)
+def test_a_marker_argument_configures_the_cluster(
+    argument: str, value: Any, option: str, expected: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def stop(options: UpOptions) -> None:
+        raise InterruptedError(options)
+
+    monkeypatch.setattr(fresh_cluster, "fresh_cluster", stop)
+    with pytest.raises(InterruptedError) as stopped:
+        Clusters().get(**{argument: value})
+    assert getattr(stopped.value.args[0], option) == expected
+
+
+SCENARIOS = '''
+from brokerdemo.scenario import scenario
+
+@scenario(brokers=1, topics={}, metrics={"mine_ms": "ms"}, thresholds={"mine_ms": "max<1"})
+async def too_slow(cluster):
+    """Miss the threshold."""
+    cluster.metric("mine_ms", 2)
+'''
+
+TESTS = """
+import pytest
+
+pytestmark = pytest.mark.brokers(n=1, session_timeout="8s", topics={})
+
+def test_unable_to_recover(brokers):
+    def heal():
+        raise AssertionError("broker 1 stays dead")
+
+    brokers.topic("kept", partitions=1, exact=True)
+    brokers.heal = heal
+
+def test_a_new_cluster_follows(brokers):
+    assert brokers.view().status["topics"] == []
+    brokers.topic("fixed", partitions=1, exact=True)
+    brokers.topic("unique", partitions=1)
+
+def test_only_generated_names_are_deleted_without_isolation(brokers):
+    assert [topic["name"] for topic in brokers.view().status["topics"]] == ["fixed"]
+
+def test_reported(brokers):
+    assert False
+"""
+
+
+def test_a_failed_scenario_and_a_failed_cleanup_fail_their_tests(project: Path) -> None:
+    (project / "pyproject.toml").write_text("[tool.pytest.ini_options]\nbrokers_isolate = false\n")
+    (project / "scenarios").mkdir()
+    (project / "scenarios" / "too_slow.py").write_text(SCENARIOS)
+    (project / "test_shop.py").write_text(TESTS)
+    code, out = run(project, *PLAIN, "--scenario-repeat=2", "--scenario-seed=7", "--brokers-report=evidence")
+    assert (code, "2 failed, 3 passed, 1 error" in out) == (1, True), out
+    assert "FAILED scenarios/too_slow.py::too_slow" in out
+    assert "the test left the cluster unable to recover:\nbroker 1 stays dead" in out
+    assert (project / "evidence/test_shop.py-test_reported/report.html").exists()
+    (result,) = (json.loads(path.read_text()) for path in project.glob("home/runs/*/result.json"))
+    assert (result["seed"], len(result["runs"])) == (7, 2)
+
+
+EXPLORED = """
+import os
+import pytest
+from confluent_kafka import Producer
+
+pytestmark = pytest.mark.brokers(n=1, session_timeout="8s", topics={})
+
+def write_once(brokers):
+    topic, offsets = brokers.topic("payments", partitions=1), []
+    producer = Producer({"bootstrap.servers": brokers.bootstrap, "log_level": 0})
+    producer.produce(topic, b"paid", on_delivery=lambda _, record: offsets.append(record.offset()))
+    producer.flush()
+    assert offsets == [0]
+
+def test_without_a_marker(brokers):
+    write_once(brokers)
+
+@pytest.mark.explore(accept="Produce#1:after:drop", setup="touch prepared-$BROKERDEMO_RUN")
+def test_accepted(brokers):
+    os.remove("prepared-" + os.environ["BROKERDEMO_RUN"])
+    write_once(brokers)
+
+@pytest.mark.explore(setup="echo no database; false")
+def test_setup_fails(brokers):
+    pass
+"""
+
+
+def test_any_test_can_be_explored_and_the_marker_has_a_setup_and_accepted_points(project: Path) -> None:
+    (project / "pyproject.toml").write_text("")
+    (project / "test_shop.py").write_text(EXPLORED)
+    code, out = run(project, *PLAIN, "--brokers-explore-at=Produce#1:after:drop")
+    assert (code, "1 failed, 1 passed, 1 error" in out) == (1, True), out
+    assert "FAILED test_shop.py::test_without_a_marker" in out
+    assert "the test fails at Produce#1:after:drop" in out
+    assert "the setup failed\nno database" in out
