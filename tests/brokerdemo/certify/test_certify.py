@@ -51,7 +51,6 @@ def test_a_careful_program_survives(careful: Path) -> None:
     assert "billing ended" in (Path(found["directory"]) / "output-second-instance.txt").read_text()
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("careful")
 def test_acks_1_is_caught_in_a_service_that_reads_and_writes() -> None:
     (service,) = (service for service in verdicts.CORPUS if str(service) == "aiokafka/acks_1")
@@ -82,8 +81,9 @@ def test_a_crash_is_reported_with_its_output_and_nothing_is_lost(careful: Path) 
     assert "not JSON" in "".join(crashed["notes"])
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(("check", "code"), [("true", 0), ("echo 'a row is missing'; false", 10)])
+@pytest.mark.parametrize(
+    ("check", "code"), [pytest.param("true", 0, marks=pytest.mark.long), ("echo 'a row is missing'; false", 10)]
+)
 def test_the_check_decides_the_verdict_and_the_junit_file(careful: Path, tmp_path: Path, check: str, code: int) -> None:
     result = certify(careful, "--fault=stop_program", "--check", check, "--junit", str(tmp_path / "junit.xml"))
     assert (result[0], result[1]["verdict"]) == (code, "failed" if code else "passed")
