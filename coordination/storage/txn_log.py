@@ -228,8 +228,10 @@ class TxnLog:
         self.sync()
         if self._fd >= 0:
             try:
-                # This need not be synced: if a crash restores the old length, zeros follow the last record.
                 os.ftruncate(self._fd, self._position)
+                # A power cut could otherwise restore the old length without the zeros. Recovery accepts arbitrary bytes
+                # after the last record only in the newest file.
+                fsync(self._fd)
             except OSError as error:
                 raise self._fail("trim", error) from error
             self._release()

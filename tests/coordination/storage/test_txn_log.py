@@ -373,3 +373,14 @@ def test_what_a_dead_process_left_in_the_page_cache_is_synced_at_open(
     log = TxnLog.open(directory)
     assert synced == ["log.1"]
     log.close()
+
+
+def test_a_trimmed_file_is_synced_before_the_next_one_begins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A power cut can leave arbitrary bytes after an unsynced trim, which only the newest file may end with."""
+    log = TxnLog.open(tmp_path, prealloc_bytes=1 << 16)
+    log.append([payload(1)])
+    log.sync()
+    synced_sizes: list[int] = []
+    monkeypatch.setattr(txn_log, "fsync", lambda fd: synced_sizes.append(os.fstat(fd).st_size))
+    log.roll()
+    assert synced_sizes == [(log.directory / "log.1").stat().st_size]
