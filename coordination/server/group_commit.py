@@ -259,6 +259,7 @@ class LogWriter:
 
 
 DELAY_SHARE = 0.5
+DELAY_NS_MAX = 5_000_000
 QUIET_NS = 60_000
 
 
@@ -269,7 +270,9 @@ class CommitDelay:
     immediately, so the server waits for the clients of the last two batches.
 
     * A single writer is never delayed.
-    * The delay is at most DELAY_SHARE of the sync time, and ends early if no client sends anything for QUIET_NS.
+    * The delay is at most DELAY_SHARE of the sync time. It is also at most DELAY_NS_MAX, because it blocks the server
+      loop, and one stall of the disk can raise the average sync time to seconds.
+    * It ends early if no client sends anything for QUIET_NS. Other members' sockets are not read, and do not count.
 
     Counterparts: PostgreSQL's commit_delay and ZooKeeper's flushDelay.
     """
@@ -294,13 +297,12 @@ class CommitDelay:
         if len(writers) < expected:
             clock = time.perf_counter_ns
             now = clock()
-            end, quiet = now + self._log_writer.sync_us * 1000 * DELAY_SHARE, now + QUIET_NS
+            end, quiet = now + min(self._log_writer.sync_us * 1000 * DELAY_SHARE, DELAY_NS_MAX), now + QUIET_NS
             while now < end and now < quiet and len(writers) < expected:
-                ready = port.poller.ready()
+                received_before = port.traffic.bytes_received
+                port.receive(port.poller.ready())
                 now = clock()
-                if ready:
-                    port.receive(ready)
-                    now = clock()
+                if port.traffic.bytes_received > received_before:
                     quiet = now + QUIET_NS
         self._batch_before = self._last_batch
         self._last_batch = writers

@@ -3,14 +3,16 @@
 The fake log blocks in `sync` until the test releases it, so no test needs to sleep.
 """
 
+import itertools
 import select
 import threading
 from collections.abc import Iterator, Sequence
+from types import SimpleNamespace
 
 import pytest
 
 from coordination.server import group_commit
-from coordination.server.group_commit import LogWriter
+from coordination.server.group_commit import CommitDelay, LogWriter
 from coordination.storage import LogWriteError
 
 
@@ -258,3 +260,27 @@ def test_a_slow_disk_keeps_its_thread(monkeypatch: pytest.MonkeyPatch) -> None:
         wait(writer)
         assert writer._threaded
     writer.close()
+
+
+@pytest.mark.parametrize(
+    ("client_bytes", "delay_ns_max"),
+    [(0, 200_000), (1, 6_000_000)],
+    ids=["only another member's socket is ready", "a client keeps reading"],
+)
+def test_a_stall_of_the_disk_does_not_prolong_the_commit_delay(
+    monkeypatch: pytest.MonkeyPatch, client_bytes: int, delay_ns_max: int
+) -> None:
+    clock = itertools.count(step=20_000)
+    monkeypatch.setattr(group_commit, "time", SimpleNamespace(perf_counter_ns=clock.__next__))
+    traffic = SimpleNamespace(bytes_received=0)
+
+    def receive(_ready: object) -> None:
+        traffic.bytes_received += client_bytes
+
+    poller = SimpleNamespace(ready=lambda: [(7, select.POLLIN)])
+    port = SimpleNamespace(writers={"first", "second"}, traffic=traffic, poller=poller, receive=receive)
+    delay = CommitDelay(port, SimpleNamespace(busy=False, sync_us=2_000_000))
+    delay.wait()
+    port.writers = {"first"}
+    delay.wait()
+    assert 0 < next(clock) < delay_ns_max
