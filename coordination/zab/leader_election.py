@@ -275,12 +275,11 @@ class LeaderElection:
         same = {id_ for id_, other in votes.items() if other.supports(vote)}
         if votes is self._votes and self.vote == vote:
             same.add(self._my_id)
-        if not self._membership.has_quorum(same):
-            return False
-        if leader == self._my_id:
-            return round_ == self.round  # votes of other rounds predate this member's restart
-        leaders_vote = votes.get(leader)
-        return leaders_vote is not None and leaders_vote.state is ServerState.LEADING
+        if leader == self._my_id:  # votes of other rounds predate this member's restart
+            return round_ == self.round and self._membership.has_quorum(same)
+        # A reconfig that only this member has logged must not keep it out. The leader's history will replace it.
+        is_leading = leader in votes and votes[leader].state is ServerState.LEADING
+        return is_leading and self._membership.committed.has_quorum(same)
 
     def _notify_all(self, now_ms: int, skipped: Iterable[int] = ()) -> None:
         self._agreed_ms = None

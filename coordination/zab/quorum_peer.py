@@ -225,8 +225,9 @@ class QuorumPeer:
         self._early_votes.pop(sender, None)
         if not self._electing and notification.state is ServerState.LOOKING:
             self._early_votes[sender] = notification
-        if self.state is ServerState.LOOKING and sender in self.membership.voters:
-            if self._electing:
+        if self.state is ServerState.LOOKING:
+            # A non-voter gets no answer until there is a result. It would answer the answer, and so on without end.
+            if self._electing and sender in self.membership.voters:
                 self.election.receive(sender, notification, self.now_ms)
                 self._follow_decision()
         elif notification.state is ServerState.LOOKING:

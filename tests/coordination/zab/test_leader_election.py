@@ -15,7 +15,7 @@ from coordination.zab.learner_handler import CommittedLog
 from coordination.zab.membership import Configuration, Membership, Timing, parse_configuration
 from coordination.zab.peer_output import AppendTxns, Outgoing, Txn
 from coordination.zab.quorum_peer import QuorumPeer
-from tests.coordination.zab.scripted_peers import E1, TO_LEADER, looking, synchronise
+from tests.coordination.zab.scripted_peers import E1, OBSERVER, TO_LEADER, looking, synchronise
 
 THREE = parse_configuration("server.1=h:1:11\nserver.2=h:2:12\nserver.3=h:3:13")
 OWN = Vote(1, 5, 1)
@@ -179,3 +179,16 @@ def test_a_member_votes_only_for_what_is_on_its_disk() -> None:
     assert peer.output.take().notify == []
     peer.output.persisted(1)
     assert [each.zxid for _, each in peer.output.take().notify] == [1 << 32 | 6] * 2
+
+
+@pytest.mark.parametrize("other_id", [1, 5], ids=["voter", "non-voter"])
+def test_an_observer_in_a_later_round_causes_no_endless_exchange_of_notifications(other_id: int) -> None:
+    observer, other = looking(OBSERVER), looking(other_id)
+    observer.start()
+    observer.member_connected(other_id)
+    for _ in range(3):
+        for sender, receiver in ((observer, other), (other, observer)):
+            for to, notification in sender.output.take().notify:
+                if to == receiver.my_id:
+                    receiver.notified(sender.my_id, notification)
+    assert observer.output.notify == other.output.notify == []
