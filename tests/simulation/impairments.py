@@ -39,14 +39,9 @@ class Impairments:
         await self._impair(*self._random.choice((there, back, there + back, there + back)), rounds=rounds)
 
     async def _impair(self, *faults: LinkFault, rounds: int = 1) -> None:
-        for fault in faults:
-            kernel.note("network", f"delays {fault.source} -> {fault.target} by {fault.delay_s:.3f} s")
-            network.add_fault(fault)
-        for _ in range(rounds):
-            await self._wait()
-        for fault in faults:
-            kernel.note("network", f"heals {fault.source} -> {fault.target}")
-            network.remove_fault(fault)
+        with impaired(*faults):
+            for _ in range(rounds):
+                await self._wait()
 
     async def _crash_first(
         self, disks: Mapping[int, Disk], trigger: tuple[str, str], stop: Callable[[int], None]
@@ -84,6 +79,17 @@ class Impairments:
 def public_methods(provider: object) -> list[Callable[[int], Awaitable[None]]]:
     """Return the faults or operations that an object offers."""
     return [getattr(provider, name) for name in dir(provider) if not name.startswith("_")]
+
+
+@contextmanager
+def impaired(*faults: LinkFault) -> Iterator[None]:
+    for fault in faults:
+        kernel.note("network", f"delays {fault.source} -> {fault.target} by {fault.delay_s:.3f} s")
+        network.add_fault(fault)
+    yield
+    for fault in faults:
+        kernel.note("network", f"heals {fault.source} -> {fault.target}")
+        network.remove_fault(fault)
 
 
 @contextmanager

@@ -62,6 +62,13 @@ class ServerFaults(Impairments):
         with paused(self._servers[server_id]):
             await self._wait()
 
+    async def starve(self, server_id: int) -> None:
+        """Let a server run only for an instant between pauses, each of which lasts about syncLimit."""
+        for _ in range(3):
+            with paused(self._servers[server_id]):
+                await trio.sleep(self._random.uniform(0.2, 0.45) * self._session_s)
+            await trio.sleep(self._random.uniform(0, 0.0015))
+
     # --- disks
 
     async def cut_power(self, server_id: int) -> None:

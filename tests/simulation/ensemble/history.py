@@ -2,26 +2,26 @@
 
 import random
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 
 import trio
 
 from coordination.wire.requests import Reconfig
 from tests.simulation.director import direct, expect
-from tests.simulation.impairments import paused, public_methods
+from tests.simulation.impairments import impaired, paused, public_methods
 from tests.simulation.parameters import LOADS
 from tests.simulation.situations import count_calls
 from tests.simulation.system.kernel import Load, kernel
-from tests.simulation.system.network import network
-from tests.simulation.system.trio_process import TrioProcess
+from tests.simulation.system.network import CUT, LinkFault, network
+from tests.simulation.system.trio_process import TrioProcess, until
 
 from .clients import SESSION_S, Client, contend_for_lock
 from .faults import ServerFaults
 from .invariants import ServerInvariants
 from .moments import MOMENTS, NEWLEADER_ACK, Moments
 from .parameters import ServiceParameters
-from .service import Service, member_of
+from .service import QUORUM_PORT, ServerProcess, Service, member_of
 from .situations import CALLS
 
 # A member may need initLimit to notice that an attempt has failed, and cnxTimeout for a connection.
@@ -35,6 +35,12 @@ def simulate(seed: int) -> None:
     rng = random.Random(f"service {seed}")
     parameters = ServiceParameters.draw(rng, voters=rng.choice((1, 3, 3, 3, 3, 3, 5, 5)))
     direct(lambda: History(Service(parameters)).run())
+
+
+async def _attempt(condition: Callable[[], object]) -> None:
+    """Wait for a step of a steered fault. The history continues if the step does not occur."""
+    with trio.move_on_after(2 * SESSION_S):
+        await until(condition)
 
 
 class History:
@@ -60,6 +66,9 @@ class History:
         # The service must recover after each burst, because a later fault could repair what an earlier one has broken.
         for _ in range(self._random.randint(1, 2)):
             await self._inject_faults()
+            await self._expect_recovery()
+        if len(self._commits.configuration.voters) == 5 and self._random.random() < 0.4:
+            await self._truncate_below_snapshot()
             await self._expect_recovery()
         await self._check_sessions()
         await self._expect("all trees are equal", self._problems_of_trees)
@@ -117,9 +126,53 @@ class History:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._faults.cut_off_from_members, server_id)
                 await trio.sleep(self._random.uniform(0.1, 0.4))
-                for client in (*self._clients, *self._contenders):
-                    pauses.enter_context(paused(client))
+                pauses.enter_context(self._idle())
             await trio.sleep(0.4)
+
+    async def _truncate_below_snapshot(self) -> None:
+        """Steer a member towards a TRUNC below its snapshot, which takes too many steps to occur by chance.
+
+        A deposed leader rejoins in an epoch without txns, so its SNAP has the zxid of that epoch's start. It then logs
+        a txn that only its leader has too. The other three voters elect a leader whose last txn is older than the SNAP.
+        """
+        kernel.note("history", "steers towards a TRUNC below a snapshot")
+        member, epoch = await self._leader(), max(self._commits.epoch_starts)
+        with ExitStack() as pauses:
+            with self._partition(member):
+                await _attempt(lambda: self._commits.tree.last_zxid >> 32 > epoch)
+                pauses.enter_context(self._idle())
+                await trio.sleep(0.05)  # for the txns in flight
+                for socket in list((await self._leader()).sockets):
+                    if socket.remote is not None and socket.port == QUORUM_PORT:
+                        socket.reset()
+                await trio.sleep(0.05)
+                leader = await self._leader()
+            await _attempt(lambda: member.serves)
+        with ExitStack() as pauses:
+            with self._partition(member, leader):
+                await trio.sleep(0.3)
+                pauses.enter_context(self._idle())
+                await _attempt(lambda: not leader.serves)
+                await self._leader()
+            await _attempt(lambda: member.serves)
+
+    async def _leader(self) -> ServerProcess:
+        """Wait for a leader, and return it. Return another server if there is none in time."""
+        servers = self._service.servers.values()
+        await _attempt(lambda: any(each.leads for each in servers))
+        return max(servers, key=lambda each: each.leads)
+
+    def _partition(self, *minority: ServerProcess) -> AbstractContextManager[None]:
+        others = [each.host for each in self._service.servers.values() if each not in minority]
+        links = [(each.host, other) for each in minority for other in others]
+        return impaired(*(LinkFault(*ends, CUT) for link in links for ends in (link, link[::-1])))
+
+    @contextmanager
+    def _idle(self) -> Iterator[None]:
+        with ExitStack() as pauses:
+            for client in (*self._clients, *self._contenders):
+                pauses.enter_context(paused(client))
+            yield
 
     async def _reconfigure(self, server_id: int) -> None:
         """Have a client ask to add or remove a member, or to change its role."""

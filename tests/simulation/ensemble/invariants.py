@@ -1,6 +1,6 @@
 """The invariants of the servers. They are judged by what the disks have synced, and not by what a server believes."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
@@ -17,11 +17,14 @@ from coordination.zab import leader as leader_module
 from coordination.zab.leader import Leader
 from coordination.zab.learner_handler import LearnerHandler, Phase
 from coordination.zab.membership import Configuration
+from coordination.zab.quorum_peer import QuorumPeer
 from tests.simulation.hooks import before_each_call
 from tests.simulation.system.kernel import kernel
 
 from .server_disk import ServerDisk
 from .service import Service
+
+NOTIFICATIONS_PER_S_MAX = 500
 
 
 class ServerInvariants:
@@ -34,6 +37,7 @@ class ServerInvariants:
     * It then has exactly the znodes and sessions that its last zxid stands for, and serves only while it has a role.
     * A snapshot holds only committed txns.
     * A leader keeps no learner that has not synced a txn after twice syncLimit, or whose backlog stays over the limit.
+    * Members do not answer each other's election notifications without end.
     """
 
     def __init__(self, service: Service) -> None:
@@ -41,6 +45,8 @@ class ServerInvariants:
         self._commits = service.commits
         self._committed_at_pings: dict[LearnerHandler, list[int]] = defaultdict(list)
         self._over_limit: set[LearnerHandler] = set()
+        self._notifications = Counter[tuple[int, int, int]]()  # by sender, receiver and second
+        before_each_call(QuorumPeer, "notified", self._notified)
         before_each_call(Proposals, "take", self._proposing)
         before_each_call(Final, "commit", self._applying)
         before_each_call(Leader, "_begin_synchronisation", self._synchronising)
@@ -50,6 +56,12 @@ class ServerInvariants:
         before_each_call(TxnSnapLog, "begin_snapshot", self._taking_snapshot)
         before_each_call(ServerLoop, "run", self._starting_loop)
         before_each_call(ServerLoop, "_turn", self._turning)
+
+    def _notified(self, peer: QuorumPeer, sender: int, _notification: object) -> None:
+        key = sender, peer.my_id, int(kernel.now)
+        self._notifications[key] += 1
+        if self._notifications[key] > NOTIFICATIONS_PER_S_MAX:
+            kernel.fail(f"server {sender} floods {kernel.current.name} with election notifications")
 
     def _proposing(self, proposals: Proposals) -> None:
         for payload in proposals._payloads:
