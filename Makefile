@@ -32,9 +32,32 @@ test: $(STAMP)  ## run the suite: unit tests, real processes, and then the scena
 	$(PYTEST) -n 2 $(SCENARIOS:%=scenarios/%.py)
 
 test-long: $(STAMP)  ## run the checks that are too slow for every commit
+	@$(MAKE) --no-print-directory --keep-going -j1 $(LONG_PARTS:%=test-long-%)
+
+# The parts of `make test-long`. Each runs alone as `make test-long-NAME`, and `rest` has all other long tests.
+LONG_PARTS := scenarios explore explore-corpus certify-corpus commands cluster exercises upgrade seeds breakages rest
+LONG.explore := tests/brokerdemo/explore/
+LONG.explore-corpus := tests/brokerdemo/test_corpora.py::test_explore_finds_each_bug_and_passes_each_healthy_program
+LONG.certify-corpus := tests/brokerdemo/test_corpora.py::test_certify_finds_each_bug_and_passes_each_healthy_service
+LONG.commands := tests/brokerdemo/cli/
+LONG.cluster := tests/brokerdemo/cluster/
+LONG.exercises := tests/brokerdemo/exercise/
+LONG.upgrade := tests/upgrade/
+LONG.seeds := tests/simulation/test_simulation.py::test_a_thousand_seeds_pass_and_reach_every_rare_situation
+LONG.breakages := tests/simulation/test_simulation.py::test_the_breakage_is_found_within_200_seeds
+LONG.rest = tests/ $(foreach part,$(filter-out rest,$(LONG_PARTS)),$(LONG.$(part):%=--deselect=%))
+LONG_WORKERS = $(shell $(PYTHON) -c 'import os; print(os.cpu_count() or 1)')
+# The simulation uses all cores by itself.
+test-long-seeds test-long-breakages: LONG_WORKERS = 0
+
+test-long-scenarios: $(STAMP)
 	@$(COMPILE)
-	$(PYTEST) -n 2 scenarios/
-	$(PYTEST) -m long -o faulthandler_timeout=0 tests/
+	$(PYTEST) -n $(LONG_WORKERS) scenarios/
+
+test-long-%: $(STAMP)
+	$(if $(LONG.$*),,$(error there is no part $*; choose from $(LONG_PARTS)))
+	@$(COMPILE)
+	$(PYTEST) -n $(LONG_WORKERS) --maxschedchunk 1 -m long -o faulthandler_timeout=0 $(LONG.$*)
 
 simulate: $(STAMP)  ## run the real brokers in a deterministic simulation, once for each of the SEEDS
 	@$(COMPILE)

@@ -7,6 +7,10 @@ on:
 
 jobs:
   long:
+    strategy:
+      fail-fast: false
+      matrix: # LONG_PARTS in the Makefile
+        part: [scenarios, explore, explore-corpus, certify-corpus, commands, cluster, exercises, upgrade, seeds, breakages, rest]
     runs-on: ubuntu-latest
     timeout-minutes: 360
     steps:
@@ -16,7 +20,7 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: "3.12"
-      - run: make test-long
+      - run: make test-long-${{ matrix.part }}
 
   new-seeds:
     runs-on: ubuntu-latest

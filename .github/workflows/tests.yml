@@ -12,9 +12,21 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the rolling upgrade checks out the last release
       - uses: actions/setup-python@v5
         with:
           python-version: "3.12"
       - run: make check
       # What a shell on a Mac allows; the runners allow far more.
       - run: ulimit -Sn 256 && make test
+
+  simulate:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.12"
+      - run: make simulate SEEDS=1-100
