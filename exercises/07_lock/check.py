@@ -27,6 +27,7 @@ async def call(exclusively: Any, zk: Any, shop: Any) -> None:
         return shop("write", seen - 1, token)
 
     await exclusively(zk, buy)
+    shop("leave")
 
 
 class Shop:
@@ -40,6 +41,8 @@ class Shop:
         self.victim = ""
         self.selling: dict[str, int] = {}
         """The buyers that are inside `buy`, and the stock that each has read."""
+        self._held: dict[str, set[Any]] = {}
+        """The ephemeral znodes that each buyer owned during its last purchase. One of them is its lock."""
         self._newest_token = 0
         self._last_seller = ""
         self._programs = programs
@@ -54,7 +57,17 @@ class Shop:
                 self._programs.history.begin_excerpt(other)
                 raise Failed("together", first=other, second=buyer, involved=(other, buyer))
         self.selling[buyer] = self.stock
+        self._held[buyer] = self._ephemerals_of(buyer)
         return self.stock
+
+    async def leave(self, buyer: str) -> None:
+        """Check that a buyer whose `exclusively` has returned has released the lock."""
+        if (held := self._held.pop(buyer, None)) and held <= self._ephemerals_of(buyer):
+            self._programs.history.begin_excerpt(buyer)
+            raise Failed("not_released", buyer=buyer, path=min(create.path for create in held))
+
+    def _ephemerals_of(self, buyer: str) -> set[Any]:
+        return {create for create in self._programs.history.ephemerals_of(buyer) if "/exactly_once/" not in create.path}
 
     async def cancel(self, buyer: str) -> None:
         del self.selling[buyer]

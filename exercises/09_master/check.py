@@ -224,4 +224,6 @@ async def check(trial: Any) -> dict[str, Any]:
 
         await kill_before_watches(tasks)
         await replace_worker(programs, tasks)
+    if "uncaught" in trial.advice:  # the advice names the error and its line
+        raise Failed("restarted")
     return {"tasks": len(TASKS)}
