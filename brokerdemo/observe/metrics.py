@@ -74,6 +74,8 @@ OF_AWAITED_FAULTS: Final = (
     "detect_ms", "elect_ms", "reassign_ms", "serve_ms", "recovery_ms", "first_ack_ms", "writable_ms", "replicated_ms",
 )  # fmt: skip
 """The metrics that have no value unless the scenario passes a fault to `recovered`."""
+REPLACEABLE: Final = frozenset({"writable_ms", "replicated_ms"})
+"""The metrics that a scenario may record itself instead, because these names were free in earlier releases."""
 
 
 def of_fault(report: JSON) -> dict[str, Value]:

@@ -19,7 +19,7 @@ from brokerdemo.cluster.up_options import TopicSpec, parse_load
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import ExternalOptions, only_here
-from brokerdemo.observe.metrics import BUILT_IN, Kind
+from brokerdemo.observe.metrics import BUILT_IN, REPLACEABLE, Kind
 from brokerdemo.scenario.assertions import ExplainingLoader
 from brokerdemo.scenario.mistakes import explain
 from brokerdemo.scenario.thresholds import Threshold, parse_all
@@ -143,7 +143,7 @@ def scenario(
     if brokers < 1:
         raise ValueError(f"brokers={brokers}: a scenario needs at least one broker")
     own = dict(metrics or {})
-    if clash := sorted(own.keys() & BUILT_IN.keys()):
+    if clash := sorted(own.keys() & BUILT_IN.keys() - REPLACEABLE):
         raise ValueError(f"metrics: {', '.join(clash)} is measured by every run already; choose another name")
     wanted = {"demo": (6, min(3, brokers))} if topics is None else topics
     try:

@@ -209,7 +209,8 @@ async def _measure_moments(one: Run, scenario: Scenario, cluster: Cluster, since
     reports = {fault: await cluster.timeline(fault) for fault in dict.fromkeys([*injected, *cluster.awaited])}
     for fault in cluster.awaited:
         for metric, value in metrics.of_moments(reports[fault]).items():
-            one.note(metric, value, fault)
+            if metric not in scenario.metrics:
+                one.note(metric, value, fault)
     if one.trouble is None:
         one.warnings += mistakes.of_faults(list(reports.values()), cluster.awaited, scenario.thresholds)
 
