@@ -155,7 +155,8 @@ async def partitions_of(topic: str, connections: Connections, *, create: bool) -
                 if unknown or error is ErrorCode.INVALID_TOPIC_EXCEPTION:
                     break
             await trio.sleep(RETRY_S)
-    do = f"brokerdemo topics create {shlex.quote(topic)}"
+    is_silent = error is ErrorCode.BROKER_NOT_AVAILABLE
+    do = "brokerdemo status" if is_silent else f"brokerdemo topics create {shlex.quote(topic)}"
     raise ClusterError(Code.NOT_FOUND, f"the topic {topic!r} cannot be used", error.message, do)
 
 

@@ -17,7 +17,7 @@ from brokerdemo.cli.brokers import warn_of_lost_records
 from brokerdemo.client.admin import AdminClient, TopicPartition
 from brokerdemo.cluster.health import brokers_are, returning_brokers
 from brokerdemo.cluster.up_options import parse_broker_ids
-from brokerdemo.cluster.waiting import Obstacle, Timeout, wait_until
+from brokerdemo.cluster.waiting import LAST_CHECK_S, Obstacle, Timeout, wait_until
 from brokerdemo.controller.placement import MovePlan
 from brokerdemo.controller.replica_moves import spread_evenly
 from brokerdemo.errors import ClusterError, Code
@@ -183,8 +183,13 @@ def apply(
     async def work(admin: AdminClient) -> None:
         await _move(admin, wanted, "cannot move", within_ms)
 
-    kafka_admin.ask(bootstrap, client_config, "the replicas cannot be moved", STATUS, work)
+    kafka_admin.ask(bootstrap, client_config, "the replicas cannot be moved", STATUS, work, _limit_ms(within_ms))
     _done("brokerdemo.reassigned/1", wanted.keys(), "in place", as_json=as_json)
+
+
+def _limit_ms(within_ms: int | None) -> int | None:
+    """Return the limit for all requests of a command. It leaves `_move` the time to say what it is waiting for."""
+    return None if within_ms is None else within_ms + round(2 * LAST_CHECK_S * 1000)
 
 
 async def _move(
@@ -299,7 +304,9 @@ def cancel(
         await _move(admin, dict.fromkeys(chosen), "cannot be cancelled", within_ms)
         return chosen
 
-    found = kafka_admin.ask(bootstrap, client_config, "the moves cannot be cancelled", STATUS, work)
+    found = kafka_admin.ask(
+        bootstrap, client_config, "the moves cannot be cancelled", STATUS, work, _limit_ms(within_ms)
+    )
     _done("brokerdemo.reassign_cancelled/1", found, "back where it was", as_json=as_json)
 
 

@@ -26,7 +26,7 @@ from brokerdemo.cluster.control_socket import client
 from brokerdemo.cluster.control_socket.server import ControlServer, Handler, listen
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.operations import brokers, fault_rules, faults, load, settings, status, topics
-from brokerdemo.cluster.operations.conditions import unless_coordination_hangs
+from brokerdemo.cluster.operations.conditions import after_timed_outage, unless_coordination_hangs
 from brokerdemo.cluster.processes.child import ForkServer
 from brokerdemo.cluster.processes.fault_table import FaultTable
 from brokerdemo.cluster.replies import UpReply
@@ -71,8 +71,8 @@ HANDLERS: dict[str, Handler] = {
     "strikes": fault_rules.strikes,
     "heal": faults.heal,
     "restart": brokers.restart,
-    "add": brokers.add,
-    "remove": brokers.remove,
+    "add": after_timed_outage(brokers.add),
+    "remove": after_timed_outage(brokers.remove),
     "down": brokers.down,
     "events": event_log.events,
     "timeline": faults.timeline,
@@ -81,11 +81,11 @@ HANDLERS: dict[str, Handler] = {
     "config_get": unless_coordination_hangs(settings.config_get),
     "config_set": unless_coordination_hangs(settings.config_set),
     "config_watch": settings.config_watch,
-    "topics_create": topics.topics_create,
+    "topics_create": after_timed_outage(topics.topics_create),
     "topics_list": topics.topics_list,
     "topics_describe": topics.topics_describe,
-    "topics_delete": topics.topics_delete,
-    "topics_rebalance": topics.topics_rebalance,
+    "topics_delete": after_timed_outage(topics.topics_delete),
+    "topics_rebalance": after_timed_outage(topics.topics_rebalance),
     "load": load.load,
     "check": load.check,
     "acks": load.acks,

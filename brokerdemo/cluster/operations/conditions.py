@@ -67,6 +67,20 @@ def unless_coordination_hangs(handler: Handler) -> Handler:
     return guarded
 
 
+def after_timed_outage(handler: Handler) -> Handler:
+    """Return a handler that first waits while a fault with `--for` keeps the coordination service from answering."""
+
+    async def patient(context: ClusterContext, request: Request) -> object:
+        async def check() -> str:
+            return "" if (await context.coordination.read_or_last_known())[1] else NO_COORDINATION
+
+        if obstacles.has_timer(context):
+            await wait_until(context.log, check, request.timeout(), partial(obstacles.of_coordination, context))
+        return await handler(context, request)
+
+    return patient
+
+
 async def wait_registered(context: ClusterContext, brokers: Sequence[LocalBroker], timeout: Timeout) -> Unmet | None:
     """Wait until newly started brokers have registered. Raise ClusterError if one exits first."""
 
