@@ -124,7 +124,8 @@ class FaultRecord:
             fault.recovered and fault.fault in self._checked and not fault.awaits_writes
             for fault in awaited or self._faults
         )
-        if "return" in self._acts or len(self._events) >= EVENTS_PER_FAULT_MAX or (is_over and not returning):
+        has_returned = "return" in self._acts and not any(fault.awaits_writes for fault in self._faults)
+        if has_returned or len(self._events) >= EVENTS_PER_FAULT_MAX or (is_over and not returning):
             self._complete("failover")
             self._end_ns = event["t_ns"]
 

@@ -270,6 +270,8 @@ class PageState:
                 self._broker(event["broker"], state="live")
             case "session_closed" if event["outcome"] != "unreachable":
                 self._forget_session(event["broker"])
+            case "registration_ended" if event["by"] == "goodbye":
+                self._forget_session(event["broker"])
             case "broker_lost" | "registration_ended" if event.get("by") != "bounced":
                 known = self.values.get(f"broker {event['broker']}")
                 if known is None or known["state"] != "live" or known["session"]:  # or else it has registered again

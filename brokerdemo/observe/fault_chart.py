@@ -8,6 +8,7 @@ not apply says why. The text names how the failure was detected, and gives the s
 depends on it.
 """
 
+from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, cast
@@ -26,9 +27,9 @@ SPENT_ON: Final = {
     "reassigned": "leader election",
     "serving": "taking over",
     "first_ack": "the client",
-    "writable": "waiting for replicas",
+    "writable": "the remaining outage",
 }
-"""For each stage, the name of the activity that leads up to it."""
+"""For each stage, the name of the activity that leads up to it, unless the stage had to wait for a broker."""
 BUSY: Final = 2
 """The load average per CPU above which the measured times say more about the machine than about the cluster."""
 
@@ -46,6 +47,8 @@ class Stage:
     end_ms: float | None
     detail: str
     applies: bool
+    awaited_broker: bool = False
+    """True if the stage could not be reached until a broker had returned, or was elected uncleanly."""
 
     @property
     def took_ms(self) -> float:
@@ -99,11 +102,12 @@ class Chart:
     @property
     def shares(self) -> list[tuple[str, float]]:
         """The name of each activity in the recovery, with its fraction of the total time."""
-        return [
-            (SPENT_ON[one.name], one.took_ms / self.total_ms)
-            for one in self.stages
-            if one.took_ms > self.total_ms / 200
-        ]
+        shares = defaultdict[str, float](float)
+        for one in self.stages:
+            if one.took_ms > self.total_ms / 200:
+                activity = "waiting for a broker" if one.awaited_broker else SPENT_ON[one.name]
+                shares[activity] += one.took_ms / self.total_ms
+        return list(shares.items())
 
 
 def chart_of(report: JSON) -> Chart:
@@ -121,7 +125,9 @@ def chart_of(report: JSON) -> Chart:
         applies = _applies(name, fault)
         detail = _detail(name, fault) if times[name] is not None or not applies else _unseen(name, fault)
         label = "leader" if leader and name == "controller" else LABELS.get(name, name).replace("_", " ")
-        stages.append(Stage(name, label, start_ms, times[name], detail, applies))
+        stages.append(
+            Stage(name, label, start_ms, times[name], detail, applies, name in fault.get("awaited_broker", ()))
+        )
     staged_ms = max((t for t in times.values() if t is not None), default=0.0)
     has_leaders, healed = bool(fault.get("recovered")), fault.get("healed_ms") is not None
     kind, moments = kind_of(fault), fault.get("moments")
@@ -191,13 +197,12 @@ def _moments(fault: FaultReport) -> Iterable[tuple[str, str]]:
     yield SERVING, when(stages["serving"], "") if is_replaced and not keeps_leaders else "no leader was replaced"
     yield WRITABLE, when(moments["writable_ms"], "no outage was seen")
     replicated = when(moments["replicated_ms"], "none fell behind")
-    if (
-        moments["replicated_ms"] is None
-        and moves
-        and moves["due_ms"]
-        and not (moves["started_ms"] or moves["returned_ms"])
-    ):
-        replicated += f"; replicas move {moves['due_ms'] / 1000:.0f} s after the fault"
+    due_ms = moves["due_ms"] if moves and not (moves["started_ms"] or moves["returned_ms"]) else None
+    if moments["replicated_ms"] is None and due_ms and fault["healed_ms"] is None:
+        if fault.get("for_ms", due_ms) < due_ms:
+            replicated += f"; the fault lasts {fault['for_ms'] / 1000:g} s"
+        else:
+            replicated += f"; replicas move {due_ms / 1000:.0f} s after the fault"
     yield REPLICATED, replicated
 
 
@@ -276,6 +281,8 @@ def _detail(name: str, fault: FaultReport) -> str:
         case "reassigned":
             if moved:
                 return some((f"{name} -> {moved[name]}" for name in in_display_order(moved)), 2)
+            if fault.get("offline"):
+                return "no replica can take over"
             return "ISR without it written" if fault.get("led") == [] else "new leaders written"
         case "first_ack":
             return f"a write to {some(fault.get('probed') or (), 2)}"
@@ -361,11 +368,11 @@ def _replica_moves(fault: FaultReport) -> Iterable[str]:
         return
     several = "targets" in fault
     if moves["started_ms"] is not None:
-        end = "they are not in sync yet"
+        moved, end = "began to move", "they are not in sync yet"
         if moves["finished_ms"] is not None:
-            end = f"in sync {moves['finished_ms'] - moves['started_ms']:.0f} ms later"
+            moved, end = "moved", f"in sync {moves['finished_ms'] - moves['started_ms']:.0f} ms later"
         replicas = plural(moves["moves"], "replica")
-        yield f"After {moves['started_ms'] / 1000:.1f} s {replicas} moved to other brokers; {end}."
+        yield f"After {moves['started_ms'] / 1000:.1f} s {replicas} {moved} to other brokers; {end}."
     elif moves["returned_ms"] is not None:
         who, whose = ("They", "their") if several else ("It", "its")
         yield f"{who} returned after {moves['returned_ms'] / 1000:.1f} s, so {whose} replicas stay where they were."

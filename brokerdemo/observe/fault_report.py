@@ -139,6 +139,8 @@ class FaultReport(ClientReport, FaultDetails):
     """Absent for a request fault and in an external cluster, where the partitions are not checked."""
     given_up: NotRequired[list[GivenUp]]
     """The records of any topic that the fault, or an unclean election after it, has given up."""
+    awaited_broker: NotRequired[list[str]]
+    """The stages that could not be reached until a broker had returned, or was elected uncleanly."""
     for_ms: NotRequired[int]
     """The time after which the fault is healed automatically."""
     injected_with: NotRequired[list[str]]

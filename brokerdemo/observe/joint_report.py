@@ -39,6 +39,8 @@ def joint_report(reports: Sequence[FaultReport]) -> FaultReport:
     joint["replica_moves"] = _replica_moves(reports)
     if given_up := max((report.get("given_up", []) for report in reports), key=len):
         joint["given_up"] = given_up
+    if awaited := _union(report.get("awaited_broker", ()) for report in reports):
+        joint["awaited_broker"] = awaited
     if "moments" in joint:
         joint["moments"] = _moments(measured, first["t_ns"])
     if any(report.get("healed_ms") is None for report in reports):

@@ -33,6 +33,8 @@ class Moments:
         self._t0_ns = t0_ns
         self._latest: PartitionsChecked | None = None
         self.had_outage = False
+        self.was_behind = False
+        """True if a check has found a replica that was not in sync."""
         self.writable_ns: int | None = None
         self.replicated_ns: int | None = None
         self.has_seen_failover = False
@@ -45,6 +47,7 @@ class Moments:
     def checked(self, event: "PartitionsChecked", *, is_after_failover: bool) -> None:
         """Record a check of the partitions. Only a check that began after the failover can make a moment final."""
         self.has_seen_failover |= is_after_failover
+        self.was_behind |= not event["replicated"]
         if not self.is_writable_final:
             self._latest = event
             self.had_outage |= bool(event["outages"])

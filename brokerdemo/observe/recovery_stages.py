@@ -12,14 +12,23 @@ from typing import Final, cast
 
 from brokerdemo import znodes
 from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.event_types import Event, FaultInjected, LeaderStarted, LostBy, PartitionOffline, ProcessExited
-from brokerdemo.observe.events import JSON, in_display_order, partition_of
+from brokerdemo.observe.event_types import (
+    ControllerElected,
+    Event,
+    FaultInjected,
+    LeaderStarted,
+    LostBy,
+    PartitionOffline,
+    ProcessExited,
+)
+from brokerdemo.observe.events import JSON, in_display_order, partition_name, partition_of
 from brokerdemo.observe.timeline import LABELS, STAGES, FaultTimeline, Stages
 
 _FROM_BROKERS: Final = (
     "broker_lost", "controller_elected", "assignment_written", "leader_started", "partition_offline",
     "replica_moves_scheduled",
 )  # fmt: skip
+_LOST_BEFORE: Final = "the others had lost it before"
 _DELETED: Final = "a client deleted the znode: times count from when that was seen"
 
 
@@ -144,8 +153,15 @@ class BrokerRecovery(FaultTimeline):
         self._unserved = set(self._led)
         self._was_offline: set[str] = set()
         self._unclean: set[str] = set()
+        self._elected_late: set[str] = set()
+        """The partitions that were offline, and for which the controller has since written a leader."""
+        self._registered: set[int] = set()
+        """The brokers that have registered since the fault."""
         self._lost_by: dict[LostBy, int] = {}
         """The causes that events have given for the end of the target's registration, each with its first time."""
+        if injected.get("registered") is False and injected.get("signal") == "STOP":
+            self._harmless, self.settled = _LOST_BEFORE, True
+            self._settled_seq = self._recovered_seq = injected.get("seq", 0)
 
     def feed(self, event: Event) -> bool:
         if event["event"] == "unclean_election" and partition_of(event) in self._was_offline:
@@ -164,8 +180,10 @@ class BrokerRecovery(FaultTimeline):
             return True
         if event["event"] in ("process_started", "broker_registered"):
             self._gone.discard(event.get("broker", -1))  # the broker is back, so its events count again
-        if event["event"] == "broker_registered" and event["broker"] == self.target:
-            self._at.setdefault("returned", event["t_ns"])
+        if event["event"] == "broker_registered":
+            self._registered.add(event["broker"])
+            if event["broker"] == self.target:
+                self._at.setdefault("returned", event["t_ns"])
         return False
 
     def _add_led_partition(self, event: LeaderStarted) -> None:
@@ -201,6 +219,9 @@ class BrokerRecovery(FaultTimeline):
                 if written := self._unwritten & set(event["partitions"]):
                     self._unwritten -= written
                     self._at["written"] = max(t_ns, self._at.get("written", 0))
+                for topic, number, leader, _epoch in event.get("changes", ()):
+                    if leader != znodes.NO_LEADER:
+                        self._on_late_election(partition_name(topic, number), t_ns)
             case "leader_started":
                 self._on_leader_started(event)
             case "partition_offline":
@@ -218,11 +239,24 @@ class BrokerRecovery(FaultTimeline):
         if event.get("broker") == self.target:
             self._at.setdefault("exited", event["t_ns"])
             if self.injected.get("registered") is False:
-                self._harmless = "the others had lost it before"
+                self._harmless = _LOST_BEFORE
+
+    def _on_controller_elected(self, event: ControllerElected) -> None:
+        if self._new_controller is None and event["broker"] in self._registered and self.detected_by is not None:
+            self._awaited_broker.add("controller")
+        super()._on_controller_elected(event)
+
+    def _on_late_election(self, name: str, t_ns: int) -> None:
+        """Date the election of a partition that was offline. The controller's first write gave it no leader."""
+        if name in self._unserved and name in self._offline and name not in self._elected_late:
+            self._elected_late.add(name)
+            self._awaited_broker.add("reassigned")
+            self._at["written"] = max(t_ns, self._at.get("written", 0))
 
     def _on_leader_started(self, event: LeaderStarted) -> None:
         name, t_ns = partition_of(event), event["t_ns"]
         if name in self._unserved and event["leader_epoch"] > self._led[name]:
+            self._on_late_election(name, t_ns)
             self._unserved.discard(name)
             self._offline.discard(name)
             self._clients.served(name, t_ns)

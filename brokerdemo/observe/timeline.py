@@ -87,6 +87,7 @@ class FaultTimeline(ABC):
         self._moved: dict[str, MovedLeader] = {}
         """The new leader of each partition that the target led."""
         self._offline: set[str] = set()
+        self._awaited_broker: set[str] = set()
         self._clients = ClientImpact(injected)
         self._replica_moves = ReplicaMoves(self.target)
         self._moments = Moments(self.t0_ns) if injected.get("checks_partitions") else None
@@ -313,6 +314,8 @@ class FaultTimeline(ABC):
             "notes": list(self._notes()),
         }
         report = {**report, **details_of(injected)}
+        if self._awaited_broker:
+            report["awaited_broker"] = sorted(self._awaited_broker)
         if self._given_up:
             report["given_up"] = list(self._given_up)
         if self._moments is not None:
@@ -332,7 +335,8 @@ class FaultTimeline(ABC):
             had_outage = moments.had_outage or (stages and was_in_isr)
             writable_ms = self.ms(max([moments.writable_ns, *stages])) if had_outage else 0.0
             if moments.replicated_ns is not None:
-                replicated_ms = max(self.ms(moments.replicated_ns), writable_ms) if writable_ms else 0.0
+                was_behind = moments.was_behind or writable_ms
+                replicated_ms = max(self.ms(moments.replicated_ns), writable_ms) if was_behind else 0.0
         return {"writable_ms": writable_ms, "replicated_ms": replicated_ms, "outages": moments.outages(now_ns)}
 
 

@@ -30,13 +30,14 @@ def render(
     With `brief`, the chart is followed only by the result and the next step, without explanations.
     """
     chart = chart_of(fault)
-    before_bar = STAMP_W + len(MARGIN) + LABEL_W
+    stamp_w = max(STAMP_W, len(f"+{chart.total_ms:.1f} ms"))
+    before_bar = stamp_w + len(MARGIN) + LABEL_W
     beside_details = width - before_bar - len(MARGIN) - max(len(stage.detail) for stage in chart.stages)
     bar_w = max(BAR_MIN_W, min(BAR_MAX_W, (max(width, 80) - before_bar - 6) // 2, beside_details))
     detail_w = max(20, width - (before_bar + bar_w + len(MARGIN)))
 
     def row(stamp: str, label: str, bar: str, detail: str, role: str, detail_role: str, stamp_role: str = "") -> str:
-        left = paint(stamp.rjust(STAMP_W), stamp_role or role) + MARGIN + paint(label.ljust(LABEL_W), role)
+        left = paint(stamp.rjust(stamp_w), stamp_role or role) + MARGIN + paint(label.ljust(LABEL_W), role)
         return left + bar + MARGIN + paint(detail, detail_role)
 
     def stage_row(stage: Stage) -> str:
@@ -57,11 +58,17 @@ def render(
     timeline = f"brokerdemo timeline {chart.fault}"
     next_step = _next([*chart.repair, timeline if brief else f"{timeline} --svg {chart.fault}.svg"], width)
     moments = [MARGIN + line for line in _moment_lines(chart)]
+    remarks = [
+        MARGIN + paint(line, "accent") for text in chart.remarks for line in textwrap.wrap(text, width - len(MARGIN))
+    ]
     if chart.harmless:
         summary = [paint(line, "bad" if chart.outage else "good") for line in textwrap.wrap(chart.result, width)]
-        summary[-1] = "   ".join([summary[-1], *chart.remarks])
         if chart.outage or chart.total_ms:
             summary += moments
+        if len(summary) == 1 and len("   ".join([chart.result, *chart.remarks])) <= width:
+            summary = ["   ".join([*summary, *chart.remarks])]
+        else:
+            summary += remarks
         if "strike" in fault:
             summary = textwrap.wrap(" ".join(chart.remarks), width)
         return [title, *summary, *clients, *(() if chart.is_over else next_step)]
@@ -81,11 +88,7 @@ def render(
         *drawing,
         *_result(chart, width, paint),
         *clients,
-        *(
-            MARGIN + paint(line, "accent")
-            for text in chart.remarks
-            for line in textwrap.wrap(text, width - len(MARGIN))
-        ),
+        *remarks,
         *(MARGIN + paint("still degraded: ", "warn") + text for text in chart.degraded),
         *next_step,
     ]

@@ -37,6 +37,8 @@ class ReassignmentCaptions:
         self._partition = min(candidates, key=lambda name: name not in report["led"], default="")
         self._old_replicas = set(self._state("replicas"))
         self._new_replica: int | None = None
+        self._is_due = False
+        """True once the delay of this fault's brokers is over. That of an earlier fault may end before."""
         self._shown: set[str] = set()
 
     def caption_of(self, event: Event) -> Caption | None:
@@ -58,9 +60,13 @@ class ReassignmentCaptions:
             case "replica_moves_scheduled" if event["broker"] in self._lost:
                 why = f"If {lost} returned within reassign.delay.ms, nothing would be copied."
                 return "delay", Caption(f"The controller waits {event['in_ms'] / 1000:.0f} s.", why)
+            case "assignment_planned" if self._lost.intersection(event.get("brokers", ())):
+                self._is_due = True
             case "assignment_written" if new is None and (added := set(self._state("replicas")) - self._old_replicas):
                 self._new_replica = min(added)
                 why = f"The delay is over: the replicas of {lost} are replaced."
+                if not self._is_due:
+                    why = "It replaces the replica of a broker that was lost earlier."
                 return "assigned", Caption(f"Broker {min(added)} gets a replica of {name}.", why)
             case "follower_started" if event["broker"] == new and partition_of(event) == name:
                 why = "It fetches the whole log from the leader, and is not in the ISR yet."

@@ -9,6 +9,7 @@ from brokerdemo.dashboard.captions.text import (
     some_partitions,
 )
 from brokerdemo.dashboard.page_state import fault_label, is_silenced, listed, voters
+from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe.event_types import (
     BrokerLost,
     Event,
@@ -120,11 +121,15 @@ class TargetCaptions:
             case "session_expired" if self._is_over:
                 why = "Its session has ended. Nothing that it wants to write counts any more."
                 return Caption("It is rejected.", why)
-            case "broker_registered" if self._is_over and self._is_lost and self._report["recovered"]:
+            case "broker_registered" if self._is_over and self._is_lost and self._was_replaced_before(event):
                 return Caption("It is back, as an ordinary broker.", "It follows the current leaders.")
             case "broker_registered" if self._exited or self._is_lost:
                 return Caption("It is back.", f"It has a new session, and has created /workers/{self._target} again.")
         return None
+
+    def _was_replaced_before(self, event: Event) -> bool:
+        serving_ms = self._report["stages_ms"]["serving"]
+        return serving_ms is not None and serving_ms <= (event["t_ns"] - self._report["t_ns"]) / NS_PER_MS
 
     def _about_session(self, event: Event) -> Caption | None:
         match event["event"]:

@@ -245,6 +245,8 @@ def _unwritable_in(report) -> set[str]:
     [
         ["kill 1", "kill 2"],
         pytest.param(["zk delete /master", "pause all"], marks=pytest.mark.long),
+        pytest.param(["cut 3 coordination", "pause all"], marks=pytest.mark.long),
+        pytest.param(["kill 2 -s TERM", "kill 3 -s TERM"], marks=pytest.mark.long),
         pytest.param(["zk delete /workers/2", "cut 1,2 3", "heal"], marks=pytest.mark.long),
         pytest.param(["kill 1", "pause 2", "kill 3", "restart 1", "elect --unclean demo"], marks=pytest.mark.long),
     ],

@@ -68,6 +68,19 @@ def test_a_broker_death_is_handled_in_one_multi() -> None:
     assert {p: (s.leader, s.isr) for p, s in tree.states("t").items()} == {0: (2, (2, 3)), 1: (2, (2, 3))}
 
 
+@pytest.mark.parametrize(("returning", "unclean"), [(2, [(2, [1])]), (1, [])])
+def test_only_the_election_of_a_replica_outside_the_isr_is_reported_as_unclean(returning: int, unclean: list) -> None:
+    tree, controller, version = cluster(3, Topic("id", {0: ReplicaAssignment((1, 2))}))
+    for broker in (2, 1):
+        tree.stop(broker)
+        run_until_idle(tree, controller, version)
+    tree.start(returning)
+    tree.put(znodes.PREFERRED_REPLICA_ELECTION, ElectionRequest(frozenset({("t", 0)}), unclean=True).encode())
+    plans = run_until_idle(tree, controller, version)
+    assert tree.states("t")[0].leader == returning
+    assert [(fact["leader"], fact["isr"]) for fact in facts(plans, "unclean_election")] == unclean
+
+
 def test_the_same_view_gives_the_same_plan() -> None:
     def plans() -> object:
         tree, controller, version = cluster(5, Topic("id", {}, TopicRequest(12, 3)))
