@@ -159,6 +159,7 @@ def test_a_breached_threshold_is_10(home: Path, call: Call, shared: Shared) -> N
         ("pass", {"recovery_ms": "max<500"}, 10, "never calls `await cluster.recovered(fault)`"),
         ("fault = cluster.kill(1)\nawait cluster.recovered(fault)", {}, 11, "mine.py:6 calls `kill` without `await`"),
         ("cluster.cut(1)", {}, 0, "mine.py:6 calls `cut` without `async with`"),
+        ("await cluster.kill('random,!controller')", {}, 0, "is never passed to `await cluster.recovered(fault)`"),
         ("await cluster.cut(1)", {}, 11, "(mine.py:6)"),
         ("assert len(cluster.live) == 77", {}, 10, "where len(cluster.live) is 2"),
         ("cluster.kill(1)", {"epoch_changes": "max==1"}, 10, "mine.py:6 calls `kill` without `await`"),
@@ -170,6 +171,29 @@ def test_the_last_line_is_the_verdict(
     ran, out, _ = call(*shared, str(write(home, "mine", body, f"{SMALL}, thresholds={thresholds}")))
     assert ran == code
     assert verdict in out.splitlines()[-1]
+
+
+def test_the_verdict_says_that_writes_failed_for_longer_than_recovery_ms(
+    home: Path, call: Call, shared: Shared
+) -> None:
+    body = "await cluster.recovered(await cluster.kill('random,!controller'))"  # the last replica rejects writes
+    file = write(home, "hidden", body, SMALL + ", thresholds={'recovery_ms': ['max<20000', 'count<1000']}")
+    code, out, _ = call(*shared, str(file))
+    assert code == 0
+    assert "writable_ms max<20000 would fail" in out.splitlines()[-1]
+    assert "to limit the time, write `max<1000`" in out
+
+
+def test_a_scenario_may_record_a_newer_built_in_metric_itself(home: Path, call: Call, shared: Shared) -> None:
+    body = """\
+fault = await cluster.kill('random,!controller')
+await cluster.restart(fault.target)
+recovery = await cluster.replicated(fault)
+assert recovery.serving_ms <= recovery.writable_ms <= recovery.replicated_ms
+cluster.metric('replicated_ms', 7)"""
+    limits = "thresholds={'replicated_ms': ['max==7', 'count==1'], 'writable_ms': 'min>0'}"
+    code, out, _ = call(*shared, str(write(home, "own", body, f"{SMALL}, metrics={{'replicated_ms': 'ms'}}, {limits}")))
+    assert code == 0, out
 
 
 def test_a_threshold_of_the_command_line_counts(home: Path, call: Call, shared: Shared) -> None:
