@@ -23,6 +23,7 @@ PROGRAM_PAGES = ("client.md", "concepts.md", "tutorial.md")
 RUN_ELSEWHERE = {
     "README.md": "tests/brokerdemo/pytest_plugin/test_plugin.py",
     "certify.md": "tests/brokerdemo/certify/test_certify.py",
+    "scenarios.md": "tests/brokerdemo/scenario/test_runs.py",
     "discovery.md": "tests/coordination/recipes/test_docs.py",
     "docker.md": "tests/deploy/test_testcontainers.py",
     "recipes.md": "tests/coordination/recipes/test_docs.py",

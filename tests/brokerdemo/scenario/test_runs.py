@@ -196,6 +196,14 @@ cluster.metric('replicated_ms', 7)"""
     assert code == 0, out
 
 
+def test_the_example_of_the_manual_passes(home: Path, call: Call) -> None:
+    page = (Path(__file__).resolve().parents[3] / "docs" / "scenarios.md").read_text()
+    (home / "scenarios").mkdir()
+    (home / "scenarios" / "example.py").write_text(page.partition("```python\n")[2].partition("```")[0])
+    code, out, _ = call("lose_leader", "--threshold", "replicated_ms:min>1000")
+    assert (code, out.splitlines()[-1]) == (0, "PASSED  lose_leader: 1 run, 4 thresholds met"), out
+
+
 def test_a_threshold_of_the_command_line_counts(home: Path, call: Call, shared: Shared) -> None:
     file = write(home, "fine", "pass")
     code, out, _ = call(*shared, str(file), "--threshold", "leader_moves:count>0")
