@@ -41,7 +41,12 @@ class BrokerRequests:
         self._in_flight: defaultdict[int, trio.Semaphore] = defaultdict(partial(trio.Semaphore, CONNECTIONS_MAX))
 
     async def ask_leader(
-        self, leader: int, partitions: Collection[tuple[str, int]], api: Api[Request, Response], request: Request
+        self,
+        leader: int,
+        partitions: Collection[tuple[str, int]],
+        api: Api[Request, Response],
+        request: Request,
+        version: int | None = None,
     ) -> Response | None:
         """Send a request to the leader of `partitions`, and return its response.
 
@@ -57,7 +62,7 @@ class BrokerRequests:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(until_another_leads)
             with suppress(OSError, ConnectionEnded):
-                response = await self._ask(leader, api, request)
+                response = await self._ask(leader, api, request, version)
             nursery.cancel_scope.cancel()
         return response
 
@@ -65,14 +70,16 @@ class BrokerRequests:
         found = [self._metadata.partition(*where) for where in partitions]
         return all(partition is not None and partition.leader == leader for partition in found)
 
-    async def _ask(self, broker_id: int, api: Api[Request, Response], request: Request) -> Response:
+    async def _ask(
+        self, broker_id: int, api: Api[Request, Response], request: Request, version: int | None
+    ) -> Response:
         """Send a request and return the response. Raise `OSError` or `ConnectionEnded` if the connection fails."""
         async with self._in_flight[broker_id]:
             idle = self._idle[broker_id]
             idle[:] = [connection for connection in idle if not connection.ended]
             connection = idle.pop() if idle else await self._connect(broker_id)
             try:
-                response = await connection.request(api, request)
+                response = await connection.request(api, request, version)
             except BaseException:
                 # Whatever has silenced this connection may have silenced the idle ones too.
                 for unusable in (connection, *self._idle.pop(broker_id, ())):

@@ -16,11 +16,13 @@ from brokerdemo.broker.replica import Replica
 from brokerdemo.broker.request_handlers.reassignments import request_elections
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
 from brokerdemo.coordinator.group.classic_group import ClassicGroup, State
+from brokerdemo.coordinator.group.consumer_group import ConsumerGroup
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.fetch import FetchPartition, FetchRequest
 from brokerdemo.kafka.api.group_membership import MemberIdentity
+from brokerdemo.kafka.api.group_offsets import OffsetFetchRequest
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.kafka.request_faults import REBALANCE_ERRORS, Action, Point
+from brokerdemo.kafka.request_faults import IMPLICIT_ADDS, REBALANCE_ERRORS, STALE_EPOCH, Action, Point
 from brokerdemo.kafka.request_log_entry import TopicPartition
 from brokerdemo.znodes import ElectionRequest
 
@@ -39,7 +41,12 @@ def missing_state(apis: KafkaApis, point: Point, body: Any) -> str:
             return "a member of a classic group"
         if _needs_completing_rebalance(point) and group.state is State.PREPARING_REBALANCE:
             return "a group that is not preparing a rebalance, during which Kafka accepts commits"
-    if point.action is Action.EXPIRE:
+    if point.error == STALE_EPOCH:
+        group = _group(apis, sender := _sender(body))
+        member = group.members.get(sender.member_id) if isinstance(group, ConsumerGroup) else None
+        if member is None or member.classic is not None:
+            return "a member with group.protocol=consumer"
+    if point.action is Action.EXPIRE and point.request not in IMPLICIT_ADDS:
         shard = apis.transactions.now(body.transactional_id)
         transaction = None if isinstance(shard, ErrorCode) else shard.transactions.get(body.transactional_id)
         if transaction is None or not transaction.can_time_out:
@@ -77,6 +84,18 @@ def start_rebalance(apis: KafkaApis, point: Point, body: Any) -> None:
     _group_changed(apis, body)
 
 
+def bump_group_epoch(apis: KafkaApis, body: Any) -> None:
+    """Give the sender's group a new epoch, which the sender gets with its next heartbeat."""
+    if isinstance(group := _group(apis, sender := _sender(body)), ConsumerGroup):
+        group.bump_epoch()
+        _group_changed(apis, sender)
+
+
+def _sender(body: Any) -> Any:
+    """Return the part of an OffsetCommit or OffsetFetch request that has the group id and the member id."""
+    return body.all_groups[0] if isinstance(body, OffsetFetchRequest) and body.all_groups else body
+
+
 def _needs_completing_rebalance(point: Point) -> bool:
     return (point.request, point.error) == ("OffsetCommit", "REBALANCE_IN_PROGRESS")
 
@@ -86,7 +105,7 @@ def expire(apis: KafkaApis, transactional_id: str) -> None:
     shard = apis.transactions.now(transactional_id)
     assert not isinstance(shard, ErrorCode)
     transaction = shard.transactions[transactional_id]
-    transaction.time_out(wall_ms())
+    transaction.time_out(wall_ms(), apis.transactions.version)
     apis.transactions.process_outputs(shard, transaction)
 
 

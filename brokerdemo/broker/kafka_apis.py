@@ -4,7 +4,7 @@
 """
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Hashable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Hashable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -25,11 +25,14 @@ from brokerdemo.broker.timers import Timers, monotonic_ms
 from brokerdemo.broker.transaction_coordinator_service import (
     ProducerIds,
     TransactionCoordinatorService,
-    TransactionVerifier,
 )
+from brokerdemo.broker.transaction_verifier import TransactionVerifier
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.kafka.server_connection import Features
 from brokerdemo.replication.producer_state_manager import RejectedBatches
+from brokerdemo.settings.definitions import LEGACY_API_VERSIONS, TRANSACTION_VERSION
+from brokerdemo.znodes import CONFIG_CLUSTER
 
 ELECTION_WAIT_S = 0.5  # how long a request waits for the replacement of a dead leader
 KNOWN_WITHIN_S = 0.5  # how long a request waits for a starting or fenced broker to get current metadata
@@ -95,10 +98,18 @@ class KafkaApis:
     rejected: RejectedBatches = field(default_factory=partial(RejectedBatches, monotonic_ms))
     produces: InOrder = field(default_factory=InOrder)
     commits: InOrder = field(default_factory=InOrder)
+    sasl_users: Collection[str] = ()
     may_serve: Callable[[], bool] = field(init=False)
 
     def __post_init__(self) -> None:
         self.may_serve = self.replica_manager.may_serve
+
+    def features(self) -> Features:
+        """Return the settings that ApiVersions reports. Their epoch rises with each change and with each restart."""
+        settings = self.live.present
+        changed_zxid = self.live.answered.get(CONFIG_CLUSTER, 0)
+        epoch = max(changed_zxid, self.metadata.epochs.get(self.live.broker_id, 0)) if changed_zxid else 0
+        return Features(settings.get(TRANSACTION_VERSION), settings.get(LEGACY_API_VERSIONS), epoch)
 
     def knows_cluster(self) -> bool:
         """Return True if the metadata cache is current: fully loaded, and the broker is not fenced."""

@@ -20,8 +20,10 @@ from brokerdemo.broker.request_handlers import (  # noqa: F401 - each module add
     metadata,
     produce,
     reassignments,
+    sasl,
     topics,
     transactions,
+    unsupported,
 )
 from brokerdemo.broker.secure_connection import SecureConnection, Security
 from brokerdemo.kafka.server_connection import ServedApis, ServerConnection
@@ -82,6 +84,7 @@ async def _accept(
             connection = network.accepted(client, *address[:2])
             who = f"{address[0]}:{address[1]}"
             if security is None:
-                nursery.start_soon(Connection(connection, who, apis, ServerConnection(SERVED), nursery, name).run)
+                protocol = ServerConnection(SERVED, features=apis.features)
+                nursery.start_soon(Connection(connection, who, apis, protocol, nursery, name).run)
             else:
                 nursery.start_soon(SecureConnection(connection, who, security, nursery, name).run)

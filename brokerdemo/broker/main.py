@@ -60,8 +60,8 @@ from brokerdemo.broker.stray_logs import delete_stray_logs
 from brokerdemo.broker.timers import Timers
 from brokerdemo.broker.transaction_coordinator_service import (
     TransactionCoordinatorService,
-    TransactionVerifier,
 )
+from brokerdemo.broker.transaction_verifier import TransactionVerifier
 from brokerdemo.errors import Code
 from brokerdemo.listeners import PLAINTEXT
 from brokerdemo.migrations import migrate
@@ -251,7 +251,7 @@ class Broker:
         self.replicas.disk_failed = self._on_disk_failure
         shared = self.replicas, self._timers, nursery
         brokers = BrokerRequests(self._id, self.metadata, nursery)
-        transactions = TransactionCoordinatorService(*shared, brokers, self._topics)
+        transactions = TransactionCoordinatorService(*shared, brokers, self._topics, self._live)
         self._apis = KafkaApis(
             channel=self._channel,
             live=self._live,

@@ -40,7 +40,15 @@ from brokerdemo.kafka.api.produce import (
 )
 from brokerdemo.kafka.error_responses import error_response, reject_metadata
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.kafka.request_faults import REBALANCE_ERRORS, Action, Point, RequestFacts, Rule, unmet_condition
+from brokerdemo.kafka.request_faults import (
+    IMPLICIT_ADDS,
+    REBALANCE_ERRORS,
+    Action,
+    Point,
+    RequestFacts,
+    Rule,
+    unmet_condition,
+)
 from brokerdemo.kafka.server_connection import Request
 
 Serve = Callable[[], None]
@@ -132,7 +140,8 @@ def _facts(apis: KafkaApis, request: Request) -> RequestFacts:
             groups = [] if transactional else body.all_keys
     names = [fault_states.topic_name(apis, topic) for topic in topics] + (getattr(body, "topic_names", None) or [])
     acks = getattr(body, "acks", None)
-    return RequestFacts(request.api.name, request.client_id or "", tuple(names), tuple(groups), acks, transactional)
+    client_id = request.client_id or ""
+    return RequestFacts(request.api.name, client_id, tuple(names), tuple(groups), acks, transactional, request.version)
 
 
 @dataclass(slots=True)
@@ -211,6 +220,9 @@ class _Strike:
             case Action.EXPEL:
                 fault_states.expel(self.apis, self.request.body)
                 proceed()
+            case Action.EXPIRE if point.request in IMPLICIT_ADDS:
+                connection.hold_requests()
+                connection.start_soon(partial(self._resume_after_timeout, proceed), self.request)
             case Action.EXPIRE:
                 fault_states.expire(self.apis, self.request.body.transactional_id)
                 proceed()
@@ -232,6 +244,10 @@ class _Strike:
     def _resume(self, proceed: Callable[[], None]) -> None:
         proceed()
         self.pending.connection.release_requests()
+
+    async def _resume_after_timeout(self, proceed: Callable[[], None]) -> None:
+        await self.apis.verifier.time_out(self.request)
+        self._resume(proceed)
 
     def _close_if_idle(self, requests_before: int) -> None:
         connection = self.pending.connection
@@ -265,6 +281,9 @@ class _Strike:
             self.armed.tally.note_first_strike(time.monotonic_ns(), "")
         if point.error in REBALANCE_ERRORS:
             fault_states.start_rebalance(self.apis, point, body)
+            respond()
+        elif error is ErrorCode.STALE_MEMBER_EPOCH:
+            fault_states.bump_group_epoch(self.apis, body)
             respond()
         elif error is ErrorCode.OFFSET_OUT_OF_RANGE:
             fault_states.delete_next_record(self.apis, point, body)

@@ -93,8 +93,9 @@ class Security:
 
     def __init__(self, apis: KafkaApis, directory: str) -> None:
         self.apis = apis
-        self.users = users = _read_users(f"{directory}/{USERS}")
-        self.served = ServedApis([*HANDLERS, SASL_HANDSHAKE, SASL_AUTHENTICATE] if users else HANDLERS)
+        self.users = _read_users(f"{directory}/{USERS}")
+        apis.sasl_users = self.users.keys()
+        self.served = ServedApis(HANDLERS)
         self.salt_key = secrets.token_bytes(32)
         self.context: ssl.SSLContext | None = None
         certificate = f"{directory}/{CERTIFICATE}"
@@ -123,7 +124,7 @@ class SecureConnection(Connection):
         self, client: TcpSocket, address: str, security: Security, nursery: trio.Nursery, listener: str
     ) -> None:
         frame_bytes_max = UNKNOWN_CLIENT_FRAME_BYTES_MAX if security.users else FRAME_BYTES_MAX
-        protocol = ServerConnection(security.served, frame_bytes_max)
+        protocol = ServerConnection(security.served, frame_bytes_max, security.apis.features)
         super().__init__(client, address, security.apis, protocol, nursery, listener)
         self._security = security
         self._known = not security.users
@@ -161,7 +162,9 @@ class SecureConnection(Connection):
     # --- SASL
 
     def _handle(self, request: Request) -> None:
-        if request.api is SASL_HANDSHAKE:
+        if not self._security.users:
+            super()._handle(request)
+        elif request.api is SASL_HANDSHAKE:
             self._begin_exchange(request)
         elif request.api is SASL_AUTHENTICATE:
             self._authenticate(request)

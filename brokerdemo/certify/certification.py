@@ -85,7 +85,7 @@ class CertifyOptions:
     is_script: bool = False
     """True if the program may exit with code 0 at any time."""
     listeners: UpOptions = field(default_factory=UpOptions)
-    """The addresses, TLS and SASL of the brokers."""
+    """The addresses, TLS, SASL and Kafka version of the brokers."""
 
 
 def certify(options: CertifyOptions, directory: Path, notify: Callable[[Outcome], None]) -> list[Outcome]:

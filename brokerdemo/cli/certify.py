@@ -12,6 +12,7 @@ import typer
 from brokerdemo.cli import program_options, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import cleaning_up_first
+from brokerdemo.cli.up_settings import chosen_kafka_version
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import TopicSpec, parse_load
 from brokerdemo.judge.verdict import Verdict
@@ -71,6 +72,7 @@ def certify(
     advertise: program_options.Advertise = "",
     tls: program_options.Tls = False,
     sasl: program_options.Sasl = "",
+    kafka_version: program_options.KafkaVersion = "",
     junit: program_options.Junit = "",
     as_json: opt.Json = False,
 ) -> None:
@@ -103,7 +105,7 @@ def certify(
         stop_within_ms=30_000 if stop_within_ms is None else stop_within_ms,
         check=check,
         is_script=script,
-        listeners=program_options.listeners(host, advertise, tls, sasl),
+        listeners=program_options.cluster_options(host, advertise, tls, sasl, chosen_kafka_version(kafka_version)),
     )
     directory = state_dir.home() / "runs" / f"certify-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}"
     print_line = screen.say if as_json else screen.out

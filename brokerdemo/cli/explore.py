@@ -13,6 +13,7 @@ import typer
 from brokerdemo.cli import program_options, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import cleaning_up_first
+from brokerdemo.cli.up_settings import chosen_kafka_version
 
 if TYPE_CHECKING:
     from brokerdemo.cli.explore_options import Options
@@ -96,6 +97,7 @@ def explore(
     advertise: program_options.Advertise = "",
     tls: program_options.Tls = False,
     sasl: program_options.Sasl = "",
+    kafka_version: program_options.KafkaVersion = "",
     junit: program_options.Junit = "",
     as_json: opt.Json = False,
 ) -> None:
@@ -111,6 +113,7 @@ def explore(
         feed_command=feed_command, id_field=id_field, once=once, ordered=ordered, odd_input=odd_input, setup=setup,
         check=check, destination=destination, instances=instances, at=at or [], accept=accept or [], strict=strict,
         within=within, jobs=jobs, host=host, advertise=advertise, tls=tls, sasl=sasl,
+        kafka_version=kafka_version if resume else chosen_kafka_version(kafka_version),
     )  # fmt: skip
     if resume:
         exploration, options = resumed_exploration(options, resume)

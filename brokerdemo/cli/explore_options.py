@@ -62,6 +62,7 @@ class Options:
     advertise: str = ""
     tls: bool = False
     sasl: str = ""
+    kafka_version: str = ""
 
 
 def new_exploration(options: Options, origin: Path | None = None) -> Exploration:
@@ -70,7 +71,9 @@ def new_exploration(options: Options, origin: Path | None = None) -> Exploration
     points = list(dict.fromkeys(map(_point, options.at)))
     _check_points(points, options, subject.plan)
     cluster = replace(
-        program_options.listeners(options.host, options.advertise, options.tls, options.sasl),
+        program_options.cluster_options(
+            options.host, options.advertise, options.tls, options.sasl, options.kafka_version
+        ),
         brokers=BROKERS, topics=(), base_port=0, certifies=True, session_timeout_ms=SESSION_TIMEOUT_MS,
     )  # fmt: skip
     jobs_max = min(JOBS_MAX, JOBS_PER_CORE * _cores())

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -33,6 +34,7 @@ Host = Annotated[str, _as_in_up("host")]
 Advertise = Annotated[str, _as_in_up("advertise")]
 Tls = Annotated[bool, _as_in_up("tls")]
 Sasl = Annotated[str, _as_in_up("sasl")]
+KafkaVersion = Annotated[str, _as_in_up("kafka_version")]
 FeedFrom = Annotated[
     str,
     typer.Option("--feed-from", metavar="PATH", help="Feed the lines of a file ({n} counts), or a folder's files."),
@@ -83,9 +85,11 @@ def saving_junit(path: str, xml: Callable[[str], str]) -> Iterator[None]:
         save(error)
 
 
-def listeners(host: str, advertise: str, tls: bool, sasl: str) -> UpOptions:
-    """Return cluster options with only the listener settings filled in."""
-    return UpOptions(host=host or UpOptions().host, advertise=advertise or None, tls=tls, sasl=sasl)
+def cluster_options(host: str, advertise: str, tls: bool, sasl: str, kafka_version: str) -> UpOptions:
+    """Return cluster options with only those filled in that the user can choose. Raise ClusterError (usage)."""
+    version = opt.whole_if_given(kafka_version, "--kafka-version", 0)
+    options = UpOptions(host=host or UpOptions().host, advertise=advertise or None, tls=tls, sasl=sasl)
+    return options if version is None else replace(options, kafka_version=version)
 
 
 def feed(path: str, key_delimiter: str) -> "Feed":

@@ -98,6 +98,18 @@ def find_settings(given: Given, defaults: Mapping[str, str] | None = None) -> di
     return settings
 
 
+def chosen_kafka_version(flag: str) -> str:
+    """Return `--kafka-version` for a command that takes no other option from the environment or a file, or "".
+
+    A file that `up` would reject is ignored.
+    """
+    given = dict.fromkeys((name.replace("-", "_") for name in OPTIONS), "") | {"kafka_version": flag}
+    try:
+        return find_settings(given, {"kafka-version": ""})["kafka-version"].value
+    except ClusterError:
+        return flag or os.environ.get("BROKERDEMO_KAFKA_VERSION", "")
+
+
 def _read_file(path: Path) -> dict[str, str]:
     """Read the options from a TOML file. Values in its `[up]` table override top-level ones.
 

@@ -12,7 +12,7 @@ from brokerdemo.client.security_settings import Login
 from brokerdemo.kafka.api import API_VERSIONS, Api, ApiVersionsRequest
 from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest, MetadataRequestTopic, MetadataResponse
 from brokerdemo.kafka.client_connection import ClientConnection
-from brokerdemo.kafka.errors import ProtocolError
+from brokerdemo.kafka.errors import ErrorCode, ProtocolError
 from brokerdemo.kafka.sasl import (
     SASL_AUTHENTICATE,
     SASL_HANDSHAKE,
@@ -70,9 +70,9 @@ class Connection:
     async def request(self, api: Api[Request, Response], body: Request, newest: int | None = None) -> Response:
         """Send a request and return its response. Raise `ConnectionEnded` if the connection is lost first.
 
-        The request uses the newest version that both sides support, up to `newest`.
+        The request uses the newest version that both sides support, up to `newest` or else `api.sent_version`.
         """
-        version = min(api.last_version if newest is None else newest, self.versions.get(api.key, api.last_version))
+        version = min(api.sent_version if newest is None else newest, self.versions.get(api.key, api.last_version))
         asked = _Asked(api)
         async with self._sending:
             if self.ended:
@@ -225,6 +225,8 @@ async def _open(address: Address, login: Login) -> trio.abc.Stream:
 async def _authenticate(connection: Connection, login: Login) -> None:
     """Authenticate with SASL. Raise `ConnectionEnded` with the reason if that fails."""
     agreed = await connection.request(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism=login.mechanism))
+    if agreed.error_code == ErrorCode.ILLEGAL_SASL_STATE:
+        raise ConnectionEnded("the broker does not use SASL on this port")
     if agreed.error_code:
         raise ConnectionEnded(f"the broker offers {', '.join(agreed.mechanisms)}, not {login.mechanism}")
     tokens = ClientExchange(login.mechanism, login.user, login.password, secrets.token_urlsafe(24)).tokens()

@@ -133,6 +133,7 @@ class ClusterContext:
             "log_file": os.fspath(directory / "log.ndjson"),
             "advertise": format_endpoints(options.advertised_at(port_place)),
             "request_log": os.fspath(directory / "requests.ndjson") if options.certifies else None,
+            "kafka_version": options.kafka_version,
             "fences": options.unsafe != NO_FENCE,
         }
         if options.tls or options.sasl:

@@ -29,6 +29,7 @@ PORT_MAX = 65_535
 SECURE_PORT_DISTANCE = 1000
 """The offset from a broker's port to its TLS or SASL port, unless the operating system chooses the ports."""
 LOAD_PER_S_MAX = 100_000
+KAFKA_VERSIONS = (3, 4)
 EXTERNAL = "EXTERNAL"
 """The listener on the brokers' usual ports if these are published under other numbers (`UpOptions.is_published`)."""
 
@@ -210,6 +211,13 @@ class UpOptions:
         "Time without a heartbeat after which a broker is declared dead (default: DEFAULT).",
         text="1500ms",
     )
+    kafka_version: int = _option(
+        3,
+        _integer,
+        "kafka-version",
+        "3|4",
+        "Use the transaction protocol and the limits of this version of Apache Kafka (default: DEFAULT).",
+    )
     base_port: int = _option(
         DEFAULT_BASE_PORT,
         _port,
@@ -309,6 +317,12 @@ class UpOptions:
                     f"each replica needs its own broker, and there are only {len(ids)}",
                     f"brokerdemo up --topic {topic.name}:{topic.partitions}:{len(ids)}",
                 )
+        if self.kafka_version not in KAFKA_VERSIONS:
+            yield (
+                f"{self.kafka_version!r} is not a Kafka version that can be chosen",
+                "use the major version, 3 or 4",
+                "brokerdemo up --kafka-version 4",
+            )
         if self.coordination not in (1, 3, 5, 7):
             yield (
                 f"{self.coordination} coordination servers cannot be started",

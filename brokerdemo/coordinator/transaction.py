@@ -13,6 +13,7 @@ Atomicity depends on these rules:
   it in its log sends the markers again.
 * The next transaction, and the next instance of the producer, start only after all markers are written.
 * A producer that was replaced or timed out has an older epoch than the markers, so partitions reject its writes.
+* In version 2 of the protocol every decision increments the epoch, so a late request cannot reach the next transaction.
 
 Requests that arrive while a change is being stored or markers are being written are held, because a rejected client
 would retry only after its backoff. Kafka counterpart: TransactionCoordinator, TransactionMetadata.
@@ -31,6 +32,7 @@ from brokerdemo.internal_topics import TRANSACTIONS_TOPIC
 from brokerdemo.kafka.errors import ErrorCode, ProtocolError
 from brokerdemo.kafka.record_batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, Record
 from brokerdemo.kafka.schema import Int8, Int16, Int32, Int64, message
+from brokerdemo.kafka.transaction_versions import V1, V2
 
 # The highest epoch is never given to a producer: it is reserved for aborting its transaction.
 EPOCH_MAX = 2**15 - 1
@@ -77,8 +79,10 @@ NO_PRODUCER = Producer()
 class Stored(NamedTuple):
     """The persisted state of a transactional id. Times are wall clock; `started_ms` is -1 outside a transaction.
 
-    `previous` is the id and epoch that the producer sent in the InitProducerId that gave it `producer`, if any. It lets
-    the coordinator recognize a retry of that request. `issued_in` is the coordinator epoch of that request, or 0.
+    `previous` is the id and epoch that the producer may still hold, because it has not learned of `producer` yet: those
+    of the InitProducerId or EndTxn that changed the epoch, or of a transaction that timed out in version 2. It lets the
+    coordinator tell that producer from a fenced one. `issued_in` is the coordinator epoch in which the producer id was
+    last confirmed, or 0.
     """
 
     producer: Producer
@@ -89,6 +93,19 @@ class Stored(NamedTuple):
     started_ms: int = -1
     previous: Producer = NO_PRODUCER
     issued_in: int = 0
+
+    @property
+    def marker_version(self) -> int:
+        """The protocol version of a decision: 2 if the producer continues with the epoch of the markers."""
+        return V2 if self.previous.successor == self.producer else V1
+
+    def has_ended_for(self, producer: Producer) -> bool:
+        """Return True if the latest decision, in version 2, was about the transaction of this id and epoch."""
+        return self.state is not State.EMPTY and producer == self.previous != NO_PRODUCER
+
+    def can_issue(self, producer: Producer, loss: "DataLoss") -> bool:
+        """Return False if the producer needs a new id: its epochs are used up, or a data loss may have erased some."""
+        return producer.epoch < EPOCH_MAX and self.issued_in >= loss.last_epoch
 
 
 class DataLoss(NamedTuple):
@@ -105,7 +122,7 @@ class DataLoss(NamedTuple):
 NO_DATA_LOSS = DataLoss()
 
 Reply = Callable[[ErrorCode, Producer], None]
-"""A callback that sends the response to one request. Only InitProducerId uses the `Producer` argument."""
+"""A callback that sends the response to one request. Only InitProducerId and EndTxn use the `Producer` argument."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,15 +211,24 @@ class Transaction:
 
             self._decide(False, fenced, now_ms, aborted)
         elif asked != NO_PRODUCER and asked == stored.previous:
-            self._answer(respond, ErrorCode.NONE, stored.producer)  # a retry after a lost response
+            self._continue(unused_id, respond, now_ms, loss)  # a retry after a lost response, or a timeout
         else:
             producer = stored.producer.successor
-            if producer.epoch >= EPOCH_MAX or stored.issued_in < loss.last_epoch:
+            if not stored.can_issue(producer, loss):
                 producer = Producer(unused_id, 0)
             self._begin(Stored(producer, timeout_ms, previous=asked, issued_in=loss.current_epoch), respond, now_ms)
 
     def _begin(self, value: Stored, respond: Reply, now_ms: int) -> None:
         self._store(value, now_ms, lambda error: self._answer(respond, error, value.producer))
+
+    def _continue(self, unused_id: int, respond: Reply, now_ms: int, loss: DataLoss) -> None:
+        """Tell the producer that holds `previous` with which id and epoch it continues."""
+        stored = self.stored
+        assert stored is not None
+        if stored.can_issue(stored.producer, loss):
+            self._answer(respond, ErrorCode.NONE, stored.producer)
+        else:
+            self._begin(stored._replace(producer=Producer(unused_id, 0), issued_in=loss.current_epoch), respond, now_ms)
 
     def add_partitions(
         self, producer: Producer, partitions: frozenset[tuple[str, int]], respond: Reply, now_ms: int
@@ -223,7 +249,7 @@ class Transaction:
         self._store(value, now_ms, lambda error: self._answer(respond, error))
 
     def end(self, producer: Producer, committed: bool, respond: Reply, now_ms: int) -> None:
-        """Handle EndTxn. The response is sent once the decision is stored, before the markers are written."""
+        """Handle EndTxn in version 1. Respond once the decision is stored, before the markers are written."""
         stored = self._stored_for(producer, respond)
         if stored is None:
             return
@@ -236,12 +262,47 @@ class Transaction:
             ended = stored.state is (State.COMPLETE_COMMIT if committed else State.COMPLETE_ABORT)
             self._answer(respond, ErrorCode.NONE if ended else ErrorCode.INVALID_TXN_STATE)
 
+    def end_and_bump_epoch(
+        self,
+        producer: Producer,
+        committed: bool,
+        unused_id: int,
+        respond: Reply,
+        now_ms: int,
+        loss: DataLoss = NO_DATA_LOSS,
+    ) -> None:
+        """Handle EndTxn in version 2: store the decision with the next epoch, and respond with that epoch.
+
+        A producer may abort without an open transaction, because it cannot know whether a failed write has opened one.
+        If the producer needs `unused_id`, the response waits for the markers, which must have the old id.
+        """
+        stored = self.stored
+        again = partial(self.end_and_bump_epoch, producer, committed, unused_id, respond, loss=loss)
+        is_repeated = stored is not None and stored.has_ended_for(producer)
+        if (not is_repeated and self._stored_for(producer, respond) is None) or stored is None:
+            return
+        if self._is_busy:
+            self._wait(again, respond, now_ms)
+        elif is_repeated and committed == (stored.state is State.COMPLETE_COMMIT):
+            self._continue(unused_id, respond, now_ms, loss)
+        elif is_repeated or (committed and stored.state is not State.ONGOING):
+            self._answer(respond, ErrorCode.INVALID_TXN_STATE)
+        else:
+
+            def decided(error: ErrorCode) -> None:
+                if error is not ErrorCode.NONE or stored.can_issue(producer.successor, loss):
+                    self._answer(respond, error, producer.successor)
+                else:
+                    self._wait(again, respond, now_ms)
+
+            self._decide(committed, producer.successor, now_ms, decided, previous=producer)
+
     def _stored_for(self, producer: Producer, respond: Reply) -> Stored | None:
         """Return the stored state if `producer` is current. Otherwise queue an error response and return None."""
         stored = self.stored
         if stored is None or stored.producer.id != producer.id:
             self._answer(respond, ErrorCode.INVALID_PRODUCER_ID_MAPPING)
-        elif stored.producer.epoch != producer.epoch:
+        elif stored.producer.epoch != producer.epoch or producer.epoch == EPOCH_MAX:
             self._answer(respond, ErrorCode.PRODUCER_FENCED)
         else:
             return stored
@@ -249,8 +310,15 @@ class Transaction:
 
     # --- the end of a transaction
 
-    def _decide(self, committed: bool, producer: Producer, now_ms: int, done: Callable[[ErrorCode], None]) -> None:
-        """Store the decision to commit or abort. Passing `producer` with a higher epoch also fences the current one."""
+    def _decide(
+        self,
+        committed: bool,
+        producer: Producer,
+        now_ms: int,
+        done: Callable[[ErrorCode], None],
+        previous: Producer = NO_PRODUCER,
+    ) -> None:
+        """Store the decision to commit or abort. A `producer` with a higher epoch fences all but `previous`."""
         assert self.stored is not None
 
         def stored(error: ErrorCode) -> None:
@@ -258,7 +326,7 @@ class Transaction:
             done(error)
 
         state = State.PREPARE_COMMIT if committed else State.PREPARE_ABORT
-        self._store(self.stored._replace(producer=producer, state=state), now_ms, stored)
+        self._store(self.stored._replace(producer=producer, state=state, previous=previous), now_ms, stored)
 
     def marked(self, now_ms: int) -> None:
         """Complete the transaction, now that every partition has its marker."""
@@ -317,7 +385,7 @@ class Transaction:
 
     # --- time
 
-    def tick(self, now_ms: int) -> None:
+    def tick(self, now_ms: int, version: int = V1) -> None:
         """Handle expired deadlines: reject held requests, abort a timed-out transaction, or retry a failed write."""
         late = [wait for wait in self._waiting if wait.deadline_ms <= now_ms]
         self._waiting = [wait for wait in self._waiting if wait.deadline_ms > now_ms]
@@ -326,17 +394,21 @@ class Transaction:
             if self._marked:
                 self.marked(now_ms)
             else:
-                self.time_out(now_ms)
+                self.time_out(now_ms, version)
 
     @property
     def can_time_out(self) -> bool:
         """True if a transaction is open and no write for it is in flight."""
         return not self._storing and self.stored is not None and self.stored.state is State.ONGOING
 
-    def time_out(self, now_ms: int) -> None:
-        """Abort the open transaction and fence its producer, as at the end of `transaction.timeout.ms`."""
+    def time_out(self, now_ms: int, version: int = V1) -> None:
+        """Abort the open transaction, as at the end of `transaction.timeout.ms`.
+
+        If the cluster's `transaction.version` is 1, this fences the producer. With 2, it can abort and continue.
+        """
         assert self.stored is not None
-        self._decide(False, self.stored.producer.successor, now_ms, lambda error: None)
+        producer = self.stored.producer
+        self._decide(False, producer.successor, now_ms, lambda error: None, producer if version == V2 else NO_PRODUCER)
 
     def next_deadline_ms(self) -> int:
         """Return when `tick` must be called next, or `NEVER_MS`."""

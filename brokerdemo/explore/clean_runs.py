@@ -277,6 +277,12 @@ class CleanRuns:
         return not self.zookeeper.tree or any(run.kafka.history.requests for run in self._runs)
 
     @property
+    def would_use_transactions_v2(self) -> bool:
+        """True if the program's transactions would take another path on Kafka 4."""
+        clients = (client for run in self._runs for client in run.kafka.history.clients.values())
+        return any(client.would_use_transactions_v2 for client in clients)
+
+    @property
     def methods(self) -> dict[str, str]:
         """The method by which each output topic is compared, or an empty string if there is none."""
         return {reference.topic: reference.method for reference in self.references}

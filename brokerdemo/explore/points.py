@@ -13,9 +13,11 @@ from brokerdemo.judge.expectations import Comparison
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.request_faults import (
+    IMPLICIT_ADDS,
     KILL_CLIENT_AFTER_MS,
     LEGAL_ERRORS,
     REBALANCE_ERRORS,
+    STALE_EPOCH,
     Action,
     Point,
     RequestFacts,
@@ -151,7 +153,10 @@ class _Points:
 
     def is_possible(self, point: Point) -> bool:
         requests = self._sent("JoinGroup" if point.request == "Heartbeat" else point.request)
-        facts = (RequestFacts(one.api, "", acks=one.acks, transactional=bool(one.transactional_id)) for one in requests)
+        facts = (
+            RequestFacts(one.api, "", acks=one.acks, transactional=bool(one.transactional_id), version=one.version)
+            for one in requests
+        )
         if point.action in (Action.PAUSE_CLIENT, Action.SECOND_INSTANCE):
             is_allowed = self._may_run_twice and any(group.members for group in self._history.reads.groups.values())
         elif point.action in (Action.STOP_CLIENT, Action.DISCONNECT) or point.request == "Heartbeat":
@@ -179,7 +184,8 @@ class _Points:
         yield from self._at("Produce", Action.ERROR, error="TOPIC_AUTHORIZATION_FAILED")
         yield from self._at("OffsetCommit", Action.EXPEL)
         yield from self._at("TxnOffsetCommit", Action.EXPEL)
-        yield from self._at("EndTxn", Action.EXPIRE)
+        for request in ("EndTxn", *IMPLICIT_ADDS):
+            yield from self._at(request, Action.EXPIRE)
         for request in WRITES:
             yield from self._at(request, Action.KILL_CLIENT, after=True)
         # These three race with the program's work, so the points above give more reliable reproducers.
@@ -216,7 +222,8 @@ class _Points:
             for after, errors in ((True, LEGAL_ERRORS[request].after), (False, LEGAL_ERRORS[request].before)):
                 for error in errors:
                     # A commit meets an unknown topic only if that was deleted, which is no transient fault.
-                    if error != "UNKNOWN_TOPIC_OR_PARTITION" or request == "Produce":
+                    is_deleted = error == "UNKNOWN_TOPIC_OR_PARTITION" and request != "Produce"
+                    if not is_deleted and error != STALE_EPOCH:  # the latter is tried only with --at
                         yield from self._at(request, Action.ERROR, after=after, error=error)
             yield from self._at(request, Action.DROP)
         yield from self._at("Produce", Action.KILL_LEADER_AHEAD, after=True)

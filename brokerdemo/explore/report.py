@@ -139,6 +139,8 @@ def _not_tried(exploration: Exploration) -> list[str]:
             items.append("the exclusion that a lock or an election is to give outside ZooKeeper (--check)")
     if clean.baseline.runs_alone and plan.instances == 1 and not exploration.are_chosen:
         items.append(f"a second instance ({clean.baseline.runs_alone})")
+    if clean.would_use_transactions_v2 and exploration.cluster.kafka_version < 4:
+        items.append("Kafka 4's transaction protocol (--kafka-version 4)")
     return [*items, "pairs of faults"]
 
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from brokerdemo.kafka.request_log_entry import LogEntry
+from brokerdemo.kafka.transaction_versions import V1, transaction_version
 
 _LIBRDKAFKA = re.compile(r"rdkafka|^confluent-kafka-|^kcat")
 """Bindings replace the software name with their own, and report librdkafka's version after "rdkafka" or alone."""
@@ -45,6 +46,8 @@ _SPELLED: Final = {
 }
 """How the libraries in `_SPELLED_BY` spell the settings that they share with the Java client."""
 _SPELLED_BY: Final = _LIBRARIES[2:]
+_TRANSACTIONS_V2_SINCE: Final = {"Java": (4, 0), "franz-go": (1, 19)}
+"""The first release of each library that uses version 2 of the transaction protocol if the cluster has it."""
 
 
 class Library(NamedTuple):
@@ -80,6 +83,14 @@ class Client:
     def add(self, entry: LogEntry) -> None:
         self.client_id, self.software = entry.client_id, entry.software or self.software
         self.request_versions.add((entry.api, entry.version))
+
+    @property
+    def would_use_transactions_v2(self) -> bool:
+        """True if the client has ended a transaction in version 1 of the protocol, and its library has version 2."""
+        name, version = self.library
+        since = _TRANSACTIONS_V2_SINCE.get(name)
+        ends = [transaction_version(api, number) for api, number in self.request_versions if api == "EndTxn"]
+        return V1 in ends and since is not None and (not version or version >= since)
 
     @property
     def library(self) -> Library:

@@ -32,11 +32,11 @@ class ClientConnection:
     def request(
         self, api: Api[RequestT, Any], body: RequestT, version: int | None = None, *, answered: bool = True
     ) -> bytes:
-        """Encode a request as a frame, by default in the API's newest version.
+        """Encode a request as a frame, by default in the API's `sent_version`.
 
         Pass `answered=False` for a Produce request with acks=0, which gets no response.
         """
-        version = api.last_version if version is None else version
+        version = api.sent_version if version is None else version
         self._last_correlation_id = (self._last_correlation_id + 1) & 0x7FFFFFFF
         if answered:
             self._awaited.append((self._last_correlation_id, api, version))

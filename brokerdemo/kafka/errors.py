@@ -115,6 +115,7 @@ class ErrorCode(IntEnum):
     SASL_AUTHENTICATION_FAILED = 58, "The SASL authentication failed."
     UNKNOWN_PRODUCER_ID = 59, "The broker has no records of this producer any more."
     REASSIGNMENT_IN_PROGRESS = 60, "A reassignment of the partition is in progress."
+    DELEGATION_TOKEN_REQUEST_NOT_ALLOWED = 64, "Delegation tokens are not allowed on this connection."
     NON_EMPTY_GROUP = 68, "The group still has members."
     GROUP_ID_NOT_FOUND = 69, "There is no group with this id."
     FETCH_SESSION_ID_NOT_FOUND = 70, "The broker does not know this fetch session.", True
@@ -138,6 +139,8 @@ class ErrorCode(IntEnum):
     UNSTABLE_OFFSET_COMMIT = 88, "A transaction that commits these offsets is still open.", True
     THROTTLING_QUOTA_EXCEEDED = 89, "The client exceeds its quota.", True
     PRODUCER_FENCED = 90, "A newer producer has taken this transactional id."
+    RESOURCE_NOT_FOUND = 91, "The request names a resource that does not exist."
+    INVALID_UPDATE_VERSION = 95, "The feature cannot be changed to this level."
     UNKNOWN_TOPIC_ID = 100, "This broker does not know the topic id.", True
     INCONSISTENT_TOPIC_ID = 103, "The topic id does not belong to the topic's log.", True
     INCONSISTENT_CLUSTER_ID = 104, "The request is meant for another cluster."
@@ -150,4 +153,5 @@ class ErrorCode(IntEnum):
     STALE_MEMBER_EPOCH = 113, "The member epoch is stale; retry after the next heartbeat has updated it."
     MISMATCHED_ENDPOINT_TYPE = 114, "The request was sent to the wrong kind of endpoint."
     UNSUPPORTED_ENDPOINT_TYPE = 115, "The broker does not know this kind of endpoint."
+    TRANSACTION_ABORTABLE = 120, "The write is not part of an open transaction; abort it and begin another."
     INVALID_REGULAR_EXPRESSION = 128, "The regular expression is not valid."

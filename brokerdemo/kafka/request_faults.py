@@ -21,6 +21,7 @@ from typing import Final, NamedTuple, Self
 from brokerdemo.durations import format_ms, parse_ms
 from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.transaction_versions import V2, transaction_version
 
 DURATION_MS_MAX: Final = 3_600_000
 KILL_CLIENT_AFTER_MS: Final = 250
@@ -87,16 +88,20 @@ class LegalErrors(NamedTuple):
 
 _MOVED = ("NOT_COORDINATOR", "COORDINATOR_NOT_AVAILABLE")
 _COORDINATOR = ("NOT_COORDINATOR", "COORDINATOR_LOAD_IN_PROGRESS", "COORDINATOR_NOT_AVAILABLE")
-_TRANSACTION = (*_COORDINATOR, "CONCURRENT_TRANSACTIONS")
+_CONCURRENT = "CONCURRENT_TRANSACTIONS"
+_TRANSACTION = (*_COORDINATOR, _CONCURRENT)
 _LEADER = ("NOT_LEADER_OR_FOLLOWER", "UNKNOWN_LEADER_EPOCH", "KAFKA_STORAGE_ERROR", "OFFSET_NOT_AVAILABLE")
 _UNKNOWN, _REBALANCING = "UNKNOWN_TOPIC_OR_PARTITION", "REBALANCE_IN_PROGRESS"
 REBALANCE_ERRORS: Final = (_REBALANCING, "ILLEGAL_GENERATION")
+STALE_EPOCH: Final = "STALE_MEMBER_EPOCH"
+IMPLICIT_ADDS: Final = ("Produce", "TxnOffsetCommit")
+"""The requests that add their partitions to a transaction in version 2 of the transaction protocol."""
 _TOPIC, _GROUP = "TOPIC_AUTHORIZATION_FAILED", "GROUP_AUTHORIZATION_FAILED"
 _TRANSACTIONAL_ID = "TRANSACTIONAL_ID_AUTHORIZATION_FAILED"
 
 LEGAL_ERRORS: Final[Mapping[str, LegalErrors]] = {
     "Produce": LegalErrors(
-        ("NOT_LEADER_OR_FOLLOWER", "NOT_ENOUGH_REPLICAS", "KAFKA_STORAGE_ERROR", _UNKNOWN),
+        ("NOT_LEADER_OR_FOLLOWER", "NOT_ENOUGH_REPLICAS", "KAFKA_STORAGE_ERROR", _UNKNOWN, _CONCURRENT),
         ("REQUEST_TIMED_OUT", "NOT_ENOUGH_REPLICAS_AFTER_APPEND", "NOT_LEADER_OR_FOLLOWER"),
         ("MESSAGE_TOO_LARGE", _TOPIC, _TRANSACTIONAL_ID),
     ),
@@ -109,13 +114,13 @@ LEGAL_ERRORS: Final[Mapping[str, LegalErrors]] = {
     "Heartbeat": LegalErrors((*_MOVED, *REBALANCE_ERRORS), lasting=(_GROUP,)),
     "LeaveGroup": LegalErrors(_COORDINATOR, lasting=(_GROUP,)),
     "ConsumerGroupHeartbeat": LegalErrors(_COORDINATOR, _MOVED, (_GROUP, _TOPIC)),
-    "OffsetFetch": LegalErrors((*_COORDINATOR, "UNSTABLE_OFFSET_COMMIT"), lasting=(_GROUP,)),
-    "OffsetCommit": LegalErrors((*_COORDINATOR, *REBALANCE_ERRORS, _UNKNOWN), _MOVED, (_GROUP, _TOPIC)),
+    "OffsetFetch": LegalErrors((*_COORDINATOR, "UNSTABLE_OFFSET_COMMIT", STALE_EPOCH), lasting=(_GROUP,)),
+    "OffsetCommit": LegalErrors((*_COORDINATOR, *REBALANCE_ERRORS, STALE_EPOCH, _UNKNOWN), _MOVED, (_GROUP, _TOPIC)),
     "InitProducerId": LegalErrors(_TRANSACTION, _MOVED, (_TRANSACTIONAL_ID, "CLUSTER_AUTHORIZATION_FAILED")),
     "AddPartitionsToTxn": LegalErrors((*_TRANSACTION, _UNKNOWN), _MOVED, (_TRANSACTIONAL_ID, _TOPIC)),
     "AddOffsetsToTxn": LegalErrors(_TRANSACTION, _MOVED, (_TRANSACTIONAL_ID, _GROUP)),
     "TxnOffsetCommit": LegalErrors(
-        (*_COORDINATOR, "ILLEGAL_GENERATION", _UNKNOWN), _MOVED, (_TRANSACTIONAL_ID, _GROUP, _TOPIC)
+        (*_TRANSACTION, "ILLEGAL_GENERATION", _UNKNOWN), _MOVED, (_TRANSACTIONAL_ID, _GROUP, _TOPIC)
     ),
     "EndTxn": LegalErrors(_TRANSACTION, _MOVED, (_TRANSACTIONAL_ID,)),
     # These requests support connection and process faults, but no injected errors.
@@ -126,7 +131,7 @@ LEGAL_ERRORS: Final[Mapping[str, LegalErrors]] = {
 _ONLY_AT: Final[Mapping[Action, tuple[str, ...]]] = {
     Action.KILL_LEADER_AHEAD: ("Produce",),
     Action.EXPEL: ("OffsetCommit", "TxnOffsetCommit", "Heartbeat", "SyncGroup", "ConsumerGroupHeartbeat"),
-    Action.EXPIRE: ("EndTxn", "AddPartitionsToTxn", "AddOffsetsToTxn"),
+    Action.EXPIRE: ("EndTxn", "AddPartitionsToTxn", "AddOffsetsToTxn", *IMPLICIT_ADDS),
     **dict.fromkeys(ODD_INPUTS, (INPUT,)),
 }
 _SENTENCES: Final[Mapping[tuple[Action, bool], str]] = {
@@ -320,6 +325,8 @@ class RequestFacts(NamedTuple):
     """The `acks` of a Produce request, or None for any other request."""
     transactional: bool = False
     """True if the request has a transactional id."""
+    version: int = 0
+    """The version of the request."""
 
 
 def unmet_condition(point: Point, facts: RequestFacts) -> str:
@@ -333,10 +340,13 @@ def unmet_condition(point: Point, facts: RequestFacts) -> str:
     if facts.acks == 1 and waits_for_replicas:
         return "acks=all"
     only_transactional = point.error == _TRANSACTIONAL_ID or (
-        point.request == "InitProducerId" and point.error in (*_MOVED, "CONCURRENT_TRANSACTIONS")
+        point.request == "InitProducerId" and point.error in (*_MOVED, _CONCURRENT)
     )
     if only_transactional and not facts.transactional:
         return "a transactional id"
+    reaches_coordinator = facts.transactional and transaction_version(facts.request, facts.version) == V2
+    if point.request in IMPLICIT_ADDS and (point.action is Action.EXPIRE or point.error == _CONCURRENT):
+        return "" if reaches_coordinator else "version 2 of the transaction protocol (--kafka-version 4)"
     if point.error in (_GROUP, "CLUSTER_AUTHORIZATION_FAILED") and not facts.groups and facts.transactional:
         return "no transactional id"
     return ""

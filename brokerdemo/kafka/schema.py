@@ -23,6 +23,7 @@ Int8 = Annotated[int, "b"]
 Int16 = Annotated[int, "h"]
 Int32 = Annotated[int, "i"]
 Int64 = Annotated[int, "q"]
+Float64 = Annotated[float, "d"]
 Uuid = Annotated[bytes, "16s"]
 NO_UUID = bytes(16)
 INT32_MAX = 2**31 - 1

@@ -5,9 +5,9 @@ API or version close the connection.
 """
 
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from brokerdemo.kafka.api import (
     API_VERSIONS,
@@ -27,6 +27,7 @@ from brokerdemo.kafka.frames import (
     framed,
     skip_tagged_fields,
 )
+from brokerdemo.kafka.transaction_versions import V1, V2
 
 
 @dataclass(slots=True)
@@ -67,6 +68,33 @@ Event = Request | Answer | Violation
 
 
 GROUP_VERSION = "group.version"  # the feature whose level 1 is the consumer protocol (KIP-848)
+TRANSACTION_VERSION = "transaction.version"
+FEATURE_LEVELS_MAX = {GROUP_VERSION: 1, TRANSACTION_VERSION: V2}
+OLDEST_IN_KAFKA_4 = {
+    "Produce": 3, "Fetch": 4, "ListOffsets": 1, "OffsetCommit": 2, "OffsetFetch": 1, "CreateTopics": 2,
+    "DeleteTopics": 1, "OffsetForLeaderEpoch": 2, "DescribeAcls": 1, "CreateAcls": 1, "DeleteAcls": 1,
+    "DescribeConfigs": 1, "AlterReplicaLogDirs": 1, "DescribeLogDirs": 1, "CreateDelegationToken": 1,
+    "RenewDelegationToken": 1, "ExpireDelegationToken": 1, "DescribeDelegationToken": 1,
+}  # fmt: skip
+"""The oldest version of each API from which Kafka 4 has removed some (KIP-896)."""
+
+
+class Features(NamedTuple):
+    """The settings that a broker reports in ApiVersions. A client believes the response with the highest `epoch`."""
+
+    transaction_version: int = V1
+    has_legacy_versions: bool = True
+    epoch: int = 0
+
+    def oldest_version(self, api: Api[Any, Any]) -> int:
+        """Return the oldest version of an API that the broker serves."""
+        return api.first_version if self.has_legacy_versions else OLDEST_IN_KAFKA_4.get(api.name, api.first_version)
+
+    @property
+    def levels(self) -> dict[str, int]:
+        """The level of each feature that is enabled."""
+        levels = FEATURE_LEVELS_MAX | {TRANSACTION_VERSION: self.transaction_version}
+        return {name: level for name, level in levels.items() if level}
 
 
 class ServedApis:
@@ -74,8 +102,15 @@ class ServedApis:
 
     def __init__(self, apis: Iterable[Api[Any, Any]]) -> None:
         self.by_key = {api.key: api for api in (*apis, API_VERSIONS)}
-        self.versions = [
-            ApiVersion(api_key=key, min_version=api.first_version, max_version=api.last_version)
+
+    def versions(self, features: Features) -> list[ApiVersion]:
+        """List the versions of each API. Like Kafka, always list Produce 0, without which librdkafka won't compress."""
+        return [
+            ApiVersion(
+                api_key=key,
+                min_version=0 if api.name == "Produce" else features.oldest_version(api),
+                max_version=api.last_version,
+            )
             for key, api in sorted(self.by_key.items())
         ]
 
@@ -83,9 +118,12 @@ class ServedApis:
 class ServerConnection:
     """Decodes one client's requests. Receive bytes through `frames`, and pass the complete frames to `events`."""
 
-    def __init__(self, served: ServedApis, frame_bytes_max: int = FRAME_BYTES_MAX) -> None:
+    def __init__(
+        self, served: ServedApis, frame_bytes_max: int = FRAME_BYTES_MAX, features: Callable[[], Features] = Features
+    ) -> None:
         self.frames = FrameBuffer(frame_bytes_max)
         self._served = served
+        self._features = features
         self._ended = False
         self.client_software = ""
         """The name and version of the client library, if its ApiVersions request included them (KIP-511)."""
@@ -114,6 +152,8 @@ class ServerConnection:
                     request = Request(api, 0, correlation_id, None, None)
                     return self._api_versions(request, ErrorCode.UNSUPPORTED_VERSION)
                 raise ProtocolError(f"the client asks for {api.name} version {version}; this broker has {api}")
+            if version < OLDEST_IN_KAFKA_4.get(api.name, 0) and not self._features().has_legacy_versions:
+                raise ProtocolError(f"the client asks for {api.name} version {version}, which Kafka 4 has removed")
             position = REQUEST_HEADER.size
             client_id = None
             if client_id_bytes >= 0:
@@ -130,11 +170,18 @@ class ServerConnection:
         return self._api_versions(request, ErrorCode.NONE)
 
     def _api_versions(self, request: Request, error: ErrorCode) -> Answer:
+        features = self._features()
         response = ApiVersionsResponse(
             error_code=error,
-            api_keys=self._served.versions,
-            supported_features=[SupportedFeatureKey(name=GROUP_VERSION, min_version=1, max_version=1)],
-            finalized_features_epoch=0,
-            finalized_features=[FinalizedFeatureKey(name=GROUP_VERSION, min_version_level=1, max_version_level=1)],
+            api_keys=self._served.versions(features),
+            supported_features=[
+                SupportedFeatureKey(name=name, min_version=1, max_version=level)
+                for name, level in FEATURE_LEVELS_MAX.items()
+            ],
+            finalized_features_epoch=features.epoch,
+            finalized_features=[
+                FinalizedFeatureKey(name=name, min_version_level=level, max_version_level=level)
+                for name, level in features.levels.items()
+            ],
         )
         return Answer(request.frame(response))

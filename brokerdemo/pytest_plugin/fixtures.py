@@ -175,6 +175,7 @@ class Clusters:
         isolate: bool = True,
         host: str = "127.0.0.1",
         advertise: str | None = None,
+        kafka_version: int = 3,
     ) -> tuple["Brokers", ExitStack]:
         """Start a cluster. The parameters are the arguments of `@pytest.mark.brokers`.
 
@@ -191,6 +192,7 @@ class Clusters:
             isolate: Restore topics, consumer groups and settings after each test. If False, only heal the cluster.
             host: The address that the brokers listen on.
             advertise: The address that the brokers advertise to clients.
+            kafka_version: Use the transaction protocol and the limits of this version of Apache Kafka, 3 or 4.
 
         Returns:
             The cluster, and an `ExitStack` that stops it when closed.
@@ -212,6 +214,7 @@ class Clusters:
         options = UpOptions(
             name=name, brokers=n, session_timeout_ms=parse_ms(session_timeout), topics=specs, base_port=0, seed=seed,
             certificates=certificates, tls=tls, sasl=sasl, host=host, advertise=advertise, certifies=True,
+            kafka_version=kafka_version,
         )  # fmt: skip
         with ExitStack() as stack:
             if self._keep:

@@ -38,7 +38,7 @@ else:
 
 _MARKER = (
     "brokers(n=5, session_timeout='1500ms', topics={'demo': (6, 3)}, certificates=True, tls=False, sasl='', "
-    "settings={'min.insync.replicas': '2'}, isolate=True, host='127.0.0.1', advertise=None): "
+    "settings={'min.insync.replicas': '2'}, isolate=True, host='127.0.0.1', advertise=None, kafka_version=3): "
     "configure the cluster that the `brokers` fixture provides"
 )
 _COMMANDS = ("kill", "restart", "pause", "resume")

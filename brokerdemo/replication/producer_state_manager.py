@@ -153,6 +153,17 @@ class ProducerStateManager:
             raise _out_of_order(header, expected)
         return None
 
+    def check_first_sequence(self, header: BatchHeader) -> None:
+        """Raise `KafkaError` if this is the log's first batch of a producer epoch, and does not start at sequence 0.
+
+        In version 2 of the transaction protocol each transaction has its own epoch, so earlier records of it are lost.
+        """
+        producer = self.producers.get(header.producer_id)
+        if producer is not None and header.producer_epoch < producer.epoch:
+            raise _replaced(header, producer)
+        if header.base_sequence > 0 and self.last_sequence(header.producer_id, header.producer_epoch) == NO_SEQUENCE:
+            raise _out_of_order(header, 0)
+
     def last_sequence(self, producer_id: int, epoch: int) -> int:
         """Return the last sequence number in the log for this producer id and epoch, or -1."""
         producer = self.producers.get(producer_id)

@@ -15,7 +15,7 @@ from pathlib import Path
 from types import CodeType, FunctionType
 from typing import TYPE_CHECKING, Any, Final
 
-from brokerdemo.cluster.up_options import TopicSpec, parse_load
+from brokerdemo.cluster.up_options import KAFKA_VERSIONS, TopicSpec, parse_load
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import ExternalOptions, only_here
@@ -67,6 +67,8 @@ class Scenario:
     """The cluster settings that are applied before the function is called."""
     away: int = 1
     """The maximum number of brokers that the scenario takes down at the same time."""
+    kafka_version: int = 3
+    """The version of Apache Kafka whose transaction protocol and limits the cluster has."""
 
     @property
     def doc(self) -> str:
@@ -112,6 +114,7 @@ def scenario(
     timeout: str = "30s",
     settings: Mapping[str, str] | None = None,
     away: int = 1,
+    kafka_version: int = 3,
 ) -> Callable[[Story], Scenario]:
     """Declare a scenario. Use it to decorate an async function that takes a `Cluster`.
 
@@ -132,6 +135,7 @@ def scenario(
         settings: Cluster settings to apply before the function is called.
         away: The maximum number of brokers that are down at the same time. An external cluster must be large enough
             to survive this.
+        kafka_version: Use the transaction protocol and the limits of this version of Apache Kafka, 3 or 4.
 
     Returns:
         A decorator that replaces the function with a `Scenario`.
@@ -142,6 +146,8 @@ def scenario(
     """
     if brokers < 1:
         raise ValueError(f"brokers={brokers}: a scenario needs at least one broker")
+    if kafka_version not in KAFKA_VERSIONS:
+        raise ValueError(f"kafka_version={kafka_version!r}: use the major version, 3 or 4")
     own = dict(metrics or {})
     if clash := sorted(own.keys() & BUILT_IN.keys() - REPLACEABLE):
         raise ValueError(f"metrics: {', '.join(clash)} is measured by every run already; choose another name")
@@ -171,6 +177,7 @@ def scenario(
             file=Path(inspect.getsourcefile(story) or "?"),
             settings=dict(settings or {}),
             away=away,
+            kafka_version=kafka_version,
         )
 
     return declare

@@ -143,6 +143,18 @@ TRANSACTION_MAX_TIMEOUT_MS = SETTINGS.define(
     "transaction.max.timeout.ms", 900_000, integer(1, INT32_MAX), (CLUSTER,),
     "The largest transaction.timeout.ms that a producer may use.",
 )  # fmt: skip
+TRANSACTION_VERSION = SETTINGS.define(
+    "transaction.version", 1, integer(0, 2), (CLUSTER,),
+    "With 2, clients that can do so use the transaction protocol of Kafka 4 (KIP-890). 0 is the same as 1.",
+)  # fmt: skip
+LEGACY_API_VERSIONS = SETTINGS.define(
+    "legacy.api.versions.enable", True, boolean, (CLUSTER,),
+    "Serve the request versions that Kafka 4 has removed (KIP-896), which clients older than Kafka 2.1 may need.",
+)  # fmt: skip
+LEGACY_CONFIGS = SETTINGS.define(
+    "legacy.configs.enable", True, boolean, (CLUSTER,),
+    "Accept the settings that Kafka 4 rejects: segments below 1 MiB (KIP-1030), and those of old message formats.",
+)  # fmt: skip
 INTERNAL_REPLICATION_FACTORS = {
     topic: SETTINGS.define(
         name, DEFAULT_REPLICATION_FACTOR.default, DEFAULT_REPLICATION_FACTOR.parse, (CLUSTER,),
@@ -368,7 +380,9 @@ LOG_DIRS = SETTINGS.define("log.dirs", "", short_text(4096), (), "The broker's d
 ZOOKEEPER_CONNECT = SETTINGS.define(
     "zookeeper.connect", "", short_text(4096), (), "The connect string of the coordination service."
 )
-SETTINGS.define("inter.broker.protocol.version", "3.9", only("3.9"), (), "The Kafka version reported to clients.")
+REPORTED_VERSION = SETTINGS.define(
+    "inter.broker.protocol.version", "3.9", only("3.9"), (), "The Kafka version reported to clients."
+)
 _FOR_TOOLS: dict[str, Value] = {
     "listener.security.protocol.map": "",
     "listeners": "",
@@ -379,6 +393,18 @@ _FOR_TOOLS: dict[str, Value] = {
 for _name, _default in _FOR_TOOLS.items():
     SETTINGS.define(_name, _default, only(_default), (), "")
 
+KAFKA_DEFAULTS: dict[int, dict[str, Value]] = {
+    3: {},
+    4: {
+        TRANSACTION_VERSION.name: 2,
+        MESSAGE_TIMESTAMP_AFTER_MAX_MS.broker_setting: 3_600_000,
+        LEGACY_API_VERSIONS.name: False,
+        LEGACY_CONFIGS.name: False,
+        REPORTED_VERSION.name: "4.3",
+    },
+}
+"""The defaults that `--kafka-version` chooses. It has no other effect."""
+
 
 def start_values(start: StartSettings) -> dict[str, Value]:
     """Return the values of the settings that are determined by the broker's startup options."""
@@ -386,6 +412,7 @@ def start_values(start: StartSettings) -> dict[str, Value]:
     protocols = [f"{name}:{name}" for name in (PLAINTEXT, *SECURE_LISTENERS)]
     protocols += [f"{name}:{PLAINTEXT}" for name in added_listeners(advertised)]
     return {
+        **KAFKA_DEFAULTS[start.kafka_version],
         BROKER_ID.name: start.broker_id,
         "node.id": start.broker_id,
         BROKER_RACK.name: start.rack,

@@ -19,6 +19,7 @@ from brokerdemo import znodes
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.configs import ConfigType
 from brokerdemo.kafka.schema import INT32_MAX, INT64_MAX
+from brokerdemo.settings.unsupported import is_unsupported
 
 T = TypeVar("T")
 N = TypeVar("N", int, float)
@@ -72,6 +73,9 @@ class Rejected:
     reason: str
     hint: str = ""
 
+    def __str__(self) -> str:
+        return f"{self.name}={self.value}: {self.reason}"
+
 
 class ConfigDef:
     """A registry of setting definitions, by name."""
@@ -122,7 +126,11 @@ class ConfigDef:
         rejected: list[Rejected] = []
         for name, text in config.items():
             setting = self._settings.get(name)
-            if setting is None:
+            if setting is None and is_unsupported(name):
+                kind = name.removeprefix("group.").partition(".")[0]
+                reason = f"{kind} groups are" if kind in ("share", "streams") else "this setting of Apache Kafka is"
+                rejected.append(Rejected(name, text, f"{reason} not supported"))
+            elif setting is None:
                 near = self.nearest(name, scope)
                 reason = "there is no such setting" + (f"; did you mean {near}?" if near else "")
                 rejected.append(Rejected(name, text, reason, near))

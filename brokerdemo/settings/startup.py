@@ -37,6 +37,7 @@ class StartSettings:
         request_log: A file in which to record all client requests (`request_log.py`).
         security_dir: Enables `secure_port`, with TLS, SASL or both, depending on the files in this directory.
         fences: If False, the broker keeps serving when cut off from the coordination service, which loses records.
+        kafka_version: The major version of Apache Kafka whose defaults the dynamic settings have.
     """
 
     broker_id: int
@@ -55,6 +56,7 @@ class StartSettings:
     secure_port: int = 0
     security_dir: str | None = None
     fences: bool = True
+    kafka_version: int = 3
 
     def __post_init__(self) -> None:
         if self.broker_id < 0:
@@ -132,6 +134,10 @@ def parse(argv: Sequence[str]) -> tuple[StartSettings, str]:
     add(
         "--data", dest="data_dir", metavar="DIR",
         help="directory for logs and the broker's identity (default: temporary, deleted on exit)",
+    )  # fmt: skip
+    add(
+        "--kafka-version", type=int, choices=(3, 4), default=3,
+        help="use the transaction protocol and the limits of this Apache Kafka version (default %(default)s)",
     )  # fmt: skip
     add("--rack", default="", help="rack of this broker; replicas are spread across racks")
     add(

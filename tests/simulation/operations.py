@@ -137,6 +137,7 @@ class Operations:
         changed = {
             "reassign.delay.ms": self._random.choice(("0", "1000")),
             "replica.lag.time.max.ms": self._random.choice(("800", "5000")),
+            "transaction.version": self._random.choice(("1", "2")),
         }
         await write_znodes(lambda zk: change_config(zk, znodes.CONFIG_CLUSTER, lambda old: {**old, **changed}))
 

@@ -35,6 +35,7 @@ LIMITS = {
     "controller.controller.FEW_PARTITIONS": (1,),
     "controller.controller.STEPS_MAX": (2, 7),
     "controller.model.MULTI_OPERATIONS_MAX": (6,),
+    "coordinator.transaction.EPOCH_MAX": (2, 5),
     "storage.partition_log._UNSAVED_BATCHES_MAX": (3,),
     "storage.segment.INDEX_INTERVAL_BYTES": (150,),
 }
@@ -92,6 +93,7 @@ class Parameters:
             "reassign.delay.ms": rng.choice((0, 1000, 10_000, 10_000)),
             "replica.lag.time.max.ms": rng.choice((800, 1500, 1500, 5000)),
             "transaction.state.log.num.partitions": rng.randint(1, 2),
+            "transaction.version": rng.choice((1, 2, 2)),
         }
         if rng.random() < 0.35:
             settings["log.flush.interval.messages"] = 1

@@ -4,6 +4,8 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from brokerdemo.broker.log_cleaner import Cleaner
+from brokerdemo.coordinator import transaction
+from brokerdemo.kafka.transaction_versions import V2
 from brokerdemo.storage import log_loader, power_cuts, segments
 from brokerdemo.storage.log_directory import read_offset
 from brokerdemo.storage.partition_log import PartitionLog
@@ -51,6 +53,10 @@ CALLS: dict[str, tuple[Any, str, Callable[..., object]]] = {
     "a kill while a compaction swaps": (log_loader, "finish_replacement", lambda _, name: name.endswith(".swap")),
     "a power cut within a compaction": (power_cuts, "finish_replacement", lambda *_: True),
     "a log ends before its start offset": (power_cuts, "repair_log", _lost_its_start),
+    "a producer's epochs are used up": (
+        transaction.Transaction, "end_and_bump_epoch", lambda _, old, *__, **___: old.epoch + 1 == transaction.EPOCH_MAX
+    ),
+    "a transaction of version 2 times out": (transaction.Transaction, "time_out", lambda _, __, version: version == V2),
     "a disk is full": (Disk, "fail", lambda disk, *_: disk.is_full),
 }  # fmt: skip
 """The situations that a call reveals: its class or module, its name, and a condition on its arguments."""
@@ -64,13 +70,16 @@ LOG_EVENTS = {
 }
 """The situations that an entry of a broker's log reveals."""
 
+DELAYED = "a request arrives during a later transaction"
+CONTINUES = "a producer aborts after an error and continues"
+
 
 class Situations(Observer):
     """Counts the situations of one history in `kernel.situations`."""
 
     def __init__(self) -> None:
         count_calls(CALLS)
-        kernel.situations.update(dict.fromkeys(LOG_EVENTS.values(), 0))
+        kernel.situations.update(dict.fromkeys((*LOG_EVENTS.values(), DELAYED, CONTINUES), 0))
 
     def logged(self, _broker: BrokerProcess, event: str, _fields: dict[str, Any]) -> None:
         if event in LOG_EVENTS:

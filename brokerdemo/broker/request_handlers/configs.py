@@ -5,6 +5,7 @@ A change writes the /config znodes, as `brokerdemo config set` does. Kafka count
 
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -15,6 +16,7 @@ from brokerdemo.broker.config_znodes import change_config, read_config
 from brokerdemo.broker.connection import PendingResponse, handles
 from brokerdemo.broker.kafka_apis import KafkaApis, errors_in
 from brokerdemo.broker.membership import OUTCOME_UNKNOWN
+from brokerdemo.broker.metadata_cache import MetadataCache
 from brokerdemo.kafka.api.configs import (
     ALTER_CONFIGS,
     CREATE_ACLS,
@@ -22,6 +24,8 @@ from brokerdemo.kafka.api.configs import (
     DESCRIBE_ACLS,
     DESCRIBE_CONFIGS,
     INCREMENTAL_ALTER_CONFIGS,
+    UPDATE_FEATURES,
+    UPGRADE,
     AclCreationResult,
     AlterConfigsResourceResponse,
     ConfigChange,
@@ -38,11 +42,24 @@ from brokerdemo.kafka.api.configs import (
     DescribeConfigsResponse,
     DescribeConfigsResult,
     DescribeConfigsSynonym,
+    UpdatableFeatureResult,
+    UpdateFeaturesRequest,
+    UpdateFeaturesResponse,
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.kafka.server_connection import Request
-from brokerdemo.settings.definitions import REASSIGN_DELAY_MS, SETTINGS, check_listeners
+from brokerdemo.kafka.server_connection import FEATURE_LEVELS_MAX, Request
+from brokerdemo.settings.definitions import (
+    DEFAULT_REPLICATION_FACTOR,
+    INTERNAL_REPLICATION_FACTORS,
+    MIN_INSYNC_REPLICAS,
+    REASSIGN_DELAY_MS,
+    SETTINGS,
+    TRANSACTION_VERSION,
+    TRANSACTIONS_TOPIC_MIN_ISR,
+    check_listeners,
+)
 from brokerdemo.settings.group_timing import check_timing
+from brokerdemo.settings.legacy import check_legacy, is_removed
 from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Setting, Settings, Values, as_text
 
 SETTINGS_WITHIN_S = 1.0
@@ -55,6 +72,10 @@ SOURCES = {
     "start": ConfigSource.BROKER_FILE,
     "default": ConfigSource.DEFAULT,
 }
+REPLICA_COUNTS = (
+    MIN_INSYNC_REPLICAS, TRANSACTIONS_TOPIC_MIN_ISR, DEFAULT_REPLICATION_FACTOR, *INTERNAL_REPLICATION_FACTORS.values(),
+)  # fmt: skip
+"""The settings that are capped in effect. Health checks compare them with the number of brokers or replicas."""
 UNSUPPORTED_RESOURCES: dict[int, str] = {
     ConfigResource.BROKER_LOGGER: "broker loggers are not supported; set log.level for the broker instead",
     ConfigResource.CLIENT_METRICS: "client metrics subscriptions (KIP-714) are not supported",
@@ -110,13 +131,12 @@ async def scope_of(apis: KafkaApis, resource_type: int, name: str) -> tuple[str,
     return BROKER, znodes.broker_config_path(apis.live.broker_id)
 
 
-def check_config(scope: str, config: Mapping[str, str]) -> Values:
-    """Parse and return the settings. Raise `KafkaError` for the first one that is invalid in this scope."""
+def check_config(apis: KafkaApis, scope: str, config: Mapping[str, str]) -> Values:
+    """Parse and return the settings. Raise a `KafkaError` that names all those which are invalid in this scope."""
     values, rejected = SETTINGS.check(scope, config)
-    if rejected and (kind := rejected[0].name.partition(".")[0]) in ("share", "streams"):
-        raise KafkaError(ErrorCode.INVALID_CONFIG, f"{rejected[0].name}: {kind} groups are not supported")
+    rejected += check_listeners(values, apis.live.start) + check_legacy(values, apis.live.present)
     if rejected:
-        raise KafkaError(ErrorCode.INVALID_CONFIG, f"{rejected[0].name}={rejected[0].value}: {rejected[0].reason}")
+        raise KafkaError(ErrorCode.INVALID_CONFIG, "; ".join(map(str, rejected)))
     return values
 
 
@@ -145,7 +165,10 @@ async def _refresh(apis: KafkaApis, scope: str, znode: str) -> None:
 def _configs(apis: KafkaApis, asked: DescribeConfigsResource, scope: str) -> list[DescribeConfigsResourceResult]:
     names = asked.configuration_keys
     if scope == TOPIC:
-        configs = describe_topic(apis.live.present, asked.resource_name, names or ())
+        topic = apis.metadata.topics.get(asked.resource_name)
+        partitions = topic.partitions.values() if topic is not None else ()
+        replication_factor = min((len(partition.assignment.replicas) for partition in partitions), default=1)
+        configs = describe_topic(apis.live.present, asked.resource_name, replication_factor, names or ())
     elif scope == GROUP:
         of_groups = [setting for setting in SETTINGS.all() if GROUP in setting.scopes]
         configs = [_describe(apis.live.present, setting, asked.resource_name) for setting in of_groups]
@@ -154,21 +177,39 @@ def _configs(apis: KafkaApis, asked: DescribeConfigsResource, scope: str) -> lis
         cluster = Settings(cluster=apis.live.present.cluster)
         configs = [_describe(cluster, setting) for setting in SETTINGS.all() if setting.name in cluster.cluster]
     else:
+        size = _cluster_size(apis.metadata)
         configs = [
-            _describe(apis.live.present, setting)
+            _describe(apis.live.present, _capped(setting, size))
             for setting in SETTINGS.all()
-            if setting.scopes not in ({TOPIC}, {GROUP})
+            if setting.scopes not in ({TOPIC}, {GROUP}) and not is_removed(setting.name, apis.live.present)
         ]
     return [one for one in configs if not names or one.name in names]
 
 
-def describe_topic(settings: Settings, topic: str, names: Collection[str] = ()) -> list[DescribeConfigsResourceResult]:
+def _cluster_size(cache: MetadataCache) -> int:
+    """Return the number of brokers, including those that are down but still have replicas."""
+    partitions = (partition for topic in cache.topics.values() for partition in topic.partitions.values())
+    return len({*cache.brokers, *(broker for partition in partitions for broker in partition.assignment.replicas)})
+
+
+def _capped(setting: Setting[Any], replicas: int) -> Setting[Any]:
+    """Return the setting with the default that is in effect where a partition can have only so many replicas."""
+    return replace(setting, default=min(setting.default, max(replicas, 1))) if setting in REPLICA_COUNTS else setting
+
+
+def describe_topic(
+    settings: Settings, topic: str, replication_factor: int, names: Collection[str] = ()
+) -> list[DescribeConfigsResourceResult]:
     """Describe all settings of a topic.
 
     The setting that Apache Kafka lacks is omitted unless it is set or listed in `names`, because tools that mirror a
     topic to another cluster copy every setting they see.
     """
-    found = [_describe(settings, setting, topic) for setting in SETTINGS.all() if TOPIC in setting.scopes]
+    found = [
+        _describe(settings, _capped(setting, replication_factor), topic)
+        for setting in SETTINGS.all()
+        if TOPIC in setting.scopes and not is_removed(setting.name, settings)
+    ]
     return [one for one in found if one.name != REASSIGN_DELAY_MS.name or not one.is_default or one.name in names]
 
 
@@ -254,9 +295,7 @@ async def _write(apis: KafkaApis, scope: str, znode: str, change: Callable[[Conf
         nonlocal changed
         changed = change(present)
         # Validate only what this request changes: hand-written values in the znode may be invalid.
-        values = check_config(scope, {name: text for name, text in changed.items() if present.get(name) != text})
-        if unknown := check_listeners(values, apis.live.start):
-            raise KafkaError(ErrorCode.INVALID_CONFIG, unknown[0].reason)
+        check_config(apis, scope, {name: text for name, text in changed.items() if present.get(name) != text})
         different = {name for name, _ in changed.items() ^ present.items()}
         if scope == GROUP and (conflicts := check_timing(scope, changed, different, apis.live.present.cluster)):
             raise KafkaError(ErrorCode.INVALID_CONFIG, conflicts[0].reason)
@@ -270,6 +309,28 @@ async def _write(apis: KafkaApis, scope: str, znode: str, change: Callable[[Conf
         await settings_applied(apis, scope, znode, changed)
     else:
         checked((await read_config(zk, znode))[0].config)
+
+
+@handles(UPDATE_FEATURES)
+async def update_features(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Change `transaction.version`, which is a cluster setting here. No other feature can change."""
+    body: UpdateFeaturesRequest = request.body
+    response = UpdateFeaturesResponse(results=[])
+    with errors_in(response):
+        await _refresh(apis, CLUSTER, znodes.CONFIG_CLUSTER)
+        levels, changes = apis.features().levels, {}
+        for update in body.feature_updates:
+            name, level = update.feature, update.max_version_level
+            if name == TRANSACTION_VERSION.name and 0 <= level <= FEATURE_LEVELS_MAX[name]:
+                changes[name] = str(level)
+            elif level != levels.get(name, 0):
+                raise KafkaError(ErrorCode.INVALID_UPDATE_VERSION, f"level {level} of {name} is not supported")
+            if level < levels.get(name, 0) and update.upgrade_type == UPGRADE and not update.allow_downgrade:
+                raise KafkaError(ErrorCode.INVALID_UPDATE_VERSION, f"level {level} of {name} would be a downgrade")
+        write = bool(changes) and not body.validate_only
+        await _write(apis, CLUSTER, znodes.CONFIG_CLUSTER, lambda present: {**present, **changes}, write=write)
+        response.results = [UpdatableFeatureResult(feature=update.feature) for update in body.feature_updates]
+    pending.answer(response)
 
 
 # ACL requests get the responses of a Kafka broker without an authorizer.

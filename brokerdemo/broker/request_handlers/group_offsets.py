@@ -66,7 +66,7 @@ def txn_offset_commit(apis: KafkaApis, request: Request, pending: PendingRespons
         error = await _learn_topics(apis, body)
         where = apis.groups.partition_of(body.group_id)
         if error is ErrorCode.NONE and where is not None and not apis.verifier.is_open(producer, where):
-            error = await apis.verifier.verify(body.transactional_id, producer, {where})
+            error = await apis.verifier.verify(request, producer, {where})
             error = ErrorCode.COORDINATOR_NOT_AVAILABLE if error is ErrorCode.NOT_ENOUGH_REPLICAS else error
         _commit(apis, request, pending, error, producer)
 

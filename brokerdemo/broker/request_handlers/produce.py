@@ -29,8 +29,9 @@ from brokerdemo.kafka.api.produce import (
 )
 from brokerdemo.kafka.errors import ErrorCode, InvalidRecordsError, KafkaError
 from brokerdemo.kafka.message_set import to_batch
-from brokerdemo.kafka.record_batch import HEADER_BYTES, Buffer, is_transactional
+from brokerdemo.kafka.record_batch import HEADER_BYTES, Buffer, is_transactional, read_header
 from brokerdemo.kafka.server_connection import Request
+from brokerdemo.kafka.transaction_versions import V2, transaction_version
 from brokerdemo.replication.partition import Role
 from brokerdemo.replication.producer_state_manager import ProducerStateManager
 
@@ -54,7 +55,7 @@ def produce(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awai
 
     async def serve_later() -> None:
         await apis.metadata.until(partial(_is_led, apis, request.body), ELECTION_WAIT_S)
-        rejection = await apis.verifier.check(request.body)
+        rejection = await apis.verifier.check(request)
         if (confirming := _Produce(apis, request, pending, rejection).run()) is not None:
             await confirming
 
@@ -88,6 +89,7 @@ class _Produce:
         self._apis = apis
         self._body: ProduceRequest = request.body
         self._has_message_sets = request.version < BATCHES_SINCE
+        self._transaction_version = transaction_version(PRODUCE.name, request.version)
         self._pending = pending
         self._rejection = rejection
         self._waiting: dict[int, tuple[str, bytes]] = {}  # topic and header of each unacknowledged batch
@@ -143,6 +145,8 @@ class _Produce:
                 raise KafkaError(self._rejection)
             log = replica.log
             self._apis.rejected.check(topic, data.index, records, log.producers)
+            if self._transaction_version == V2 and is_transactional(records):
+                log.producers.check_first_sequence(read_header(records))
             written = log.append_as_leader(records, replica.partition.leader_epoch, wall_ms())
         except KafkaError as failure:
             if isinstance(failure, InvalidRecordsError):

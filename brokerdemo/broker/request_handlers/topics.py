@@ -292,13 +292,14 @@ async def _create(
         config = {one.name: one.value for one in asked.configs if one.value is not None}
         if empty := [one.name for one in asked.configs if one.value is None]:
             raise KafkaError(ErrorCode.INVALID_CONFIG, f"{empty[0]} needs a value")
-        values = check_config(TOPIC, config)
+        values = check_config(apis, TOPIC, config)
         if not body.validate_only:
             await create_topic(apis, asked.name, topic, config, body.timeout_ms / 1000)
         if (created := apis.metadata.topics.get(asked.name)) is not None:
             result.topic_id = created.topic_id
         size = _size_of(topic)
         result.num_partitions, result.replication_factor = size.partitions, size.replication_factor
+        settings = replace(apis.live.present, topics={asked.name: values})
         result.configs = [
             CreatableTopicConfigs(
                 name=one.name,
@@ -307,7 +308,7 @@ async def _create(
                 config_source=one.config_source,
                 is_sensitive=one.is_sensitive,
             )
-            for one in describe_topic(replace(apis.live.present, topics={asked.name: values}), asked.name)
+            for one in describe_topic(settings, asked.name, size.replication_factor)
         ]
 
 

@@ -1,12 +1,13 @@
 """Handlers for idempotent and transactional producers, transaction markers, and the related admin requests."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 from brokerdemo.broker.connection import PendingResponse, handles
 from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.request_handlers.topics import create_internal_topic
 from brokerdemo.broker.timers import wall_ms
+from brokerdemo.coordinator.group.group_metadata_manager import GroupMetadataManager
 from brokerdemo.coordinator.transaction import (
     NO_PRODUCER,
     Producer,
@@ -36,6 +37,7 @@ from brokerdemo.kafka.api.transactions import (
     DescribeProducersResponse,
     DescribeProducersTopicResponse,
     DescribeTransactionsResponse,
+    EndTxnRequest,
     EndTxnResponse,
     InitProducerIdRequest,
     InitProducerIdResponse,
@@ -55,6 +57,7 @@ from brokerdemo.kafka.api.transactions import (
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import TxnMarker
 from brokerdemo.kafka.server_connection import Request
+from brokerdemo.kafka.transaction_versions import V1, V2, transaction_version
 from brokerdemo.replication.partition import Acknowledge
 from brokerdemo.settings.definitions import TRANSACTION_MAX_TIMEOUT_MS
 
@@ -70,24 +73,17 @@ async def init_producer_id(apis: KafkaApis, request: Request, pending: PendingRe
     def answer(error: ErrorCode, producer: Producer = NO_PRODUCER) -> None:
         pending.answer(InitProducerIdResponse(error_code=error, producer_id=producer.id, producer_epoch=producer.epoch))
 
-    def init_producer(transaction: Transaction, asked: Producer, reply: Reply, now_ms: int) -> None:
-        loss = apis.transactions.data_loss(transaction.transactional_id)
-        transaction.init_producer(asked, body.transaction_timeout_ms, unused_id, reply, now_ms, loss)
-
     if body.transactional_id == "":
         answer(ErrorCode.INVALID_REQUEST)
-        return
-    try:
-        unused_id = await apis.producer_ids.next(apis.session)
-    except KafkaError as failure:
-        answer(failure.code)
-        return
-    if body.transactional_id is None:
-        answer(ErrorCode.NONE, Producer(unused_id, 0))
+    elif body.transactional_id is None:
+        try:
+            answer(ErrorCode.NONE, Producer(await apis.producer_ids.next(apis.session), 0))
+        except KafkaError as failure:
+            answer(failure.code)
     elif body.transaction_timeout_ms > apis.live.present.get(TRANSACTION_MAX_TIMEOUT_MS):
         answer(ErrorCode.INVALID_TRANSACTION_TIMEOUT)
     else:
-        _ask(apis, request, answer, init_producer)
+        await _ask_with_new_id(apis, request, answer, Transaction.init_producer, body.transaction_timeout_ms)
 
 
 @handles(ADD_PARTITIONS_TO_TXN)
@@ -132,13 +128,33 @@ async def add_offsets_to_txn(apis: KafkaApis, request: Request, pending: Pending
 
 
 @handles(END_TXN)
-def end_txn(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def end_txn(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awaitable[None] | None:
     """Commit or abort a transaction, and respond once the decision is stored. The markers are written afterwards."""
+    body: EndTxnRequest = request.body
 
-    def answer(error: ErrorCode, _producer: Producer) -> None:
-        pending.answer(EndTxnResponse(error_code=error))
+    def answer(error: ErrorCode, producer: Producer = NO_PRODUCER) -> None:
+        pending.answer(EndTxnResponse(error_code=error, producer_id=producer.id, producer_epoch=producer.epoch))
 
-    _ask(apis, request, answer, Transaction.end, request.body.committed)
+    if transaction_version(END_TXN.name, request.version) == V2:
+        return _ask_with_new_id(apis, request, answer, Transaction.end_and_bump_epoch, body.committed)
+    _ask(apis, request, answer, Transaction.end, body.committed)
+    return None
+
+
+async def _ask_with_new_id(
+    apis: KafkaApis, request: Request, answer: Reply, method: Callable[..., None], argument: object
+) -> None:
+    """Call `_ask` for a method that issues an epoch, and therefore needs an unused producer id and a `DataLoss`."""
+
+    def call(transaction: Transaction, *arguments: object) -> None:
+        method(transaction, *arguments, apis.transactions.data_loss(transaction.transactional_id))
+
+    try:
+        unused_id = await apis.producer_ids.next(apis.session)
+    except KafkaError as failure:
+        answer(failure.code, NO_PRODUCER)
+    else:
+        _ask(apis, request, answer, call, argument, unused_id)
 
 
 def _ask(apis: KafkaApis, request: Request, answer: Reply, method: Callable[..., None], *arguments: object) -> None:
@@ -187,24 +203,45 @@ def write_txn_markers(apis: KafkaApis, request: Request, pending: PendingRespons
             TxnMarker(marker.transaction_result, marker.coordinator_epoch),
             (topic_name, result.partition_index),
             partial(acknowledge, result),
+            marker.transaction_version,
         )
     if not asked:
         pending.answer(response)
 
 
 def write_marker(
+    apis: KafkaApis,
+    producer: Producer,
+    marker: TxnMarker,
+    where: tuple[str, int],
+    acknowledge: Acknowledge,
+    version: int = V1,
+) -> None:
+    """Append a marker to a partition that this broker leads. Call `acknowledge` once it is committed or has failed.
+
+    In `version` 2 of the protocol, a marker has the epoch of the producer's next transaction. If that transaction is
+    already open, the marker is a late duplicate and must not end it (KIP-1228).
+    """
+    topic, number = where
+
+    def append(shard: GroupMetadataManager | None) -> None:
+        if version == V2 and apis.verifier.is_open(producer, where):
+            acknowledge(ErrorCode.INVALID_PRODUCER_EPOCH)
+        elif shard is not None:
+            apis.groups.end_transaction(shard, *producer, marker, acknowledge)
+        else:
+            _append_marker(apis, producer, marker, where, acknowledge)
+
+    if topic == OFFSETS_TOPIC:
+        apis.groups.when_partition_ready(number, append, lambda _: acknowledge(ErrorCode.NOT_LEADER_OR_FOLLOWER))
+    else:
+        append(None)
+
+
+def _append_marker(
     apis: KafkaApis, producer: Producer, marker: TxnMarker, where: tuple[str, int], acknowledge: Acknowledge
 ) -> None:
-    """Append a marker to a partition that this broker leads. Call `acknowledge` once it is committed or has failed."""
-    topic, number = where
-    if topic == OFFSETS_TOPIC:
-        apis.groups.when_partition_ready(
-            number,
-            lambda shard: apis.groups.end_transaction(shard, *producer, marker, acknowledge),
-            lambda _: acknowledge(ErrorCode.NOT_LEADER_OR_FOLLOWER),
-        )
-        return
-    replica = apis.replica_manager.replicas.get((topic, number))
+    replica = apis.replica_manager.replicas.get(where)
     if replica is None:
         acknowledge(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         return

@@ -20,9 +20,17 @@ from brokerdemo.cluster.waiting import Timeout, wait_until
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import JSON, some
-from brokerdemo.settings.definitions import SESSION_TIMEOUT_MS, SETTINGS, check_listeners, start_values
+from brokerdemo.settings.definitions import (
+    KAFKA_DEFAULTS,
+    LEGACY_CONFIGS,
+    SESSION_TIMEOUT_MS,
+    SETTINGS,
+    check_listeners,
+    start_values,
+)
 from brokerdemo.settings.group_timing import check_timing
-from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Rejected, Setting, Settings, Value, as_text
+from brokerdemo.settings.legacy import check_legacy
+from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Rejected, Setting, Settings, as_text
 
 ANSWER_WITHIN_MS = 10_000
 
@@ -56,7 +64,8 @@ async def _in_force(context: ClusterContext, zk: coordination.Client, scope: str
     for path, path_kind in {znodes.CONFIG_CLUSTER: CLUSTER, znode_of(scope): kind}.items():
         by_znode[path] = SETTINGS.check(path_kind, (await read_config(zk, path))[0].config)[0]
     member = context.brokers.by_id.get(broker)
-    start: dict[str, Value] = {SESSION_TIMEOUT_MS.name: context.options.session_timeout_ms}
+    options = context.options
+    start = KAFKA_DEFAULTS[options.kafka_version] | {SESSION_TIMEOUT_MS.name: options.session_timeout_ms}
     if member is not None:
         start |= start_values(member.start_settings)
     return Settings.of(start, by_znode, broker)
@@ -83,11 +92,7 @@ async def config_set(context: ClusterContext, request: Request) -> ConfigSetRepl
             Code.USAGE, "config set needs KEY=VALUE", "", f"brokerdemo config set {shlex.quote(scope)} log.level=debug"
         )
     given = {name: value for name, value in asked.items() if value is not None}
-    texts = checked(scope, given) if request.flag("check", True) else as_texts(given)
-    member = next((one for one in context.brokers.by_id.values() if scope == f"broker:{one.broker_id}"), None)
-    if member and request.flag("check", True):
-        for unknown in check_listeners(texts, start_values(member.start_settings)):
-            raise _usage(scope, unknown)
+    texts = await checked(context, scope, given) if request.flag("check", True) else as_texts(given)
     wanted = {name: None for name, value in asked.items() if value is None} | texts
     result = await _change(context, scope, wanted, timeout)
     if scope.partition(":")[0] in (CLUSTER, GROUP):
@@ -203,11 +208,20 @@ async def config_watch(context: ClusterContext, request: Request) -> JSON:
     return {}
 
 
-def checked(scope: str, settings: Mapping[str, Any]) -> dict[str, str]:
-    """Validate settings for a scope and return them as strings. Raise a usage error for the first invalid one."""
+async def checked(context: ClusterContext, scope: str, settings: Mapping[str, Any]) -> dict[str, str]:
+    """Validate settings for a scope and return them as strings. Raise a usage error that names the invalid ones."""
     znode_of(scope)
     config = as_texts(settings)
-    _, rejected = SETTINGS.check(scope.partition(":")[0], config)
+    values, rejected = SETTINGS.check(scope.partition(":")[0], config)
+    member = next((one for number, one in context.brokers.by_id.items() if scope == f"broker:{number}"), None)
+    if member is not None:
+        rejected += check_listeners(values, start_values(member.start_settings))
+    if check_legacy(values, Settings(cluster={LEGACY_CONFIGS.name: False})):
+        async with context.coordination.client("config set") as zk:
+            rejected += check_legacy(values, await _in_force(context, zk, CLUSTER))
+    if len(rejected) > 1:
+        what, do = f"{len(rejected)} settings cannot be set", f"brokerdemo config get {shlex.quote(scope)}"
+        raise ClusterError(Code.USAGE, what, "\n".join(map(str, rejected)), do)
     if rejected:
         raise _usage(scope, rejected[0])
     return config

@@ -46,7 +46,7 @@ async def create(
         check_new_name(name, state.topics, next(iter(context.brokers.by_id.values())).data_dir)
     except ValueError as error:
         raise ClusterError(Code.USAGE, str(error), "", "brokerdemo topics create orders") from None
-    config = checked(f"topic:{name}", configs or {})
+    config = await checked(context, f"topic:{name}", configs or {})
     racks = state.racks
     absent = sorted({*context.brokers.by_id, *context.remote_brokers.lost} - racks.keys() - state.draining.brokers)
     try:

@@ -192,6 +192,11 @@ class ConsumerGroup(ConsumerState):
             self._drop(member)
         self._assign()
 
+    def bump_epoch(self) -> None:
+        """Increment the group epoch without a change of the members, for an injected STALE_MEMBER_EPOCH."""
+        self._assign()
+        self._store()
+
     # --- commits
 
     def commit_error(

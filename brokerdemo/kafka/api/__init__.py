@@ -41,7 +41,11 @@ NEVER = 1 << 15  # higher than any version
 
 
 class Api(Generic[Request, Response]):
-    """One Kafka API: its key, its request and response types, and the versions that this project supports."""
+    """One Kafka API: its key, its request and response types, and the versions that this project supports.
+
+    `sends` is the version that this project's own clients and brokers use, if it is not the newest. They stay with it
+    where a newer one changes the request's meaning, or is unknown to the brokers of an earlier release.
+    """
 
     def __init__(
         self,
@@ -51,12 +55,14 @@ class Api(Generic[Request, Response]):
         *,
         versions: tuple[int, int],
         flexible_since: int = NEVER,
+        sends: int | None = None,
     ) -> None:
         self.key = key
         self.name = request.__name__.removesuffix("Request")
         self.request = request
         self.response = response
         self.first_version, self.last_version = versions
+        self.sent_version = self.last_version if sends is None else sends
         self.flexible_since = flexible_since
         self._request_readers = _ByVersion(reader, request, flexible_since)
         self._request_writers = _ByVersion(writer, request, flexible_since)

@@ -293,3 +293,45 @@ class DeleteAclsResponse:
 
 
 DELETE_ACLS = Api(31, DeleteAclsRequest, DeleteAclsResponse, versions=(0, 3), flexible_since=2)
+
+
+UPGRADE = 1
+"""The `upgrade_type` that allows no downgrade."""
+
+
+@message
+class FeatureUpdate:
+    feature: str
+    max_version_level: Int16
+    allow_downgrade: bool = since(0, False, until=0)
+    upgrade_type: Int8 = since(1, UPGRADE)
+
+
+@message
+class UpdateFeaturesRequest:
+    """UpdateFeatures (key 57): change the level of features such as `transaction.version`, all or none.
+
+    Apache Kafka also has version 2, which omits the results of the single features.
+    """
+
+    timeout_ms: Int32
+    feature_updates: list[FeatureUpdate]
+    validate_only: bool = since(1, False)
+
+
+@message
+class UpdatableFeatureResult:
+    feature: str
+    error_code: Int16 = 0
+    error_message: str | None = None
+
+
+@message
+class UpdateFeaturesResponse:
+    throttle_time_ms: Int32 = 0
+    error_code: Int16 = 0
+    error_message: str | None = None
+    results: list[UpdatableFeatureResult]
+
+
+UPDATE_FEATURES = Api(57, UpdateFeaturesRequest, UpdateFeaturesResponse, versions=(0, 1), flexible_since=0)

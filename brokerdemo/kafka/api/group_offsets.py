@@ -74,10 +74,7 @@ class TxnOffsetCommitRequestTopic:
 
 @message
 class TxnOffsetCommitRequest:
-    """TxnOffsetCommit (key 28): commit offsets of a consumer group as part of a transaction.
-
-    Apache Kafka also has versions 4 and 5 (KIP-890).
-    """
+    """TxnOffsetCommit (key 28): commit offsets of a consumer group as part of a transaction."""
 
     transactional_id: str
     group_id: str
@@ -95,7 +92,7 @@ class TxnOffsetCommitResponse:
     topics: list[OffsetCommitResponseTopic]
 
 
-TXN_OFFSET_COMMIT = Api(28, TxnOffsetCommitRequest, TxnOffsetCommitResponse, versions=(0, 3), flexible_since=3)
+TXN_OFFSET_COMMIT = Api(28, TxnOffsetCommitRequest, TxnOffsetCommitResponse, versions=(0, 5), flexible_since=3, sends=3)
 
 
 @message

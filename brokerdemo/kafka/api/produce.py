@@ -1,8 +1,7 @@
 """Produce (key 0): append record batches to partitions.
 
 Up to version 2 the records are an old message set (see `message_set`). librdkafka 2.0 sends gzip, snappy and lz4
-uncompressed to a broker without these versions (KAFKA-18659). Apache Kafka also has versions 11 and 12 (the
-transactions of KIP-890) and 13 (topic ids).
+uncompressed to a broker without these versions (KAFKA-18659). Apache Kafka also has version 13 (topic ids).
 """
 
 from brokerdemo.kafka.api import Api
@@ -63,4 +62,4 @@ class ProduceResponse:
     node_endpoints: list[NodeEndpoint] = tagged(0, 10, [])
 
 
-PRODUCE = Api(0, ProduceRequest, ProduceResponse, versions=(0, 10), flexible_since=9)
+PRODUCE = Api(0, ProduceRequest, ProduceResponse, versions=(0, 12), flexible_since=9, sends=10)

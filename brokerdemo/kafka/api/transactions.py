@@ -1,14 +1,14 @@
 """The schemas of the APIs for producer ids, transactions and transaction markers, and the related admin APIs."""
 
 from brokerdemo.kafka.api import Api
-from brokerdemo.kafka.schema import Int16, Int32, Int64, message, since
+from brokerdemo.kafka.schema import Int8, Int16, Int32, Int64, message, since
 
 
 @message
 class InitProducerIdRequest:
     """InitProducerId (key 22): a producer id and epoch for an idempotent or transactional producer.
 
-    Apache Kafka also has versions 5 (TRANSACTION_ABORTABLE) and 6 (two-phase commit).
+    Apache Kafka also has version 6, for two-phase commit.
     """
 
     transactional_id: str | None
@@ -25,7 +25,7 @@ class InitProducerIdResponse:
     producer_epoch: Int16
 
 
-INIT_PRODUCER_ID = Api(22, InitProducerIdRequest, InitProducerIdResponse, versions=(0, 4), flexible_since=2)
+INIT_PRODUCER_ID = Api(22, InitProducerIdRequest, InitProducerIdResponse, versions=(0, 5), flexible_since=2, sends=4)
 
 
 @message
@@ -72,10 +72,7 @@ ADD_PARTITIONS_TO_TXN = Api(
 
 @message
 class AddOffsetsToTxnRequest:
-    """AddOffsetsToTxn (key 25): add a group to a transaction before committing its offsets.
-
-    Apache Kafka also has version 4 (TRANSACTION_ABORTABLE).
-    """
+    """AddOffsetsToTxn (key 25): add a group to a transaction before committing its offsets."""
 
     transactional_id: str
     producer_id: Int64
@@ -89,14 +86,16 @@ class AddOffsetsToTxnResponse:
     error_code: Int16 = 0
 
 
-ADD_OFFSETS_TO_TXN = Api(25, AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, versions=(0, 3), flexible_since=3)
+ADD_OFFSETS_TO_TXN = Api(
+    25, AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, versions=(0, 4), flexible_since=3, sends=3
+)
 
 
 @message
 class EndTxnRequest:
     """EndTxn (key 26): commit or abort a transaction.
 
-    Apache Kafka also has versions 4 and 5, which return a new producer epoch (KIP-890).
+    From version 5 on, the response has the producer id and epoch for the next transaction (KIP-890).
     """
 
     transactional_id: str
@@ -109,9 +108,11 @@ class EndTxnRequest:
 class EndTxnResponse:
     throttle_time_ms: Int32 = 0
     error_code: Int16 = 0
+    producer_id: Int64 = since(5, -1)
+    producer_epoch: Int16 = since(5, -1)
 
 
-END_TXN = Api(26, EndTxnRequest, EndTxnResponse, versions=(0, 3), flexible_since=3)
+END_TXN = Api(26, EndTxnRequest, EndTxnResponse, versions=(0, 5), flexible_since=3, sends=3)
 
 
 @message
@@ -243,13 +244,14 @@ class WritableTxnMarker:
     transaction_result: bool
     topics: list[WritableTxnMarkerTopic]
     coordinator_epoch: Int32
+    transaction_version: Int8 = since(2, 0)
 
 
 @message
 class WriteTxnMarkersRequest:
     """WriteTxnMarkers (key 27): the transaction coordinator ends a transaction in the logs of its partitions.
 
-    Apache Kafka also has version 2, which names the version of the transaction protocol.
+    Version 2 names the version of the transaction protocol with which each transaction was ended (KIP-1228).
     """
 
     markers: list[WritableTxnMarker]
@@ -278,4 +280,4 @@ class WriteTxnMarkersResponse:
     markers: list[WritableTxnMarkerResult]
 
 
-WRITE_TXN_MARKERS = Api(27, WriteTxnMarkersRequest, WriteTxnMarkersResponse, versions=(1, 1), flexible_since=1)
+WRITE_TXN_MARKERS = Api(27, WriteTxnMarkersRequest, WriteTxnMarkersResponse, versions=(1, 2), flexible_since=1, sends=1)

@@ -18,7 +18,7 @@ async def test_only_a_group_coordinator_uses_a_log_that_cannot_be_committed(
     topic: str, is_usable_alone: bool, tmp_path: Path, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
 ) -> None:
     broker, assignment = Broker(tmp_path, nursery), ReplicaAssignment((1, 2, 3))
-    transactions = TransactionCoordinatorService(broker.replicas, None, nursery, None, broker.groups.topics)
+    transactions = TransactionCoordinatorService(broker.replicas, None, nursery, None, broker.groups.topics, None)
     coordinator = broker.groups if topic == OFFSETS_TOPIC else transactions
 
     def apply(version: int, leader: int, *isr: int) -> None:

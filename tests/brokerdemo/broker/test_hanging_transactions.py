@@ -9,9 +9,10 @@ from brokerdemo.broker import hanging_transactions
 from brokerdemo.broker.timers import wall_ms
 from brokerdemo.coordinator.transaction import Producer
 from brokerdemo.internal_topics import TRANSACTIONS_TOPIC
-from brokerdemo.kafka.api.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, TxnMarker, build
+from brokerdemo.kafka.server_connection import Request
 from tests.brokerdemo.broker.conftest import Cluster
 
 
@@ -89,10 +90,16 @@ async def test_nothing_is_aborted_while_a_coordinator_cannot_answer(scene: Scene
     await until(lambda: not scene.open_ids)
 
 
+def produce_request(topics: list[TopicProduceData]) -> Request:
+    body = ProduceRequest(transactional_id="service", acks=-1, timeout_ms=1, topic_data=topics)
+    return Request(PRODUCE, PRODUCE.sent_version, 0, "", body)
+
+
 async def test_a_new_transaction_does_not_adopt_the_records_of_a_hanging_one(scene: Scene) -> None:
     producer = await scene.begin(1, epochs=2)
     scene.write(Producer(1, 0))
-    while (error := await scene.leader.verifier.verify("service", producer, {("orders", 0)})) is not ErrorCode.NONE:
+    write = produce_request([])
+    while (error := await scene.leader.verifier.verify(write, producer, {("orders", 0)})) is not ErrorCode.NONE:
         assert error is ErrorCode.NOT_ENOUGH_REPLICAS
     assert not scene.open_ids
 
@@ -109,5 +116,4 @@ async def test_a_write_is_verified_again_if_its_transaction_ends_during_the_wait
     monkeypatch.setattr(verifier, "_ask", ask)
     partitions = [PartitionProduceData(index=number, records=scene.batch(producer)) for number in (0, 1)]
     topics = [TopicProduceData(name="orders", partition_data=partitions)]
-    request = ProduceRequest(transactional_id="service", acks=-1, timeout_ms=1, topic_data=topics)
-    assert await verifier.check(request) is ErrorCode.INVALID_TXN_STATE
+    assert await verifier.check(produce_request(topics)) is ErrorCode.INVALID_TXN_STATE

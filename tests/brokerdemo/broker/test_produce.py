@@ -21,8 +21,8 @@ from brokerdemo.broker.timers import Timers, monotonic_ms
 from brokerdemo.broker.transaction_coordinator_service import (
     BrokerRequests,
     TransactionCoordinatorService,
-    TransactionVerifier,
 )
+from brokerdemo.broker.transaction_verifier import TransactionVerifier
 from brokerdemo.coordinator.transaction import Producer
 from brokerdemo.internal_topics import TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api.produce import (
@@ -44,7 +44,7 @@ def apis_of(manager: ReplicaManager, nursery: trio.Nursery) -> Any:
     """Return a stand-in for `KafkaApis` with the parts that the Produce handler uses."""
     brokers = BrokerRequests(1, manager.metadata, nursery)
     topics = CurrentTopics(manager.metadata)
-    transactions = TransactionCoordinatorService(manager, Timers(), nursery, brokers, topics)
+    transactions = TransactionCoordinatorService(manager, Timers(), nursery, brokers, topics, LiveSettings({}, 1))
     verifier = TransactionVerifier(manager, transactions, brokers)
     return SimpleNamespace(
         metadata=manager.metadata,
@@ -214,12 +214,16 @@ async def test_only_a_confirmed_leader_reports_a_sequence_gap(
 
 
 @pytest.mark.parametrize(
-    ("stored_epoch", "error"),
-    [(0, ErrorCode.INVALID_TXN_STATE), (1, ErrorCode.NOT_ENOUGH_REPLICAS)],
-    ids=["coordinator", "replaced"],
+    ("stored_epoch", "version", "error"),
+    [
+        (0, 10, ErrorCode.INVALID_TXN_STATE),
+        (0, 11, ErrorCode.TRANSACTION_ABORTABLE),
+        (1, 10, ErrorCode.NOT_ENOUGH_REPLICAS),
+    ],
+    ids=["coordinator", "abortable", "replaced"],
 )
 async def test_only_a_confirmed_coordinator_denies_a_transaction(
-    tmp_path: Path, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock, stored_epoch: int, error: ErrorCode
+    tmp_path, nursery, autojump_clock, stored_epoch, version, error
 ) -> None:
     ended = TransactionState(transactional_id="id", transaction_state="CompleteCommit", producer_id=7, producer_epoch=0)
     brokers = SimpleNamespace(ask_leader=AsyncMock(return_value=SimpleNamespace(transaction_states=[ended])))
@@ -230,5 +234,6 @@ async def test_only_a_confirmed_coordinator_denies_a_transaction(
     topics = CurrentTopics(manager.metadata)
     stored = PartitionState(1, stored_epoch, (1,), 1).encode()
     topics.session = SimpleNamespace(sync=AsyncMock(), get=AsyncMock(return_value=(stored, None)))
-    transactions = TransactionCoordinatorService(manager, Timers(), nursery, brokers, topics)
-    assert await TransactionVerifier(manager, transactions, brokers).verify("id", Producer(7, 0), {("t", 0)}) == error
+    transactions = TransactionCoordinatorService(manager, Timers(), nursery, brokers, topics, LiveSettings({}, 1))
+    write = Request(PRODUCE, version, 0, "", SimpleNamespace(transactional_id="id"))
+    assert await TransactionVerifier(manager, transactions, brokers).verify(write, Producer(7, 0), {("t", 0)}) == error

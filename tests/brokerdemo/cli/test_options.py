@@ -86,6 +86,7 @@ LISTENERS = {
     "--advertise localhost": {"advertise": "localhost"},
     "--tls": {"tls": True},
     "--sasl me:secret": {"sasl": "me:secret"},
+    "--kafka-version 4": {"kafka_version": 4},
 }
 
 

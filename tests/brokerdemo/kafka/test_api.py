@@ -48,7 +48,7 @@ from brokerdemo.kafka.api.group_offsets import (
 from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest
 from brokerdemo.kafka.api.topics import DELETE_TOPICS, DeleteTopicsRequest, DeleteTopicState
 from brokerdemo.kafka.errors import ProtocolError
-from brokerdemo.kafka.schema import Int8, Int16, Int32, Int64, Records, RecordsOrSlice, Uuid
+from brokerdemo.kafka.schema import Float64, Int8, Int16, Int32, Int64, Records, RecordsOrSlice, Uuid
 from tests.brokerdemo.histories import examples
 
 
@@ -94,7 +94,7 @@ def without_none(annotation: Any) -> tuple[Any, bool]:
 # The fields, against Kafka's own schema files.
 
 KAFKA_TYPES = {Int8: "int8", Int16: "int16", Int32: "int32", Int64: "int64", Uuid: "uuid", bool: "bool", str: "string"}
-KAFKA_TYPES |= {bytes: "bytes", Records: "records", RecordsOrSlice: "records"}
+KAFKA_TYPES |= {Float64: "float64", bytes: "bytes", Records: "records", RecordsOrSlice: "records"}
 
 
 def in_versions(versions: str, version: int) -> bool:
@@ -138,6 +138,8 @@ def our_fields(message: Any, version: int, prefix: str = "") -> Iterator[Any]:
 @pytest.mark.parametrize(("api", "kind"), MESSAGES)
 def test_fields_match_kafkas_schemas(api: Api[Any, Any], kind: str) -> None:
     message = getattr(api, kind)
+    if api.name.endswith("DelegationToken"):
+        pytest.skip("kafka-python has no schema; tests/peers/test_transactions.py sends it with the Java client")
     text = (resources.files("kafka.protocol.schemas.resources") / f"{message.__name__}.json").read_text()
     schema = json.loads(re.sub(r"(?m)^\s*//.*$", "", text))
     common = {struct["name"]: struct["fields"] for struct in schema.get("commonStructs", [])}
@@ -225,6 +227,7 @@ VALUES: dict[Any, st.SearchStrategy[Any]] = {
     Int16: st.integers(-(1 << 15), (1 << 15) - 1),
     Int32: st.integers(-(1 << 31), (1 << 31) - 1),
     Int64: st.integers(-(1 << 63), (1 << 63) - 1),
+    Float64: st.floats(allow_nan=False),
     Uuid: st.binary(min_size=16, max_size=16),
     bool: st.booleans(),
     str: TEXT,

@@ -16,7 +16,7 @@ from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceR
 from brokerdemo.kafka.client_connection import ClientConnection
 from brokerdemo.kafka.errors import ErrorCode, ProtocolError
 from brokerdemo.kafka.frames import FrameBuffer
-from brokerdemo.kafka.server_connection import Answer, Event, Request, ServedApis, ServerConnection, Violation
+from brokerdemo.kafka.server_connection import Answer, Event, Features, Request, ServedApis, ServerConnection, Violation
 from tests.brokerdemo.histories import examples
 
 SERVED = ServedApis([PRODUCE, FETCH, METADATA])
@@ -117,7 +117,7 @@ def test_api_versions_names_what_has_a_handler() -> None:
     (event,) = receive(server, client.request(API_VERSIONS, request))
     (response,) = client.receive(answer(event))
     assert [(each.api_key, each.min_version, each.max_version) for each in response.api_keys] == [
-        (0, 0, 10),
+        (0, 0, 12),
         (1, 0, 16),
         (3, 0, 12),
         (18, 0, 3),
@@ -129,14 +129,16 @@ def test_a_newer_api_versions_is_answered_in_version_0() -> None:
     frame = answer(event)
     assert struct.unpack_from(">ii", frame) == (len(frame) - 4, 7)
     response = API_VERSIONS.read_response(0, memoryview(frame), 8)
-    assert response == ApiVersionsResponse(error_code=ErrorCode.UNSUPPORTED_VERSION, api_keys=SERVED.versions)
+    assert response == ApiVersionsResponse(
+        error_code=ErrorCode.UNSUPPORTED_VERSION, api_keys=SERVED.versions(Features())
+    )
 
 
 @pytest.mark.parametrize(
     ("sent", "reason"),
     [
         (struct.pack(">ihhih", 10, 99, 0, 7, -1), "API key 99"),
-        (struct.pack(">ihhih", 10, 0, 13, 7, -1), "Produce version 13; this broker has Produce 0 to 10"),
+        (struct.pack(">ihhih", 10, 0, 13, 7, -1), "Produce version 13; this broker has Produce 0 to 12"),
         (struct.pack(">ihhih", 10, 3, 13, 7, -1), "Metadata version 13"),
         (struct.pack(">ihhih", 10, 0, 3, 7, -1), "ProduceRequest version 3 is cut short"),
         (struct.pack(">ihh", 4, 3, 1), "too short for a request header"),

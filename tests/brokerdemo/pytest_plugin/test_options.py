@@ -23,6 +23,7 @@ from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
         ("seed", 7, "seed", 7),
         ("tls", True, "tls", True),
         ("sasl", "me:secret", "sasl", "me:secret"),
+        ("kafka_version", 4, "kafka_version", 4),
         ("host", "127.0.0.2", "host", "127.0.0.2"),
         ("advertise", "localhost", "advertise", "localhost"),
     ],

@@ -59,6 +59,7 @@ class Client:
 
     Attributes:
         lost_responses: How many requests got no response. A broker may still execute them at any time.
+        versions: The request version of each API, by name, for which it is not `Api.sent_version`.
     """
 
     def __init__(self, cluster: Cluster, name: str) -> None:
@@ -66,6 +67,7 @@ class Client:
         self.name = name
         self.timeout_s = 2.5 * cluster.parameters.session_s
         self.lost_responses = 0
+        self.versions = {"Fetch": 12}  # the last version that names topics
         self._listener = kernel.random.choice((PLAINTEXT, OUTSIDE))
         self._connections: dict[int, tuple[TcpStream, ClientConnection]] = {}
         self._routes: dict[Route, int] = {}
@@ -119,7 +121,7 @@ class Client:
 
     async def _exchange(self, broker_id: int, api: Api, bodies: tuple[Any, ...]) -> list[Any]:
         responses: list[Any] = []
-        version = 12 if api.name == "Fetch" else None  # the last version that names topics
+        version = self.versions.get(api.name)
         with trio.move_on_after(self.timeout_s):
             try:
                 if broker_id not in self._connections:

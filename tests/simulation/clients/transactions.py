@@ -1,17 +1,23 @@
 """A read-process-write service: for each order, it writes an invoice to every partition of the output topic."""
 
 from collections import Counter
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any
 
+from brokerdemo.kafka.api import API_VERSIONS, Api, ApiVersionsRequest, transactions
 from brokerdemo.kafka.api import group_offsets as offsets
-from brokerdemo.kafka.api import transactions
 from brokerdemo.kafka.api.group_membership import TRANSACTION
 from brokerdemo.kafka.api.produce import PRODUCE
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.kafka.server_connection import TRANSACTION_VERSION
+from brokerdemo.kafka.transaction_versions import V2, V2_SINCE
 from tests.simulation.checks.committed_log import name_of
 from tests.simulation.parameters import INVOICES, SCRATCH
+from tests.simulation.situations import CONTINUES, DELAYED
 from tests.simulation.system.kernel import kernel
 
-from .client import Coordinator, Leader, error_of
+from .client import ANY_BROKER, Coordinator, Leader, Route, error_of
 from .members import GROUP_ERRORS, Member
 
 ABORTED_SHARE = 0.2
@@ -22,7 +28,11 @@ FETCHED_BYTES_MAX = 250  # so that a batch of invoices fits into the smallest se
 
 
 class BillingService:
-    """One instance of the service. A restarted instance has the same transactional id, which is its client's name."""
+    """One instance of the service. A restarted instance has the same transactional id, which is its client's name.
+
+    Like the Java client, most instances use version 2 of the transaction protocol while the cluster has it. Copies of
+    such requests are delivered late, during a later transaction, in which they must have no effect.
+    """
 
     def __init__(self, member: Member) -> None:
         self._member = member
@@ -31,12 +41,17 @@ class BillingService:
         self._producer: dict[str, int] = {}
         self._sequences = Counter[Leader]()
         self._initialized_s = 0.0
+        self._knows_v2 = kernel.random.random() < 0.7
+        self._uses_v2 = False
+        self._sent: list[tuple[Route, Api, object]] = []  # in the current transaction
+        self._delayed: list[tuple[Route, Api, object]] = []  # from earlier transactions
 
     async def run(self) -> None:
         """Process orders until cancelled. After an error that a correct client can get, begin a new producer epoch."""
         member = self._member
         while True:
             try:
+                await self._choose_protocol()
                 if not self._producer:
                     await self._init_producer()
                 await member.poll()
@@ -46,17 +61,59 @@ class BillingService:
                 is_forgotten = member.ledger.lost_coordinator_records_s[self._client.name] > self._initialized_s
                 if error.code not in (*TIMED_OUT, *GROUP_ERRORS, *(FORGOTTEN if is_forgotten else ())):
                     raise
-                self._producer, member.positions = {}, {}
+                member.positions = {}
+                await self._recover()
             await member.think()
+
+    async def _choose_protocol(self) -> None:
+        """Follow `transaction.version`. Begin a new epoch for version 2, to fence the late requests of version 1."""
+        if not self._knows_v2:
+            return
+        for response in await self._client.attempt(ANY_BROKER, API_VERSIONS, ApiVersionsRequest()):
+            levels = {feature.name: feature.max_version_level for feature in response.finalized_features}
+            used_v2, self._uses_v2 = self._uses_v2, levels.get(TRANSACTION_VERSION) == V2
+            self._client.versions |= {api: since if self._uses_v2 else None for api, since in V2_SINCE.items()}
+            if self._uses_v2 and not used_v2:
+                self._producer = {}
 
     async def _init_producer(self) -> None:
         self._initialized_s = kernel.now
         request = transactions.InitProducerIdRequest(
             transactional_id=self._client.name, transaction_timeout_ms=2 * self._member.timeout_ms
         )
-        response = await self._client.call(self._coordinator, transactions.INIT_PRODUCER_ID, request)
+        self._continue_as(await self._client.call(self._coordinator, transactions.INIT_PRODUCER_ID, request))
+
+    def _continue_as(self, response: transactions.InitProducerIdResponse | transactions.EndTxnResponse) -> None:
         self._producer = {"producer_id": response.producer_id, "producer_epoch": response.producer_epoch}
         self._sequences.clear()
+        self._delayed, self._sent = [*self._delayed, *self._sent][-8:], []
+
+    async def _recover(self) -> None:
+        """Abort after an error. In version 2 the producer may then continue, even if its transaction has timed out."""
+        if self._uses_v2 and self._producer and kernel.random.random() < 0.8:
+            with suppress(KafkaError):
+                await self._end(is_committed=False)
+                kernel.situations[CONTINUES] += 1
+                return
+        self._producer = {}
+
+    async def _end(self, *, is_committed: bool) -> None:
+        request = transactions.EndTxnRequest(**self._identity, committed=is_committed)
+        has_timed_out = [ErrorCode.INVALID_TXN_STATE] if self._uses_v2 and is_committed else []
+        response = await self._call(self._coordinator, transactions.END_TXN, request, accept=has_timed_out)
+        if response.error_code:
+            raise KafkaError(ErrorCode.PRODUCER_FENCED)
+        if self._uses_v2:
+            self._continue_as(response)
+
+    async def _call(self, route: Route, api: Api, request: object, accept: Iterable[ErrorCode] = ()) -> Any:
+        """Send a request of the current transaction, sometimes after a delayed one of an earlier transaction."""
+        if self._uses_v2:
+            if self._delayed and kernel.random.random() < 0.2:
+                kernel.situations[DELAYED] += 1
+                await self._client.attempt(*self._delayed.pop(kernel.random.randrange(len(self._delayed))))
+            self._sent.append((route, api, request))
+        return await self._client.call(route, api, request, accept=accept)
 
     async def _process(self, number: int) -> None:
         """Process the next orders of a partition in one transaction. Abort some transactions on purpose."""
@@ -70,7 +127,11 @@ class BillingService:
         invoices = [transaction.name + b" " + order for order in orders]
         outputs = [Leader(INVOICES, each) for each in range(self._client.cluster.parameters.partitions[INVOICES])]
         for output in outputs if invoices else ():
-            await self._client.call(self._coordinator, transactions.ADD_PARTITIONS_TO_TXN, self._add(output))
+            if self._uses_v2 and not is_committed and kernel.random.random() < 0.5:
+                self._sent.append((output, PRODUCE, self._write(output, invoices[:2])))  # it arrives only late
+                continue
+            if not self._uses_v2:
+                await self._client.call(self._coordinator, transactions.ADD_PARTITIONS_TO_TXN, self._add(output))
             for start in range(0, len(invoices), 2):
                 await self._send(output, invoices[start : start + 2])
         is_clean = await self._write_to_scratch(transaction.name)
@@ -81,20 +142,19 @@ class BillingService:
             await self._client.think()  # so that faults and other clients often meet an open transaction
 
         transaction.may_commit = is_committed
-        request = transactions.EndTxnRequest(**self._identity, committed=is_committed)
-        await self._client.call(self._coordinator, transactions.END_TXN, request)
+        await self._end(is_committed=is_committed)
         kernel.note(self._client.name, f"has {'committed' if is_committed else 'aborted'} {transaction.name.decode()}")
         transaction.is_committed = is_committed
         if is_committed:
             member.positions[number] = position
             acknowledge()
-        if self._client.lost_responses > lost_responses or not is_clean:
-            # In this version of Kafka's protocol, a delayed EndTxn would end the next transaction of the same epoch.
+        if not self._uses_v2 and (self._client.lost_responses > lost_responses or not is_clean):
+            # In version 1, a delayed EndTxn would end the next transaction of the same epoch.
             await self._init_producer()
 
     async def _send(self, output: Leader, names: list[bytes]) -> None:
         ledger, is_gap = self._member.ledger, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
-        response = await self._client.call(output, PRODUCE, self._write(output, names), accept=[is_gap])
+        response = await self._call(output, PRODUCE, self._write(output, names), accept=[is_gap])
         if not error_of(response):
             ledger.acknowledged(
                 self._client.name, output, response.responses[0].partition_responses[0].base_offset, names
@@ -109,16 +169,18 @@ class BillingService:
         output = Leader(SCRATCH, 0)
         if self._sequences[output] or kernel.random.random() < 0.7:
             return True
-        added = await self._client.attempt(self._coordinator, transactions.ADD_PARTITIONS_TO_TXN, self._add(output))
-        if not added or error_of(added):
-            return bool(added)
+        if not self._uses_v2:
+            added = await self._client.attempt(self._coordinator, transactions.ADD_PARTITIONS_TO_TXN, self._add(output))
+            if not added or error_of(added):
+                return bool(added)
         written = await self._client.attempt(output, PRODUCE, self._write(output, [name]))
         return bool(written) and not error_of(written)
 
     async def _commit_offset(self, number: int, position: int, name: bytes) -> None:
         member = self._member
-        request = transactions.AddOffsetsToTxnRequest(**self._identity, group_id=member.group)
-        await self._client.call(self._coordinator, transactions.ADD_OFFSETS_TO_TXN, request)
+        if not self._uses_v2:
+            request = transactions.AddOffsetsToTxnRequest(**self._identity, group_id=member.group)
+            await self._client.call(self._coordinator, transactions.ADD_OFFSETS_TO_TXN, request)
         offset = offsets.TxnOffsetCommitRequestPartition(
             partition_index=number, committed_offset=position, committed_metadata=name.decode()
         )
@@ -130,7 +192,7 @@ class BillingService:
             group_instance_id=member.instance_id,
             topics=[offsets.TxnOffsetCommitRequestTopic(name=member.topic, partitions=[offset])],
         )
-        await self._client.call(member.coordinator, offsets.TXN_OFFSET_COMMIT, request)
+        await self._call(member.coordinator, offsets.TXN_OFFSET_COMMIT, request)
 
     @property
     def _identity(self) -> dict[str, object]:

@@ -1,0 +1,60 @@
+"""Version 2 of the transaction protocol (KIP-890), in which every transaction has an epoch of its own."""
+
+import pytest
+
+from brokerdemo.coordinator.transaction import EPOCH_MAX, NO_PRODUCER, Producer, State, Stored, Transaction
+from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.transaction_versions import V1, V2
+from tests.brokerdemo.coordinator.transaction.test_transaction import P0, TIMEOUT_MS, Coordinator
+
+UNUSED_ID = 900
+
+
+def end(coordinator, producer, committed):
+    """Send EndTxn, write the markers if there is a decision, and return the response."""
+    coordinator.transaction.end_and_bump_epoch(producer, committed, UNUSED_ID, "end", coordinator.now_ms)
+    coordinator.process_outputs()
+    if coordinator.transaction.decided:
+        coordinator.mark()
+    return coordinator.answers.pop("end")
+
+
+def with_open_transaction(producer):
+    coordinator = Coordinator(Transaction.load("id", Stored(producer, TIMEOUT_MS)))
+    coordinator.add(producer, P0)
+    return coordinator
+
+
+@pytest.mark.parametrize("committed", [True, False])
+def test_a_request_can_be_repeated_but_cannot_reach_the_next_transaction(committed):
+    coordinator = with_open_transaction(first := Producer(7, 0))
+    assert end(coordinator, first, committed) == end(coordinator, first, committed) == (ErrorCode.NONE, Producer(7, 1))
+    assert end(coordinator, first, not committed) == (ErrorCode.INVALID_TXN_STATE, NO_PRODUCER)
+    assert coordinator.add(first, P0) is ErrorCode.PRODUCER_FENCED
+    assert coordinator.add(first.successor, P0) is ErrorCode.NONE
+    assert end(coordinator, first, committed) == (ErrorCode.PRODUCER_FENCED, NO_PRODUCER)
+    assert coordinator.stored.state is State.ONGOING
+
+
+def test_without_an_open_transaction_a_producer_may_abort_but_not_commit():
+    coordinator = Coordinator()
+    producer = coordinator.init()
+    assert end(coordinator, producer, True) == (ErrorCode.INVALID_TXN_STATE, NO_PRODUCER)
+    assert end(coordinator, producer, False) == (ErrorCode.NONE, producer.successor)
+
+
+@pytest.mark.parametrize(
+    ("version", "response"), [(V1, (ErrorCode.PRODUCER_FENCED, NO_PRODUCER)), (V2, (ErrorCode.NONE, Producer(7, 1)))]
+)
+def test_a_timeout_fences_the_producer_only_in_version_1(version, response):
+    coordinator = with_open_transaction(Producer(7, 0))
+    coordinator.transaction.tick(TIMEOUT_MS, version)
+    coordinator.process_outputs()
+    coordinator.mark()
+    assert end(coordinator, Producer(7, 0), False) == response
+
+
+def test_a_producer_whose_epochs_are_used_up_gets_a_new_id():
+    coordinator = with_open_transaction(last := Producer(7, EPOCH_MAX - 1))
+    assert end(coordinator, last, True) == end(coordinator, last, True) == (ErrorCode.NONE, Producer(UNUSED_ID, 0))
+    assert coordinator.add(Producer(UNUSED_ID, 0), P0) is ErrorCode.NONE
