@@ -135,6 +135,8 @@ class QuorumPeer:
         """Start an election as soon as all pending writes are on disk, since the vote must describe durable state."""
 
         def begin() -> None:
+            if self.state is not ServerState.LOOKING:
+                return  # an election that waited for the same write has been decided at once, by the early votes
             out = self.output
             vote = Vote(out.current_epoch, EMPTY_ZXID if self.abstains else out.last_zxid, self.my_id)
             votes = self.my_id in self.membership.voters

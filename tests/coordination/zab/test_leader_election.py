@@ -192,3 +192,13 @@ def test_an_observer_in_a_later_round_causes_no_endless_exchange_of_notification
                 if to == receiver.my_id:
                     receiver.notified(sender.my_id, notification)
     assert observer.output.notify == other.output.notify == []
+
+
+def test_a_second_election_that_waited_for_the_disk_does_not_replace_the_result_of_the_first() -> None:
+    peer = QuorumPeer(1, THREE, Timing(), accepted_epoch=1, current_epoch=1, log=CommittedLog(1 << 32 | 5))
+    peer.output.write(AppendTxns([Txn(1 << 32 | 6, b"")]))
+    peer.start()
+    peer.start()  # as after a notification with a newer configuration
+    peer.notified(2, Notification(ServerState.LOOKING, 2, 1 << 32 | 9, 1, 1, ""))
+    peer.output.persisted(1)
+    assert (peer.state, peer.election.vote.leader) == (ServerState.FOLLOWING, 2)
