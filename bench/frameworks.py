@@ -1,6 +1,6 @@
 """Reproduces the findings of `explore` in third-party frameworks that docs/explore.md lists.
 
-    python -m bench.frameworks [--only WORD] [--build DIRECTORY]
+    python -m bench.frameworks [--only WORD] [--build DIRECTORY] [--kafka-version 4]
 
 It builds the pipelines in `bench/pipelines`, which needs Maven with Java 17, Go, Node and pip.
 """
@@ -48,13 +48,14 @@ FINDINGS = (
 )  # fmt: skip
 
 
-def reproduces(finding: Finding, build: Path) -> bool:
+def reproduces(finding: Finding, build: Path, kafka_version: str) -> bool:
     """Build a pipeline unless that has been done, and return whether its point has the expected result."""
     folder = build / finding.folder
     if not folder.exists():
         shutil.copytree(PIPELINES / finding.folder, folder)
         subprocess.run(BUILD[finding.folder], shell=True, cwd=folder, check=True)
     options = ["--topic", "orders:2", "--topic", "invoices:2", "--feed", "12", "--at", finding.point, "--json"]
+    options += ["--kafka-version", kafka_version]
     command = [sys.executable, "-m", "brokerdemo", "explore", finding.command, *options]
     result = json.loads(subprocess.run(command, cwd=folder, stdout=subprocess.PIPE, check=False).stdout)
     if "points" not in result:
@@ -66,10 +67,12 @@ def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", action="append", metavar="WORD", help="only findings with this in their name")
     parser.add_argument("--build", type=Path, metavar="DIRECTORY", help="keep the builds here for the next time")
+    parser.add_argument("--kafka-version", choices=("3", "4"), default="3", help="as for explore")
     options = parser.parse_args(argv)
     chosen = [one for one in FINDINGS if any(word in one.name for word in options.only or [""])]
     with tempfile.TemporaryDirectory() as temporary:
-        results = {one.name: reproduces(one, options.build or Path(temporary)) for one in chosen}
+        build = options.build or Path(temporary)
+        results = {one.name: reproduces(one, build, options.kafka_version) for one in chosen}
     for name, is_reproduced in results.items():
         print(f"{name:<24}{'as documented' if is_reproduced else 'DIFFERENT'}")
     return 0 if all(results.values()) else 1
