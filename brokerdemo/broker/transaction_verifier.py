@@ -105,7 +105,11 @@ class TransactionVerifier:
         return ErrorCode.NOT_ENOUGH_REPLICAS
 
     async def time_out(self, write: Request) -> None:
-        """Abort the transaction of a write, for a request fault. In version 2, a timeout has the same effect."""
+        """Inject the fault `expire` at a Produce or TxnOffsetCommit request: abort the transaction that it belongs to.
+
+        The coordinator may be another broker, so send it an EndTxn in the producer's name. In version 2 of the
+        protocol, this leaves the same state as a timeout.
+        """
         body = write.body
         if isinstance(body, ProduceRequest):
             producer = next((producer for producer, _ in _transactional_writes(body)), NO_PRODUCER)

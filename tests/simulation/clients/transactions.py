@@ -66,7 +66,10 @@ class BillingService:
             await member.think()
 
     async def _choose_protocol(self) -> None:
-        """Follow `transaction.version`. Begin a new epoch for version 2, to fence the late requests of version 1."""
+        """Use the version of the transaction protocol that a broker reports in ApiVersions.
+
+        After a switch to version 2, ask for a new producer epoch, so that a delayed request of version 1 is rejected.
+        """
         if not self._knows_v2:
             return
         for response in await self._client.attempt(ANY_BROKER, API_VERSIONS, ApiVersionsRequest()):
