@@ -108,10 +108,7 @@ def as_configured(header: BatchHeader, batch: memoryview, settings: LogSettings,
         _check_size(header.size_bytes, settings)
     if settings.log_append_time:
         return memoryview(with_append_time(header, batch, now_ms))
-    # The header has the latest timestamp, unless the client has left it out, so most batches need not be parsed.
-    may_be_ahead = not 0 <= header.max_timestamp_ms <= now_ms + settings.timestamp_after_max_ms
-    may_be_ahead &= settings.timestamp_after_max_ms < NO_LIMIT_MS
-    if may_be_ahead or settings.timestamp_before_max_ms < NO_LIMIT_MS:
+    if min(settings.timestamp_before_max_ms, settings.timestamp_after_max_ms) < NO_LIMIT_MS:
         _check_timestamps(batch, settings, now_ms)
     return batch
 
