@@ -132,7 +132,15 @@ def _scan(disk: Disk, real: Callable[..., Any], path: Any) -> "_Entries":
         return _Entries(sorted(entries, key=lambda entry: entry.name))  # some file systems have a random order
 
 
-class _Entries(list):
+class _Entries(Iterator[os.DirEntry]):
+    """The result of `os.scandir`, which is both an iterator and a context manager."""
+
+    def __init__(self, entries: list[os.DirEntry]) -> None:
+        self._entries = iter(entries)
+
+    def __next__(self) -> os.DirEntry:
+        return next(self._entries)
+
     def __enter__(self) -> Self:
         return self
 
