@@ -42,6 +42,10 @@ BREAKAGES = {
     "drops-rest-of-partial-send": Breakage(
         "coordination.server.member_ports", {"if sent < len(data):": "if not sent:"}
     ),
+    "ignores-backlog": Breakage(
+        "coordination.server.member_ports", {"0 if connection is None else connection.unsent_bytes": "0"}
+    ),
+    "keeps-initialize-file": Breakage(MEMBER, {"_initialize_files.pop().unlink()": "_initialize_files.pop()"}),
     "never-reports-sessions": Breakage(MEMBER, {"=pipeline.ensemble.take_touched_sessions": "=tuple"}),
     "forgets-logged-tail": Breakage(LEARNER, {"[] if self.phase in _UNTIL_NEWLEADER": "[] if True"}),
     "epoch-precedes-history": Breakage(

@@ -7,7 +7,8 @@ from functools import partial
 
 import trio
 
-from coordination.wire.requests import Reconfig
+from coordination.server.ensemble_member import INITIALIZE
+from coordination.wire.requests import Reconfig, SetData
 from tests.simulation.director import direct, expect
 from tests.simulation.impairments import impaired, paused, public_methods
 from tests.simulation.parameters import LOADS
@@ -16,11 +17,12 @@ from tests.simulation.system.kernel import Load, kernel
 from tests.simulation.system.network import CUT, LinkFault, network
 from tests.simulation.system.trio_process import TrioProcess, until
 
-from .clients import SESSION_S, Client, contend_for_lock
+from .clients import PATHS, SESSION_S, Client, contend_for_lock
 from .faults import ServerFaults
 from .invariants import ServerInvariants
 from .moments import MOMENTS, NEWLEADER_ACK, Moments
 from .parameters import ServiceParameters
+from .server_disk import DATA
 from .service import QUORUM_PORT, ServerProcess, Service, member_of
 from .situations import CALLS
 
@@ -84,7 +86,7 @@ class History:
         rng, faults = self._random, self._faults
         actions = public_methods(faults)
         # Some actions are listed more than once, because they alone lead to some code paths.
-        actions += [self._pause_client, faults.crash_between_file_operations]
+        actions += [self._pause_client, faults.crash_between_file_operations, *[self._write_much_during_pause] * 2]
         actions += [self._reconfigure, self._cut_off_while_idle, faults.hang_disk_of_writer_thread] * 4
         actions = rng.sample(actions, rng.randint(2, 5))
         kernel.load = rng.choice(LOADS)
@@ -119,6 +121,12 @@ class History:
     async def _pause_client(self, _server_id: int) -> None:
         with paused(self._random.choice([*self._clients, *self._contenders])):
             await trio.sleep(self._random.uniform(0.5, 1.5) * SESSION_S)
+
+    async def _write_much_during_pause(self, server_id: int) -> None:
+        """Pause a server for less than syncLimit, while a client writes more than a low backlog limit."""
+        self._random.choice(self._clients).planned += [SetData(0, path, bytes(1000), -1) for path in PATHS * 3]
+        with paused(self._service.servers[server_id]):
+            await trio.sleep(0.35)
 
     async def _cut_off_while_idle(self, server_id: int) -> None:
         """Pause the clients soon after a member is cut off. Its log is then ahead when it returns, and gets a TRUNC."""
@@ -234,6 +242,8 @@ class History:
                 yield f"{server.name} is at {pipeline.tree.last_zxid:#x}, not at {commits.tree.last_zxid:#x}"
             if member is not None and member.peer.configuration.members != commits.configuration.members:
                 yield f"{server.name} has the configuration {member.peer.configuration}"
+            if self._service.may_lose_disk and (server.disk.path / DATA / INITIALIZE).exists():
+                yield f"{server.name} keeps the file {INITIALIZE}, so it would vote after losing its data"
             yield from (
                 f"on {server.name}, {each}"
                 for each in commits.differences(pipeline.tree, pipeline.sessions.committed_timeouts())

@@ -33,7 +33,8 @@ def install() -> None:
     os.scandir = _on_disk(_scan, os.scandir)
     os.listdir = _on_disk(lambda _disk, list_directory, path: sorted(list_directory(path)), os.listdir)
     disk.before_write = _on_disk(_failing("write"), disk.before_write)
-    shutil._use_fd_functions = False  # so that `rmtree` passes whole paths
+    # Make `rmtree` pass whole paths. It reads the second name since Python 3.14.
+    shutil._use_fd_functions, shutil._rmtree_impl = False, shutil._rmtree_unsafe
     data_directory.boot_id = lambda: str(kernel.current.disk.boot)
 
 
