@@ -46,6 +46,7 @@ BREAKAGES = {
         "coordination.server.member_ports", {"0 if connection is None else connection.unsent_bytes": "0"}
     ),
     "keeps-initialize-file": Breakage(MEMBER, {"_initialize_files.pop().unlink()": "_initialize_files.pop()"}),
+    "accepts-moved-session": Breakage("coordination.processors.ensemble_role", {"raise SessionMovedError": "pass"}),
     "never-reports-sessions": Breakage(MEMBER, {"=pipeline.ensemble.take_touched_sessions": "=tuple"}),
     "forgets-logged-tail": Breakage(LEARNER, {"[] if self.phase in _UNTIL_NEWLEADER": "[] if True"}),
     "epoch-precedes-history": Breakage(

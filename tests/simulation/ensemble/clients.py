@@ -1,6 +1,7 @@
 """The clients of a history without brokers: some that check every reply and watch event, and contenders for a lock."""
 
 import itertools
+import re
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple
@@ -12,7 +13,7 @@ from coordination.errors import SessionExpiredError
 from coordination.recipes import Lock
 from coordination.recipes.base import in_order
 from coordination.testing.raw_client import create
-from coordination.tree.txn import ErrorTxn, decode_entry
+from coordination.tree.txn import HEADER, ErrorTxn, decode_entry
 from coordination.wire import opcodes, replies, requests
 from coordination.wire.client_connection import ClientConnection, Reply
 from coordination.wire.records import ConnectRequest, ConnectResponse
@@ -27,10 +28,12 @@ from .service import CLIENT_PORT, Service, ip_of
 SESSION_S = 1.5
 REPLY_WITHIN_S = SESSION_S / 2
 RETRY_S = 0.05
+MOVE_CHANCE = 0.04
 PARENT, LOCK = "/parent", "/lock"
 PATHS = ("/a", "/b", PARENT, f"{PARENT}/c", f"{PARENT}/d")
 READS = (GetData, GetChildren2, requests.Sync, requests.SetWatches)
 _serials = itertools.count()
+_SERIAL = re.compile(rb"<serial (\d+)>")
 
 
 class Watch(NamedTuple):
@@ -49,9 +52,11 @@ class Client(Process):
     * A read returns exactly the znode that its zxid stands for, and the reply to a write names that write's txn.
     * The reply to a `sync` includes every txn that had committed when it was sent.
     * No reply shows a state in which a watched znode has changed, until the watch event has arrived.
+    * The writes of a session commit in the order in which they were sent, even through different servers.
 
     Attributes:
         is_writing: If False, the client only reads, and stays with its server.
+        move_chance: The chance that the client moves to another server right after it has sent a batch.
         planned: Requests to send with the next batch.
         answered_s: When the latest request that has been answered was sent.
     """
@@ -59,6 +64,7 @@ class Client(Process):
     def __init__(self, service: Service, name: str, pause_s: float) -> None:
         super().__init__(name, name)
         self.is_writing = True
+        self.move_chance = MOVE_CHANCE
         self.planned: list[Request] = []
         self.answered_s = 0.0
         self.session: ConnectResponse | None = None
@@ -70,6 +76,8 @@ class Client(Process):
         self._watches: dict[Watch, int | None] = {}
         self._is_waiting = False
         self._due_s = kernel.now
+        self._committed_serial = 0
+        self._commits.listeners.append(self._check_order)
 
     def step(self) -> float:
         try:
@@ -90,8 +98,8 @@ class Client(Process):
         else:
             self._send(*self.planned, *(each for _ in range(self._random.randint(1, 3)) for each in self._choose()))
             self.planned.clear()
-            if self.is_writing and self._random.random() < 0.04:  # the requests race with those of the next connection
-                self._disconnect(retry_s=0)
+            if self.is_writing and self._random.random() < self.move_chance:
+                self._disconnect(retry_s=0)  # the requests race with those of the next connection
 
     def _connect(self) -> None:
         self._socket, self._wire = Socket(), ClientConnection()
@@ -115,7 +123,7 @@ class Client(Process):
 
     def _choose(self) -> Iterator[Request]:
         rng = self._random
-        path, value = rng.choice(PATHS), b"<%d>" % next(_serials) * rng.choice((1, 1, 1, 100))
+        path, value = rng.choice(PATHS), b"<serial %d>" % next(_serials) * rng.choice((1, 1, 1, 40))
         read = rng.choice((GetData, GetData, GetChildren2))(0, path, watch=rng.random() < 0.5)
         sequential = create(f"{PARENT}/s-", value, opcodes.EPHEMERAL_SEQUENTIAL)
         match rng.randrange(12) if self.is_writing else 0:
@@ -188,6 +196,15 @@ class Client(Process):
                 f"with the zxid {zxid:#x}, but {problem}"
             )
         self._last_zxid = zxid
+
+    def _check_order(self, _paths: list[str]) -> None:
+        zxid = self._commits.tree.last_zxid
+        payload = self._commits.payloads[zxid]
+        is_own = self.session is not None and HEADER.unpack_from(payload)[0] == self.session.session_id
+        if is_own and (match := _SERIAL.search(payload)):
+            if (serial := int(match[1])) < self._committed_serial:
+                kernel.fail(f"the txn {zxid:#x} commits a write of {self.name} after a later one")
+            self._committed_serial = serial
 
     def _problem_of_read(self, reply: Reply) -> str:
         request, is_data = reply.request, isinstance(reply.request, GetData)

@@ -17,7 +17,7 @@ from tests.simulation.system.kernel import Load, kernel
 from tests.simulation.system.network import CUT, LinkFault, network
 from tests.simulation.system.trio_process import TrioProcess, until
 
-from .clients import PATHS, SESSION_S, Client, contend_for_lock
+from .clients import MOVE_CHANCE, PATHS, SESSION_S, Client, contend_for_lock
 from .faults import ServerFaults
 from .invariants import ServerInvariants
 from .moments import MOMENTS, NEWLEADER_ACK, Moments
@@ -86,7 +86,8 @@ class History:
         rng, faults = self._random, self._faults
         actions = public_methods(faults)
         # Some actions are listed more than once, because they alone lead to some code paths.
-        actions += [self._pause_client, faults.crash_between_file_operations, *[self._write_much_during_pause] * 2]
+        actions += [self._pause_client, faults.crash_between_file_operations]
+        actions += [self._write_much_during_pause, self._move_behind_slow_link] * 2
         actions += [self._reconfigure, self._cut_off_while_idle, faults.hang_disk_of_writer_thread] * 4
         actions = rng.sample(actions, rng.randint(2, 5))
         kernel.load = rng.choice(LOADS)
@@ -127,6 +128,16 @@ class History:
         self._random.choice(self._clients).planned += [SetData(0, path, bytes(1000), -1) for path in PATHS * 3]
         with paused(self._service.servers[server_id]):
             await trio.sleep(0.35)
+
+    async def _move_behind_slow_link(self, server_id: int) -> None:
+        """Delay what a member forwards to its leader, while the clients often move to other members."""
+        server, leader = self._service.servers[server_id], await self._leader()
+        with impaired(LinkFault(server.host, leader.host, 0.15)):
+            for client in self._clients:
+                client.move_chance = 0.6
+            await trio.sleep(SESSION_S)
+        for client in self._clients:
+            client.move_chance = MOVE_CHANCE
 
     async def _cut_off_while_idle(self, server_id: int) -> None:
         """Pause the clients soon after a member is cut off. Its log is then ahead when it returns, and gets a TRUNC."""

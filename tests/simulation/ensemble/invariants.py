@@ -11,6 +11,7 @@ from coordination.processors.proposals import Proposals
 from coordination.server import ensemble_member
 from coordination.server.server_loop import ServerLoop, Standalone
 from coordination.storage.log_file import ZXID
+from coordination.storage.snapshot import SnapshotWriter
 from coordination.storage.txn_snap_log import ACCEPTED_EPOCH, CURRENT_EPOCH, TxnSnapLog
 from coordination.tree.txn import HEADER
 from coordination.zab import leader as leader_module
@@ -54,6 +55,7 @@ class ServerInvariants:
         before_each_call(ensemble_member, "write_epoch", self._saving_epoch)
         before_each_call(EnsembleRole, "_begin", self._beginning_role)
         before_each_call(TxnSnapLog, "begin_snapshot", self._taking_snapshot)
+        before_each_call(SnapshotWriter, "next_slice", self._copying_znodes)
         before_each_call(ServerLoop, "run", self._starting_loop)
         before_each_call(ServerLoop, "_turn", self._turning)
 
@@ -100,9 +102,13 @@ class ServerInvariants:
                 kernel.fail(f"{server.name} serves in epoch {epoch}, but its log still has the abandoned txn {old:#x}")
         self._check_state(role._context)
 
-    def _taking_snapshot(self, _store: TxnSnapLog, zxid: int, *_content: object) -> None:
+    def _taking_snapshot(self, _store: object, zxid: int, *_content: object) -> None:
         if not self._commits.is_committed(self._commits.last_txn(zxid)):
             kernel.fail(f"{kernel.current.name} takes a snapshot of {zxid:#x}, which is not committed")
+
+    def _copying_znodes(self, snapshot: SnapshotWriter, *_count: int) -> None:
+        if snapshot.zxid:  # the snapshot of an empty tree precedes the server loop
+            self._taking_snapshot(None, kernel.current.server._loop._pipeline.tree.last_zxid)
 
     def _starting_loop(self, loop: ServerLoop) -> None:
         if isinstance(loop._replication, Standalone):
