@@ -143,15 +143,25 @@ class StateLog(Generic[State]):
         now_ms: int,
         done: Callable[[ErrorCode, list[Record]], None],
     ) -> None:
-        """Append a producer's commit or abort marker. `done` also gets the transaction's records in this partition."""
+        """Append a producer's commit or abort marker. `done` also gets the records that this marker has decided.
+
+        A rejected or repeated marker decides no records, even while another marker of the producer is being replicated.
+        """
+        decided: list[Record] = []
 
         def write() -> Appended:
+            nonlocal decided
             log = self._replica.log
             written = log.append_marker(producer_id, producer_epoch, marker, now_ms, self.leader_epoch)
-            self.state.decide(producer_id, marker.committed)
+            decided = self.state.decide(producer_id, marker.committed)
             return written
 
-        self._append(write, lambda error: done(error, self.state.decided.pop(producer_id, [])))
+        def acknowledge(error: ErrorCode) -> None:
+            if self.state.decided.get(producer_id) is decided:
+                del self.state.decided[producer_id]
+            done(error, decided)
+
+        self._append(write, acknowledge)
 
     def _append(self, write: Callable[[], Appended], done: Acknowledge) -> None:
         def acknowledge(error: ErrorCode) -> None:

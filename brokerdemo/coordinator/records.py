@@ -113,8 +113,11 @@ class StoredState:
         known = self.latest.get(key)
         return _place_of(record) >= max(-1 if known is None else known.offset, self._removed.get(key, -1))
 
-    def decide(self, producer_id: int, committed: bool) -> None:
-        """Apply a producer's transaction marker: its records take effect on commit, and are dropped on abort."""
+    def decide(self, producer_id: int, committed: bool) -> list[Record]:
+        """Apply a producer's transaction marker: its records take effect on commit, and are dropped on abort.
+
+        Return the transaction's records, except those that a later record of the same key has replaced.
+        """
         written = self.undecided.pop(producer_id, None)
         if written is not None:
             self.decided[producer_id] = written = [
@@ -124,6 +127,7 @@ class StoredState:
                 self.note(written)
         if not self.undecided:
             self._removed.clear()
+        return [] if written is None else written
 
     def copy_of(self, record: Record) -> Record:
         """Return the copy of a record that compaction appends before deleting the original."""

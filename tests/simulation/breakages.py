@@ -72,6 +72,10 @@ BREAKAGES = {
     "counts-failed-marker": Breakage(
         "brokerdemo.broker.transaction_coordinator_service", {"if one.error_code in MARKED:": "if True:"}
     ),
+    "applies-rejected-marker": Breakage(
+        "brokerdemo.broker.coordinator_runtime",
+        {"self.state.decided.get(producer_id) is decided": "decided := self.state.decided.get(producer_id, [])"},
+    ),
     "ends-before-its-start": Breakage(
         "brokerdemo.storage.power_cuts",
         {"if stored_end_offset(directory) < start_offset:": "if False:"},

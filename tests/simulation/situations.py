@@ -71,6 +71,7 @@ LOG_EVENTS = {
 """The situations that an entry of a broker's log reveals."""
 
 DELAYED = "a request arrives during a later transaction"
+LATE_MARKER = "a marker arrives after a later transaction has ended"
 CONTINUES = "a producer aborts after an error and continues"
 
 
@@ -79,7 +80,7 @@ class Situations(Observer):
 
     def __init__(self) -> None:
         count_calls(CALLS)
-        kernel.situations.update(dict.fromkeys((*LOG_EVENTS.values(), DELAYED, CONTINUES), 0))
+        kernel.situations.update(dict.fromkeys((*LOG_EVENTS.values(), DELAYED, LATE_MARKER, CONTINUES), 0))
 
     def logged(self, _broker: BrokerProcess, event: str, _fields: dict[str, Any]) -> None:
         if event in LOG_EVENTS:

@@ -428,3 +428,25 @@ async def test_a_group_that_was_written_after_its_deletion_stays_known(leader: R
     leader.heartbeat(shard, "a", -1)
     leader.replicate()
     assert list(shard.groups) == list((await leader.take_over()).groups) == ["g"]
+
+
+@pytest.mark.parametrize("committed", [True, False])
+@pytest.mark.parametrize(
+    ("producer_epoch", "coordinator_epoch", "error"),
+    [(0, 1, ErrorCode.INVALID_PRODUCER_EPOCH), (1, 0, ErrorCode.TRANSACTION_COORDINATOR_FENCED)],
+)
+async def test_a_rejected_marker_does_not_decide_the_offsets_of_a_later_transaction(
+    leader: Replicated, committed: bool, producer_epoch: int, coordinator_epoch: int, error: ErrorCode
+) -> None:
+    shard, outcomes = await leader.take_over(), []
+    leader.commit(shard, 5)
+    leader.commit(shard, 6, producer=PRODUCER)
+    leader.replicate()
+    leader.groups.end_transaction(shard, *PRODUCER.successor, TxnMarker(committed, 1), outcomes.append)
+    stale = TxnMarker(not committed, coordinator_epoch)
+    leader.groups.end_transaction(shard, PRODUCER.id, producer_epoch, stale, outcomes.append)
+    unstable = shard.unstable("g")
+    leader.replicate()
+    assert outcomes == [error, ErrorCode.NONE]
+    assert offsets_of(shard) == offsets_of(await leader.take_over()) == {"g": 6 if committed else 5}
+    assert (unstable, shard.unstable("g")) == ({("orders", 0)}, set())

@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
+from brokerdemo.internal_topics import OFFSETS_TOPIC, partition_of
 from brokerdemo.kafka.api import API_VERSIONS, Api, ApiVersionsRequest, transactions
 from brokerdemo.kafka.api import group_offsets as offsets
 from brokerdemo.kafka.api.group_membership import TRANSACTION
@@ -14,13 +15,15 @@ from brokerdemo.kafka.server_connection import TRANSACTION_VERSION
 from brokerdemo.kafka.transaction_versions import V2, V2_SINCE
 from tests.simulation.checks.committed_log import name_of
 from tests.simulation.parameters import INVOICES, SCRATCH
-from tests.simulation.situations import CONTINUES, DELAYED
+from tests.simulation.situations import CONTINUES, DELAYED, LATE_MARKER
 from tests.simulation.system.kernel import kernel
 
 from .client import ANY_BROKER, Coordinator, Leader, Route, error_of
 from .members import GROUP_ERRORS, Member
+from .offsets import fetch_and_check_offset
 
 ABORTED_SHARE = 0.2
+OFFSETS_PARTITIONS = "offsets.topic.num.partitions"
 TIMED_OUT = (ErrorCode.PRODUCER_FENCED, ErrorCode.INVALID_PRODUCER_EPOCH)
 FORGOTTEN = (ErrorCode.INVALID_PRODUCER_ID_MAPPING, ErrorCode.INVALID_TXN_STATE)
 """The errors of a producer whose coordinator has lost its records."""
@@ -45,6 +48,7 @@ class BillingService:
         self._uses_v2 = False
         self._sent: list[tuple[Route, Api, object]] = []  # in the current transaction
         self._delayed: list[tuple[Route, Api, object]] = []  # from earlier transactions
+        self._markers: dict[bool, transactions.WritableTxnMarker] = {}  # of the latest commit and the latest abort
 
     async def run(self) -> None:
         """Process orders until cancelled. After an error that a correct client can get, begin a new producer epoch."""
@@ -145,15 +149,39 @@ class BillingService:
             await self._client.think()  # so that faults and other clients often meet an open transaction
 
         transaction.may_commit = is_committed
+        marker = self._offsets_marker(is_committed=is_committed)
         await self._end(is_committed=is_committed)
         kernel.note(self._client.name, f"has {'committed' if is_committed else 'aborted'} {transaction.name.decode()}")
         transaction.is_committed = is_committed
         if is_committed:
             member.positions[number] = position
             acknowledge()
+        if self._uses_v2:
+            self._markers[is_committed] = marker
+            if (earlier := self._markers.get(not is_committed)) is not None and kernel.random.random() < 0.5:
+                await self._repeat_marker(earlier, number)
         if not self._uses_v2 and (self._client.lost_responses > lost_responses or not is_clean):
             # In version 1, a delayed EndTxn would end the next transaction of the same epoch.
             await self._init_producer()
+
+    def _offsets_marker(self, *, is_committed: bool) -> transactions.WritableTxnMarker:
+        """Return the marker of version 2 that ends the current transaction in the group's partition of the offsets."""
+        number = partition_of(self._member.group, self._client.cluster.parameters.settings[OFFSETS_PARTITIONS])
+        return transactions.WritableTxnMarker(
+            producer_id=self._producer["producer_id"],
+            producer_epoch=self._producer["producer_epoch"] + 1,
+            transaction_result=is_committed,
+            topics=[transactions.WritableTxnMarkerTopic(name=OFFSETS_TOPIC, partition_indexes=[number])],
+            coordinator_epoch=0,
+            transaction_version=V2,
+        )
+
+    async def _repeat_marker(self, marker: transactions.WritableTxnMarker, number: int) -> None:
+        """Repeat an earlier transaction's marker, as a replaced coordinator may. Check that the offset is unchanged."""
+        member, request = self._member, transactions.WriteTxnMarkersRequest(markers=[marker])
+        kernel.situations[LATE_MARKER] += 1
+        await self._client.attempt(member.coordinator, transactions.WRITE_TXN_MARKERS, request)
+        await fetch_and_check_offset(self._client, member.ledger, member.group, Leader(member.topic, number))
 
     async def _send(self, output: Leader, names: list[bytes]) -> None:
         ledger, is_gap = self._member.ledger, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
