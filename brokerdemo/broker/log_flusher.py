@@ -24,12 +24,12 @@ class LogFlusher:
         self._due_s: dict[Replica, float] = {}
         self._sleep = trio.CancelScope()
 
-    def schedule(self, replica: Replica) -> None:
+    def schedule(self, replica: Replica, *, at_once: bool = False) -> None:
         """Schedule the next sync of a replica's log. Call it after an append, a deletion or a change of settings."""
         log = replica.log
         if log.files.rejection:
             return
-        if log.is_flush_due or log.has_deferred_deletion:
+        if at_once or log.is_flush_due or log.has_deferred_deletion:
             due_s = trio.current_time()
         elif log.settings.flush_ms != NO_LIMIT_MS and log.flushed_offset < log.log_end_offset:
             due_s = trio.current_time() + log.settings.flush_ms / 1000

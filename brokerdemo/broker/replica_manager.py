@@ -325,6 +325,10 @@ class ReplicaManager:
             replica.log.delete_records(offset)
         self._flusher.schedule(replica)
 
+    def flush(self, replica: Replica) -> None:
+        """Start a sync of a replica's log, whatever its flush settings are."""
+        self._flusher.schedule(replica, at_once=True)
+
     def _apply_flush_settings(self, replica: Replica) -> None:
         """Schedule the next sync, and hold back the high watermark while the flush settings require a sync."""
         log = replica.log

@@ -26,6 +26,7 @@ Kafka counterpart: UnifiedLog, LocalLog.
 
 import os
 from contextlib import suppress
+from itertools import islice
 from math import inf
 from typing import NamedTuple
 
@@ -57,6 +58,8 @@ from brokerdemo.storage.segments import Segments, TimestampOffset, delete_segmen
 # producers than this, the snapshot interval grows to one batch per producer, to keep the cost per append constant.
 _UNSAVED_BATCHES_MAX = 200
 _UNSAVED_BYTES_MAX = 16 << 20
+# How many batch headers `has_every_offset` reads, since it blocks the event loop.
+_SCANNED_BATCHES_MAX = 10_000
 # Kafka's default of producer.id.expiration.ms.
 PRODUCER_ID_EXPIRATION_MS = 24 * 3600 * 1000
 
@@ -566,6 +569,16 @@ class PartitionLog:
         """
         with self.files.storage_errors():
             return self._segments.cleanable(up_to_offset, now_ms, self.settings.min_compaction_lag_ms)
+
+    def has_every_offset(self, begin: int, end: int) -> bool:
+        """Return True if compaction has removed no record between the batch boundaries `begin` and `end`.
+
+        Unlike `clean_offset`, this covers records that were removed before this log was copied from another replica.
+        Return False if the range has too many batches to check.
+        """
+        with self.files.storage_errors():
+            headers = islice(self._segments.headers(begin, end), _SCANNED_BATCHES_MAX)
+            return begin >= end or sum(header.record_count for header, _ in headers) >= end - begin
 
     def replace_segments(self, old: list[Segment], new: Segment) -> None:
         """Replace the segments `old` with their compacted version `new`. Existing slices stay readable."""

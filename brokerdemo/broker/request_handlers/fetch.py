@@ -152,22 +152,44 @@ class _Fetch:
 
         An empty log has no epoch to compare, and this log may have been rewritten below its end. A log that is left
         over from an earlier assignment, or that has lost its end, may have a key whose tombstone has been compacted
-        away. Whether it may have lost its end is known once its broker's registration has been read.
+        away.
         """
         partition, log, broker_epoch = replica.partition, replica.log, self._body.replica.replica_epoch
         if asked.fetch_offset <= log.log_start_offset:
             return ErrorCode.NONE
-        if self._follower not in partition.maximal_isr:
-            is_compacted = log.settings.compact or log.clean_offset > 0
-            if asked.last_fetched_epoch < 0 or (is_compacted and partition.is_new_follower(self._follower)):
-                return ErrorCode.OFFSET_OUT_OF_RANGE
-        if asked.fetch_offset < log.clean_offset and partition.is_first_fetch(self._follower, broker_epoch):
-            broker = self._apis.metadata.brokers.get(self._follower)
-            if broker is None or broker.epoch != broker_epoch:
-                return ErrorCode.BROKER_NOT_AVAILABLE
-            if broker.intact_since > partition.last_in_sync_epoch(self._follower):
-                return ErrorCode.OFFSET_OUT_OF_RANGE
+        is_compacted = log.settings.compact or log.clean_offset > 0
+        is_unproven = asked.last_fetched_epoch < 0 or (is_compacted and partition.is_new_follower(self._follower))
+        if is_unproven and self._follower not in partition.maximal_isr:
+            return ErrorCode.OFFSET_OUT_OF_RANGE
+        if is_compacted and partition.is_first_fetch(self._follower, broker_epoch):
+            return self._lost_tombstone_error(replica, asked.fetch_offset)
         return ErrorCode.NONE
+
+    def _lost_tombstone_error(self, replica: Replica, fetch_offset: int) -> ErrorCode:
+        """Return OFFSET_OUT_OF_RANGE if the follower may have lost a tombstone that this log no longer has.
+
+        This log was either compacted here, which syncs it, or copied from a compacted one. A copy is synced before the
+        follower discards its records, which may be the only synced ones. The follower retries any other error. Whether
+        it may have lost its end is known once its broker's registration has been read.
+        """
+        partition, log = replica.partition, replica.log
+        broker = self._apis.metadata.brokers.get(self._follower)
+        if broker is not None and broker.epoch != self._body.replica.replica_epoch:
+            broker = None
+        if broker is not None and broker.intact_since <= partition.last_in_sync_epoch(self._follower):
+            return ErrorCode.NONE
+        is_cleaned_here = fetch_offset < log.clean_offset
+        try:
+            if not is_cleaned_here and log.has_every_offset(fetch_offset, partition.epoch_start_offset):
+                return ErrorCode.NONE
+        except KafkaError as failure:
+            return failure.code
+        if broker is None:
+            return ErrorCode.BROKER_NOT_AVAILABLE
+        if not is_cleaned_here and log.flushed_offset < partition.epoch_start_offset:
+            self._apis.replica_manager.flush(replica)
+            return ErrorCode.REPLICA_NOT_AVAILABLE
+        return ErrorCode.OFFSET_OUT_OF_RANGE
 
     def _read(self) -> FetchResponse:
         self._found_bytes = 0

@@ -12,6 +12,7 @@ from brokerdemo.broker.connection import PendingResponse
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.live_settings import LiveSettings
+from brokerdemo.broker.log_cleaner import Cleaner
 from brokerdemo.broker.metadata_cache import LiveBroker, MetadataCache
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.request_handlers.fetch import fetch
@@ -22,6 +23,7 @@ from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.replication.fetch_session import NEW_SESSION, FetchSessionHandler
 from brokerdemo.storage.log_validator import LogSettings
+from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.znodes import PartitionState, ReplicaAssignment, Worker
 
 TOPIC_ID = b"x" * 16
@@ -292,3 +294,39 @@ async def test_a_follower_starts_over_if_it_may_have_lost_a_tombstone_that_is_co
 
     assert error_at(1, 3) == error
     assert (error_at(0, -1), error_at(1, 3)) == (ErrorCode.NONE, ErrorCode.NONE)
+
+
+@pytest.mark.parametrize("is_tombstone_removed", [False, True])
+async def test_a_follower_starts_over_if_the_leader_has_copied_a_log_without_the_tombstone(
+    apis: Any, tmp_path: Path, nursery: trio.Nursery, is_tombstone_removed: bool
+) -> None:
+    """The follower has lost everything but the deleted value. The leader has never compacted its own log."""
+    settings = LogSettings(segment_bytes=260, compact=True, delete_retention_ms=0)
+    source = PartitionLog.open(tmp_path / "former leader", "t", 0, TOPIC_ID, settings)
+    for key, value in [(b"deleted", b"old"), (b"deleted", None), *[(b"other", b"new")] * 12]:
+        source.append_as_leader(memoryview(build([Record(value, key)])), 3)
+        if is_tombstone_removed:
+            list(Cleaner(source, source.log_end_offset, 1).run())
+    manager, assignment = apis.replica_manager, ReplicaAssignment((1, 2))
+    nursery.start_soon(manager._flusher.run)
+    replica = manager.replicas["t", 0]
+    log = replica.log
+    log.settings = LogSettings(compact=True)
+    manager.become_leader_or_follower("t", TOPIC_ID, 0, assignment, PartitionState(-1, 4, (1,), 1, {1: 10}), 1)
+    while found := source.read(log.log_end_offset, 9999, source.log_end_offset):
+        log.append_as_follower(memoryview(found.read_bytes()))
+    manager.copied(replica, log.log_end_offset)
+    manager.become_leader_or_follower("t", TOPIC_ID, 0, assignment, PartitionState(1, 5, (1,), 1, {1: 10}), 2)
+    apis.metadata.put_broker(2, LiveBroker(FOLLOWER_EPOCH, Worker("", 0, "", "o", "i", intact_since=FOLLOWER_EPOCH)))
+    follower = Follower(apis)
+
+    def error() -> int:
+        reply = follower.asks({0: 1}, leader_epoch=5, last_fetched_epoch=3)
+        return reply.answers[0].responses[0].partitions[0].error_code
+
+    with trio.fail_after(20):
+        while (code := error()) == ErrorCode.REPLICA_NOT_AVAILABLE:
+            await wait_all_tasks_blocked(0.01)
+    # The follower may hold the only synced copy, so it discards its log only after the leader has synced.
+    expected = (ErrorCode.OFFSET_OUT_OF_RANGE, log.log_end_offset) if is_tombstone_removed else (ErrorCode.NONE, 0)
+    assert (code, log.flushed_offset) == expected
