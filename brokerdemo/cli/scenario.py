@@ -9,6 +9,7 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import cleaning_up_first
+from brokerdemo.cli.up_settings import chosen_kafka_version
 from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.plurals import plural
@@ -96,7 +97,8 @@ def _described(one: "Scenario") -> dict[str, object]:
 def _needs(one: "Scenario") -> str:
     topics = ", ".join(f"{t.name} {t.partitions}x{t.rf}" for t in one.topics) or "no topic"
     sure = "" if one.certificates else ", no certificates"
-    return f"{plural(one.brokers, 'broker')}, {topics}, session {one.session_timeout_ms} ms{sure}"
+    kafka = f", Kafka {one.kafka_version}" if one.kafka_version else ""
+    return f"{plural(one.brokers, 'broker')}, {topics}, session {one.session_timeout_ms} ms{sure}{kafka}"
 
 
 def run(
@@ -128,6 +130,15 @@ def run(
     self_test: Annotated[
         bool, typer.Option("--self-test", help="Make all thresholds impossible, and exit with 0 only if they fail.")
     ] = False,
+    kafka_version: Annotated[
+        str,
+        typer.Option(
+            "--kafka-version",
+            metavar="3|4",
+            help="Use the transaction protocol and the limits of this version of Apache Kafka (default: set by the "
+            "scenario, or else as for up).",
+        ),
+    ] = "",
     on: Annotated[
         str, typer.Option("--on", metavar="CLUSTER", help="Use this running cluster instead of starting a new one.")
     ] = "",
@@ -185,6 +196,11 @@ def run(
         self_test=self_test,
     )
     found = [one for name in names for one in declare.find(name)]
+    if not (on or bootstrap):
+        found = _with_kafka_version(found, kafka_version)
+    elif kafka_version:
+        what = f"--kafka-version cannot change the running cluster of {'--on' if on else '--bootstrap'}"
+        raise opt.usage(what, "leave out one of the two options")
     codes = []
     results: list[Result] = []
     if junit:
@@ -205,6 +221,14 @@ def run(
     if len(results) > 1 and not self_test:
         _print_summary(results, as_json)
     raise typer.Exit(max(codes, default=0))
+
+
+def _with_kafka_version(scenarios: "list[Scenario]", flag: str) -> "list[Scenario]":
+    """Apply `--kafka-version` to all scenarios, or the version in the environment or a file to those without one."""
+    chosen = chosen_kafka_version(flag)
+    if not chosen:
+        return scenarios
+    return [replace(one, kafka_version=int(chosen)) if flag or not one.kafka_version else one for one in scenarios]
 
 
 def _print_summary(results: "list[Result]", as_json: bool) -> None:
@@ -265,7 +289,8 @@ def _run_one(one: "Scenario", wanted: "RunOptions", as_json: bool, results: "lis
         word = one.name if one.file.stem == one.name and one.file.parent.name == "scenarios" else one.file
         failed = [run.number for run in result.runs if run.trouble]
         only = f" --only-run {failed[0]}" if failed and result.repeat > 1 else ""
-        print_line(f"rerun    {opt.command('scenario', 'run', word, '--seed', result.seed)}{only}")
+        kafka = f" --kafka-version {one.kafka_version}" if one.kafka_version and wanted.cluster is None else ""
+        print_line(f"rerun    {opt.command('scenario', 'run', word, '--seed', result.seed)}{only}{kafka}")
     if not wanted.self_test:
         print_line(report.verdict_line(result, paint))
     if as_json:

@@ -10,7 +10,7 @@ import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
-from brokerdemo.cluster.up_options import UpOption, UpOptions, up_options
+from brokerdemo.cluster.up_options import KAFKA_VERSIONS, UpOption, UpOptions, up_options
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 
@@ -101,13 +101,21 @@ def find_settings(given: Given, defaults: Mapping[str, str] | None = None) -> di
 def chosen_kafka_version(flag: str) -> str:
     """Return `--kafka-version` for a command that takes no other option from the environment or a file, or "".
 
-    A file that `up` would reject is ignored.
+    A file that `up` would reject is ignored with a warning. Raise ClusterError (usage) for an unknown version, naming
+    where it was set.
     """
     given = dict.fromkeys((name.replace("-", "_") for name in OPTIONS), "") | {"kafka_version": flag}
     try:
-        return find_settings(given, {"kafka-version": ""})["kafka-version"].value
-    except ClusterError:
-        return flag or os.environ.get("BROKERDEMO_KAFKA_VERSION", "")
+        version, origin = find_settings(given, {"kafka-version": ""})["kafka-version"]
+    except ClusterError as error:
+        variable = "BROKERDEMO_KAFKA_VERSION"
+        version, origin = (flag, "--kafka-version") if flag else (os.environ.get(variable, ""), f"${variable}")
+        if not version:
+            screen.warn(f"{error.what}, so no Kafka version is read from a file")
+    if version and version not in map(str, KAFKA_VERSIONS):
+        what = f"{origin}: {version!r} is not a Kafka version that can be chosen"
+        raise opt.usage(what, "use the major version, 3 or 4")
+    return version
 
 
 def _read_file(path: Path) -> dict[str, str]:

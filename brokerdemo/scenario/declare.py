@@ -67,8 +67,8 @@ class Scenario:
     """The cluster settings that are applied before the function is called."""
     away: int = 1
     """The maximum number of brokers that the scenario takes down at the same time."""
-    kafka_version: int = 3
-    """The version of Apache Kafka whose transaction protocol and limits the cluster has."""
+    kafka_version: int | None = None
+    """The version of Apache Kafka whose transaction protocol and limits the cluster has, or None for the default."""
 
     @property
     def doc(self) -> str:
@@ -114,7 +114,7 @@ def scenario(
     timeout: str = "30s",
     settings: Mapping[str, str] | None = None,
     away: int = 1,
-    kafka_version: int = 3,
+    kafka_version: int | None = None,
 ) -> Callable[[Story], Scenario]:
     """Declare a scenario. Use it to decorate an async function that takes a `Cluster`.
 
@@ -135,7 +135,8 @@ def scenario(
         settings: Cluster settings to apply before the function is called.
         away: The maximum number of brokers that are down at the same time. An external cluster must be large enough
             to survive this.
-        kafka_version: Use the transaction protocol and the limits of this version of Apache Kafka, 3 or 4.
+        kafka_version: Use the transaction protocol and the limits of this version of Apache Kafka, 3 or 4. By
+            default, `scenario run` takes the version from the environment or brokerdemo.toml, or else uses 3.
 
     Returns:
         A decorator that replaces the function with a `Scenario`.
@@ -146,7 +147,7 @@ def scenario(
     """
     if brokers < 1:
         raise ValueError(f"brokers={brokers}: a scenario needs at least one broker")
-    if kafka_version not in KAFKA_VERSIONS:
+    if kafka_version not in (None, *KAFKA_VERSIONS):
         raise ValueError(f"kafka_version={kafka_version!r}: use the major version, 3 or 4")
     own = dict(metrics or {})
     if clash := sorted(own.keys() & BUILT_IN.keys() - REPLACEABLE):

@@ -282,7 +282,7 @@ def _cluster(result: Result, one: Run, wanted: RunOptions) -> Iterator[Path]:
         brokers=scenario.brokers,
         session_timeout_ms=scenario.session_timeout_ms,
         coordination=scenario.coordination,
-        kafka_version=scenario.kafka_version,
+        kafka_version=scenario.kafka_version or UpOptions().kafka_version,
         topics=scenario.topics,
         base_port=0,
         seed=one.seed,
