@@ -17,6 +17,7 @@ from brokerdemo.kafka.record_batch import (
     NO_TIMESTAMP_MS,
     BatchHeader,
     Buffer,
+    CorruptBatchError,
     body_of,
     check,
     keyed_records,
@@ -24,6 +25,7 @@ from brokerdemo.kafka.record_batch import (
     records,
     with_append_time,
     with_compression,
+    with_records,
 )
 from brokerdemo.kafka.schema import INT64_MAX
 
@@ -98,10 +100,13 @@ def check_produced(batch: memoryview, settings: LogSettings) -> BatchHeader:
 
 
 def as_configured(header: BatchHeader, batch: memoryview, settings: LogSettings, now_ms: int) -> memoryview:
-    """Return the batch with the topic's compression and timestamp type applied.
+    """Return the batch with the topic's compression and timestamp type applied, and with a maximum timestamp.
 
     Raise `KafkaError` if the result is too large, or if a timestamp is outside the topic's limits.
     """
+    if header.max_timestamp_ms < header.base_timestamp_ms and not settings.log_append_time:
+        batch = _with_max_timestamp(header, batch)
+        header = read_header(batch)
     if settings.compression not in (None, header.compression):
         batch = memoryview(with_compression(header, batch, settings.compression, settings.compression_level))
         header = read_header(batch)
@@ -111,6 +116,19 @@ def as_configured(header: BatchHeader, batch: memoryview, settings: LogSettings,
     if min(settings.timestamp_before_max_ms, settings.timestamp_after_max_ms) < NO_LIMIT_MS:
         _check_timestamps(batch, settings, now_ms)
     return batch
+
+
+def _with_max_timestamp(header: BatchHeader, batch: memoryview) -> memoryview:
+    """Return the batch with the highest timestamp of its records in its header, or unchanged if they are malformed.
+
+    Some clients, such as older versions of sarama, leave that field at -1, because Kafka always computes it. Retention,
+    the expiration of producer ids and lookups by timestamp all depend on it.
+    """
+    try:
+        body = body_of(header, batch)
+        return memoryview(with_records(header, body, list(keyed_records(header, body))))
+    except CorruptBatchError:
+        return batch
 
 
 def _check_size(size_bytes: int, settings: LogSettings) -> None:

@@ -125,6 +125,9 @@ BREAKAGES = {
     "keeps-hanging-transactions": Breakage(
         "brokerdemo.broker.hanging_transactions", {"self._abort(transaction)": "pass"}
     ),
+    "trusts-missing-max-timestamp": Breakage(
+        "brokerdemo.storage.log_validator", {"header.max_timestamp_ms < header.base_timestamp_ms": "False"}
+    ),
     "compacts-latest-record": Breakage(
         "brokerdemo.broker.log_cleaner", {"-1) > record.offset:": "-1) >= record.offset:"}
     ),

@@ -6,6 +6,7 @@ Kafka's error for records that it cannot decompress is UNKNOWN_SERVER_ERROR.
 import struct
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 from crc32c import crc32c
@@ -16,6 +17,7 @@ from brokerdemo.kafka.compression import Compression, compress
 from brokerdemo.kafka.errors import ErrorCode, InvalidRecordsError, KafkaError
 from brokerdemo.kafka.record_batch import HEADER_BYTES, Record, build, read_header, records
 from brokerdemo.storage.log_validator import RECORDS_MAX, LogSettings, as_configured, check_produced
+from brokerdemo.storage.partition_log import PartitionLog
 
 RECORDS = [Record(b"one", b"a", 1000), Record(b"two", b"b", 2000), Record(b"x" * 100, b"c", 3000, [("h", b"v")])]
 
@@ -140,3 +142,23 @@ def test_records_that_grow_too_large_for_their_topic_are_rejected() -> None:
     with pytest.raises(KafkaError) as rejected:
         as_configured(read_header(batch), batch, settings, now_ms=7)
     assert rejected.value.code is ErrorCode.MESSAGE_TOO_LARGE
+
+
+@pytest.mark.parametrize("codec", Compression)
+def test_a_missing_max_timestamp_is_taken_from_the_records(codec: Compression) -> None:
+    sent = packed(codec, max_timestamp_ms=-1) if codec else made(max_timestamp_ms=-1)
+    stored = as_configured(read_header(sent), sent, LogSettings(), 5000)
+    header = check_produced(stored, LogSettings())
+    assert (header.max_timestamp_ms, header.compression) == (3000, codec)
+    assert list(records(stored)) == list(records(sent))
+
+
+def test_a_batch_without_a_max_timestamp_is_retained_and_deduplicated(tmp_path: Path) -> None:
+    """The batch shares its segment with an expired one, which alone would decide the segment's age."""
+    log, now_ms = PartitionLog.open(tmp_path, "t", 0, b"x" * 16, LogSettings()), 10**12
+    log.append_as_leader(made(), 0)
+    producer = {"producer_id": 5, "producer_epoch": 0, "base_sequence": 0}
+    recent = made(given=[Record(b"recent", None, now_ms)], max_timestamp_ms=-1, **producer)
+    offset = log.append_as_leader(recent, 0).first_offset
+    log.delete_old_segments(now_ms, log.log_end_offset)
+    assert (log.log_start_offset, log.append_as_leader(recent, 0).duplicate) == (offset, True)

@@ -141,7 +141,8 @@ class Client:
     def batch(self, names: list[bytes], **producer: int) -> bytes:
         """Build a batch with a record for each name. `producer` may have the other arguments of `record_batch.build`.
 
-        Most records share a few keys, some are tombstones, and some batches are compressed.
+        Most records share a few keys, some are tombstones, and some batches are compressed or, like those of
+        older versions of sarama, have no maximum timestamp.
         """
         rng = kernel.random
         records = [
@@ -154,8 +155,10 @@ class Client:
             for name in names
         ]
         batch = record_batch.build(records, **producer)
-        if rng.random() < 0.2:
-            header = record_batch.read_header(batch)
+        header, draw = record_batch.read_header(batch), rng.random()
+        if draw > 0.9:
+            return record_batch._sealed(header._replace(max_timestamp_ms=-1), batch[record_batch.HEADER_BYTES :])
+        if draw < 0.2:
             body = record_batch.body_of(header, batch)
             kept = list(record_batch.keyed_records(header, body))
             codec = rng.choice((Compression.LZ4, Compression.SNAPPY, Compression.ZSTD))
