@@ -82,6 +82,18 @@ def _is_unverifiable(replica: Replica, leader_start_offset: int) -> bool:
     return is_deleted and log.leader_epochs.latest < partition.leader_epoch
 
 
+def _may_lack_copies(replica: Replica, data: PartitionData) -> bool:
+    """Return True if a follower of a coordinator's log may lack the copies of the records that the leader has deleted.
+
+    The copies are committed, but a restarted leader's high watermark comes from a checkpoint that may be older. The
+    follower therefore also needs all records of earlier leader epochs. It has them once it has a record of the current
+    epoch, or once the leader has nothing more to send.
+    """
+    log = replica.log
+    is_in_earlier_epoch = bool(data.records) and log.leader_epochs.latest < replica.partition.leader_epoch
+    return is_in_earlier_epoch or log.log_end_offset < data.high_watermark
+
+
 class ReplicaFetcher:
     """Fetches all partitions that this broker follows from one leader broker."""
 
@@ -360,8 +372,7 @@ class ReplicaFetcher:
         finally:
             # The batches before a corrupt one may have been appended, and this replica may lead next.
             self._manager.copied(replica, data.high_watermark)
-        # In a coordinator's log, the copies of the deleted records lie before the leader's high watermark.
-        lacks_copies = replica.topic in INTERNAL_TOPICS and log.log_end_offset < data.high_watermark
+        lacks_copies = replica.topic in INTERNAL_TOPICS and _may_lack_copies(replica, data)
         if data.log_start_offset > log.log_start_offset and not lacks_copies:
             self._manager.delete_records(replica, min(data.log_start_offset, partition.high_watermark))
         return ErrorCode.NONE

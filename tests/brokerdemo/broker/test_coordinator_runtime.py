@@ -8,6 +8,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from brokerdemo.broker.transaction_coordinator_service import TransactionCoordinatorService
 from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.kafka.api.fetch import PartitionData
 from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.znodes import PartitionState, ReplicaAssignment
 from tests.brokerdemo.broker.test_group_coordinator_service import SEGMENT_BYTES, TOPIC_ID, Broker
@@ -74,3 +75,33 @@ async def test_a_sync_during_the_load_deletes_no_segment(tmp_path: Path, nursery
     log.finish_flush(flush)
     await wait_all_tasks_blocked()
     assert (failures, [shard.loaded for shard in broker.groups.shards]) == ([], [True])
+
+
+@pytest.mark.parametrize("leader_epoch", [0, 1])
+async def test_a_follower_keeps_the_originals_until_it_has_the_copies(
+    tmp_path: Path, nursery: trio.Nursery, leader_epoch: int
+) -> None:
+    """The leader's log is 2 to 6 and ends with the copies. After a restart, its high watermark is its log start."""
+    broker, assignment = Broker(tmp_path, nursery), ReplicaAssignment((1, 2, 3))
+    state = PartitionState(2, leader_epoch, (2,), 1, {2: 100})
+    broker.replicas.become_leader_or_follower(OFFSETS_TOPIC, TOPIC_ID, 0, assignment, state, 0)
+    replica = broker.replicas.replicas[OFFSETS_TOPIC, 0]
+    log = replica.log
+
+    def fetch(offsets: range, log_start_offset: int) -> None:
+        fetched = b"".join(build([Record(b"x" * (SEGMENT_BYTES // 2))], base_offset=n, leader_epoch=0) for n in offsets)
+        data = PartitionData(
+            partition_index=0,
+            high_watermark=2 if leader_epoch else 6,
+            log_start_offset=log_start_offset,
+            records=memoryview(fetched),
+        )
+        broker.replicas.fetcher(2)._apply_partition(replica, data)
+        log.finish_flush(log.begin_flush())
+
+    fetch(range(3), 0)
+    fetch(range(3, 4), 2)
+    assert log.log_start_offset == 0
+    fetch(range(4, 6), 2)
+    fetch(range(0), 2)
+    assert log.log_start_offset == 2
