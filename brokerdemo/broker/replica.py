@@ -25,6 +25,7 @@ class Replica:
         "consumers",
         "flush_waiters",
         "follower_starts",
+        "is_acknowledging",
         "log",
         "notified_high_watermark",
         "number",
@@ -44,6 +45,8 @@ class Replica:
         """Log start offset of each follower, as of its last fetch."""
         self.notified_high_watermark = partition.high_watermark
         self.flush_waiters: deque[FlushWaiter] = deque()
+        self.is_acknowledging = False
+        """True while the replica manager is calling this replica's acknowledgements."""
 
     def answer_waiting_consumers(self) -> None:
         for fetch in tuple(self.consumers):

@@ -360,11 +360,8 @@ class ReplicaManager:
     def _acknowledge_and_notify(self, replica: Replica) -> None:
         """Acknowledge newly committed records, wake waiting consumers, and write any pending ISR change."""
         partition = replica.partition
-        if partition.acknowledgements:
-            due, partition.acknowledgements = partition.acknowledgements, []
-            for acknowledge, error in due:
-                fenced = error is ErrorCode.NONE and not self.may_serve()
-                acknowledge(ErrorCode.NOT_LEADER_OR_FOLLOWER if fenced else error)
+        if partition.acknowledgements and not replica.is_acknowledging:
+            self._acknowledge_in_order(replica)
         if partition.high_watermark != replica.notified_high_watermark:
             if not 0 < replica.notified_high_watermark < partition.high_watermark:
                 # At startup, `data_directory.py` detects missing logs by comparing them with the checkpoint.
@@ -378,6 +375,21 @@ class ReplicaManager:
             change = partition.log_end_report(replica.log.leader_epochs)
         if change is not None:
             self.isr_writer.write(replica, change)
+
+    def _acknowledge_in_order(self, replica: Replica) -> None:
+        """Call the due acknowledgements in log order, in which a coordinator must apply its records.
+
+        A callback may append again. Even if that append is committed at once, it is acknowledged after the others.
+        """
+        partition, replica.is_acknowledging = replica.partition, True
+        try:
+            while partition.acknowledgements:
+                due, partition.acknowledgements = partition.acknowledgements, []
+                for acknowledge, error in due:
+                    fenced = error is ErrorCode.NONE and not self.may_serve()
+                    acknowledge(ErrorCode.NOT_LEADER_OR_FOLLOWER if fenced else error)
+        finally:
+            replica.is_acknowledging = False
 
     def notify_followers(self, replica: Replica) -> None:
         """Wake the replica's waiting followers. A separate task responds, so that several appends share a response."""

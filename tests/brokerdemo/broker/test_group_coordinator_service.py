@@ -450,3 +450,17 @@ async def test_a_rejected_marker_does_not_decide_the_offsets_of_a_later_transact
     assert outcomes == [error, ErrorCode.NONE]
     assert offsets_of(shard) == offsets_of(await leader.take_over()) == {"g": 6 if committed else 5}
     assert (unstable, shard.unstable("g")) == ({("orders", 0)}, set())
+
+
+async def test_a_write_during_an_acknowledgement_does_not_reorder_offsets(leader: Replicated) -> None:
+    """The leader becomes the only in-sync replica, so the nested write is committed before the marker is applied."""
+    shard = await leader.take_over()
+    leader.replicas.replicas[OFFSETS_TOPIC, 0].partition.settings.min_insync_replicas = 1
+    leader.commit(shard, 6, producer=PRODUCER)
+    leader.replicate()
+    leader.groups.remove(shard, [GroupKey(group="unused")], lambda _error: leader.commit(shard, 1, "other"))
+    leader.groups.end_transaction(shard, *PRODUCER, TxnMarker(True, 0), lambda _error: None)
+    outcomes = leader.commit(shard, 7)
+    leader.set_isr(1, epoch=leader.epoch)
+    assert outcomes == [ErrorCode.NONE]
+    assert offsets_of(shard) == offsets_of(await leader.take_over()) == {"g": 7, "other": 1}
