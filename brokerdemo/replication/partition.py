@@ -424,7 +424,15 @@ class Partition:
         return self._begin_write(replace(state, log_ends={**state.log_ends, self.broker_id: report}))
 
     def log_end(self, epochs: LeaderEpochs) -> LogEnd:
-        """Return the description of this replica's log, whose records have these leader epochs."""
+        """Return the description of this replica's log, whose records have these leader epochs.
+
+        The epochs of the uncommitted records let an election rule out a last epoch that committed nothing. They are
+        left out if that epoch has committed records and no election since may have lost them. A log that diverges from
+        this one can then only be outdated, such as a restored backup.
+        """
+        loss_epoch = 0 if self.state is None else self.state.loss_epoch
+        if epochs.entries and epochs.entries[-1].start_offset < self.high_watermark and loss_epoch <= epochs.latest:
+            return LogEnd(self.broker_epoch, epochs.latest, self.log_end_offset)
         uncommitted = LeaderEpochs(epochs.entries[-REPORTED_EPOCHS_MAX:])
         uncommitted.advance_start_to(self.high_watermark)
         uncommitted.truncate_to(self.log_end_offset)

@@ -6,6 +6,8 @@ import pytest
 
 from brokerdemo.controller.elections import first_state, next_state
 from brokerdemo.controller.log_recovery import awaited
+from brokerdemo.replication.leader_epochs import LeaderEpochs
+from brokerdemo.replication.partition import Partition, ReplicationSettings
 from brokerdemo.znodes import FormerMember, LogEnd, PartitionState, ReplicaAssignment
 
 REPLICAS = ReplicaAssignment((1, 2, 3))
@@ -120,3 +122,14 @@ def test_an_election_that_may_lose_records_stores_its_epoch(replicas, state, int
     state = elect(state, dict.fromkeys(intact_since, NOW), intact_since=intact_since, unclean=True)
     assert (state.leader_epoch, state.loss_epoch) == (7, loss_epoch)
     assert elect(state, {}).loss_epoch == loss_epoch
+
+
+@pytest.mark.parametrize(("high_watermark", "loss_epoch", "leader"), [(8, 0, 3), (5, 0, 1), (8, 4, 1)])
+def test_a_restored_backup_does_not_rule_out_an_epoch_with_committed_records(
+    high_watermark: int, loss_epoch: int, leader: int
+) -> None:
+    """Broker 1 has records up to offset 10 that it truncated after the backup. Broker 3 has epoch 3 from offset 5."""
+    state = replace(TWO_STANDING, loss_epoch=loss_epoch)
+    partition = Partition(3, ReplicationSettings(2, 100), high_watermark, 9, state=state)
+    report = partition.log_end(LeaderEpochs([(2, 0), (3, 5)]))
+    assert settle(state, {1: (LOSSY, (2, 10)), 2: (LOSSY, EMPTY), 3: (LOSSY, report[1:])}) == leader
