@@ -318,6 +318,8 @@ async def remove(context: ClusterContext, request: Request) -> RemoveReply:
             given_up = await _remove_data(context, brokers, "remove")
             for broker in brokers:
                 del context.brokers.by_id[broker.broker_id]
+                # Otherwise `status` would take it for a live broker of another host while the znodes cannot be read.
+                context.coordination.last_known.workers.pop(broker.broker_id, None)
                 context.log.emit({"event": "broker_removed", "broker": broker.broker_id})
             context.write_cluster_json()
             if not drain:

@@ -112,7 +112,9 @@ async def read_status(context: ClusterContext) -> Status:
 async def _min_insync_replicas(context: ClusterContext, state: ClusterState, fresh: bool) -> dict[str, int]:
     """Return `min.insync.replicas` of the topics that may lack in-sync replicas; the last known if the read fails."""
     brokers, known = context.brokers.by_id.values(), context.coordination.min_insync_replicas
-    has_fault = context.fault_registry.present or any(state_of(broker, None) != "live" for broker in brokers)
+    has_fault = context.fault_registry.present or any(
+        state_of(broker, broker.registered) != "live" for broker in brokers
+    )
     topics = {topic for (topic, _), one in state.partitions.items() if has_fault or len(one.isr) < len(one.replicas)}
     scopes = {znodes.CONFIG_CLUSTER: model.CLUSTER} | {znodes.topic_config_path(topic): model.TOPIC for topic in topics}
     values = {}
@@ -183,7 +185,7 @@ def _brokers(context: ClusterContext, state: ClusterState, fresh: bool) -> list[
         broker, registration = local.get(broker_id), state.workers.get(broker_id)
         worker = registration.worker if registration else remote.get(broker_id)
         child = None if broker is None else broker.running
-        its_state = state_of(broker, registration is not None if fresh else None)
+        its_state = state_of(broker, registration is not None, fresh)
         entry: BrokerStatus = {
             "id": broker_id,
             "state": its_state,
@@ -216,7 +218,7 @@ def as_served(context: ClusterContext, state: ClusterState, fresh: bool) -> Clus
     """
     local = context.brokers.by_id
     states = {
-        broker: state_of(local.get(broker), broker in state.workers if fresh else None)
+        broker: state_of(local.get(broker), broker in state.workers, fresh)
         for broker in {partition.leader for partition in state.partitions.values()}
     }
     hanging = {broker for broker in states if states[broker] == "paused" and (broker in state.workers or not fresh)}
@@ -233,16 +235,16 @@ def _coordination(server: CoordinationServer) -> MemberStatus:
     return member
 
 
-def state_of(broker: LocalBroker | None, registered: bool | None) -> BrokerState:
-    """Return the state that `status` shows for a broker. `registered` is None if the znodes cannot be read.
+def state_of(broker: LocalBroker | None, registered: bool, fresh: bool = True) -> BrokerState:
+    """Return the state that `status` shows for a broker. Unless it is `fresh`, `registered` is the last known value.
 
     A broker is `suspect` while its process and its registration disagree: it is running but not registered (starting or
     fenced), or it is dead but its session has not ended yet.
     """
     if broker is None:
         # The broker runs on another host, so only its registration is known.
-        return "dead" if registered is False else "live"
-    if registered is None:
+        return "live" if registered else "dead"
+    if not fresh:
         registered = broker.registered
     if broker.paused:
         return "paused"

@@ -23,7 +23,7 @@ READING = {
 REFUSED = {
     "config set cluster log.level=debug --within 2s": 6, "config unset cluster log.level": 6, "topics create x": 6,
     "topics alter demo -p 9 --within 2s": 5, "topics delete demo -y": 6, "topics rebalance": 6, "add": 6,
-    "remove 3": 6, "reassign apply - --within 1s": 5, "reassign cancel --within 1s": 5, "elect --within 2s": 5,
+    "remove 3 --drain": 6, "reassign apply - --within 1s": 5, "reassign cancel --within 1s": 5, "elect --within 2s": 5,
     "groups reset-offsets g --to end": 3, "produce demo": 3,
 }  # fmt: skip
 IN_ORDER = {
@@ -74,6 +74,14 @@ def test_a_command_waits_for_a_pause_only_if_it_has_a_timer(cli: Cli) -> None:
 
 
 @pytest.mark.long
+def test_a_broker_that_is_removed_during_the_silence_is_not_shown_as_live(cli: Cli) -> None:
+    assert cli("up -d -n 2 --load 0 --base-port auto --session-timeout 20s").code == 0
+    assert [cli(line).code for line in ("status", "pause coordination --no-wait", "remove 2")] == [0, 0, 0]
+    status = cli("status --json").json
+    assert [broker["id"] for broker in status["brokers"]] == [1]
+    assert 2 not in [partition["leader"] for partition in status["topics"][0]["partitions"]]
+
+
 def test_a_reassignment_waits_for_a_broker_whose_pause_has_a_timer(cli: Cli, tmp_path: Path) -> None:
     assert cli("up -d -n 3 --load 0 --base-port auto --topic demo:1:2").code == 0
     (spare,) = {1, 2, 3} - set(cli("status --json").json["topics"][0]["partitions"][0]["replicas"])
