@@ -77,7 +77,7 @@ class LearnerRequests:
         session = self._context.sessions.get(session_id)
         if session is None or session.closing:
             raise SessionExpiredError
-        if session.connection is not None or session.learner not in (None, learner):
+        if session.owner not in (None, learner):
             raise SessionMovedError
         self._session_manager.assign_to_learner(session, learner)
 

@@ -13,7 +13,7 @@ from coordination.processors.context import LEADER, LEARNER, LOOKING, READ_ONLY,
 from coordination.processors.forwarding import Forwarding
 from coordination.processors.prep import Prep
 from coordination.processors.proposals import Proposal
-from coordination.processors.session_tracker import Session, password_of
+from coordination.processors.session_tracker import THIS_SERVER, Session, password_of
 from coordination.tree.txn import CreateSessionTxn
 from coordination.wire import opcodes, requests
 from coordination.wire.jute import pack_int
@@ -177,7 +177,7 @@ class SessionManager:
         if isinstance(session.connection, Connection):
             self._responses.close(session.connection)
         session.connection = connection
-        session.learner = None
+        session.learner, session.owner = None, THIS_SERVER
         connection.session = session
         connection.session_id = session.id
 
@@ -239,7 +239,7 @@ class SessionManager:
         From now on the session can expire only on the basis of that learner's reports, so pausing the learner does not
         expire it.
         """
-        session.learner = learner
+        session.learner = session.owner = learner
         session.touched_ms = self._context.now_ms
         self._reported_ms.setdefault(learner, self._context.now_ms)
 
@@ -276,7 +276,7 @@ class SessionManager:
         self._reported_ms.clear()
         for session in list(self._sessions.by_id.values()):
             session.closing = False
-            session.connection = session.learner = None
+            session.connection = session.learner = session.owner = None
             if not session.is_committed:
                 self._sessions.forget(session.id)
 

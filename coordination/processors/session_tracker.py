@@ -26,6 +26,7 @@ Closing a session takes 30 us plus 15 us per ephemeral, and no client is served 
 """
 RECHECK_MS = EXPIRY_BUCKET_MS
 """The delay before an overdue session is checked again, while the leader waits for its learner's next report."""
+THIS_SERVER = -1
 _MASK48 = (1 << 48) - 1
 _MASK64 = (1 << 64) - 1
 _JAVA_MULTIPLIER = 0x5DEECE66D
@@ -34,7 +35,9 @@ _PASSWORD_SEED = 0xB3415C00
 
 
 class Session:
-    __slots__ = ("bucket_ms", "closing", "connection", "id", "is_committed", "learner", "timeout_ms", "touched_ms")
+    __slots__ = (
+        "bucket_ms", "closing", "connection", "id", "is_committed", "learner", "owner", "timeout_ms", "touched_ms",
+    )  # fmt: skip
 
     def __init__(self, id_: int, timeout_ms: int, now_ms: int) -> None:
         self.id = id_
@@ -48,6 +51,11 @@ class Session:
         self.learner: int | None = None
         """On the leader, the learner that this session's client is connected to, or None if there is none or
         unknown.
+        """
+        self.owner: int | None = None
+        """On the leader, the learner to which the client connected last, or `THIS_SERVER`, or None if it is unknown.
+
+        Unlike `connection` and `learner`, it is kept after a disconnection.
         """
         self.closing = False
         self.is_committed = True

@@ -46,6 +46,21 @@ def test_a_late_request_via_the_previous_member_is_rejected() -> None:
     assert decode_entry(machine.log[-1])[1] == ErrorTxn(SessionMovedError.code)
 
 
+@pytest.mark.parametrize("moved_to", ["the leader", "another learner"])
+def test_a_late_request_is_rejected_even_after_the_next_connection_has_ended(moved_to: str) -> None:
+    """It would overwrite what the client has written over that connection."""
+    machine = machine_with_session()
+    ensemble = machine.pipeline.ensemble
+    if moved_to == "the leader":
+        machine.pipeline.closed(machine.client(session_id=SESSION, password=password_of(SESSION)).connection)
+    else:
+        assert ensemble.learner_requests.revalidate(OTHER_LEARNER, SESSION, 4000)
+        ensemble.sessions.keep_learners([LEARNER])
+    ensemble.learner_requests.decide(LEARNER, SESSION, 1, opcodes.CREATE, put_fields(create("/late")), ())
+    machine.persist()
+    assert decode_entry(machine.log[-1])[1] == ErrorTxn(SessionMovedError.code)
+
+
 def test_a_close_session_txn_with_many_ephemerals_stays_small() -> None:
     """Apache ZooKeeper members fail on a txn larger than jute.maxbuffer (ZOOKEEPER-4306)."""
     machine = machine_with_session()

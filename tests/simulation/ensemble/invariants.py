@@ -46,6 +46,7 @@ class ServerInvariants:
         self._commits = service.commits
         self._committed_at_pings: dict[LearnerHandler, list[int]] = defaultdict(list)
         self._over_limit: set[LearnerHandler] = set()
+        self._uncommitted_in: dict[SnapshotWriter, int] = {}
         self._notifications = Counter[tuple[int, int, int]]()  # by sender, receiver and second
         before_each_call(QuorumPeer, "notified", self._notified)
         before_each_call(Proposals, "take", self._proposing)
@@ -56,6 +57,7 @@ class ServerInvariants:
         before_each_call(EnsembleRole, "_begin", self._beginning_role)
         before_each_call(TxnSnapLog, "begin_snapshot", self._taking_snapshot)
         before_each_call(SnapshotWriter, "next_slice", self._copying_znodes)
+        before_each_call(SnapshotWriter, "finish", self._finishing_snapshot)
         before_each_call(ServerLoop, "run", self._starting_loop)
         before_each_call(ServerLoop, "_turn", self._turning)
 
@@ -102,13 +104,19 @@ class ServerInvariants:
                 kernel.fail(f"{server.name} serves in epoch {epoch}, but its log still has the abandoned txn {old:#x}")
         self._check_state(role._context)
 
-    def _taking_snapshot(self, _store: object, zxid: int, *_content: object) -> None:
+    def _taking_snapshot(self, _store: TxnSnapLog, zxid: int, *_content: object) -> None:
         if not self._commits.is_committed(self._commits.last_txn(zxid)):
             kernel.fail(f"{kernel.current.name} takes a snapshot of {zxid:#x}, which is not committed")
 
     def _copying_znodes(self, snapshot: SnapshotWriter, *_count: int) -> None:
         if snapshot.zxid:  # the snapshot of an empty tree precedes the server loop
-            self._taking_snapshot(None, kernel.current.server._loop._pipeline.tree.last_zxid)
+            zxid = kernel.current.server._loop._pipeline.tree.last_zxid
+            if not self._commits.is_committed(self._commits.last_txn(zxid)):
+                self._uncommitted_in[snapshot] = zxid
+
+    def _finishing_snapshot(self, snapshot: SnapshotWriter) -> None:
+        if zxid := self._uncommitted_in.get(snapshot):
+            kernel.fail(f"{kernel.current.name} finishes a snapshot with {zxid:#x}, which was not committed")
 
     def _starting_loop(self, loop: ServerLoop) -> None:
         if isinstance(loop._replication, Standalone):
