@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from brokerdemo.cluster.outages import outages
-from brokerdemo.observe.events import JSON, partition_name, some
+from brokerdemo.observe.events import JSON, in_display_order, partition_name, some
 from brokerdemo.observe.fault_kinds import are_cut, lasting_fault
 from brokerdemo.observe.moments import end_of
 from brokerdemo.plurals import noun_for
@@ -60,7 +60,7 @@ def unwritable(status: "Status") -> dict[str, list[str]]:
     for outage in outages(status, partitions_of(status["topics"])):
         if outage["effect"] != "offline":
             by_reason[f"{end_of(outage)}: {outage['why']}"] += outage["partitions"]
-    return by_reason
+    return {reason: in_display_order(names) for reason, names in by_reason.items()}
 
 
 def stalled_writes(status: "Status") -> str:

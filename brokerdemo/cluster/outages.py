@@ -95,9 +95,17 @@ class _Cluster:
             return None
         is_cut = not self._live.isdisjoint(silent)
         why = "the leader waits for an in-sync replica " + ("from which it is cut" if is_cut else "that is silent")
+        if self._is_isolated(leader):  # it cannot shrink the ISR, and its session is going to expire
+            has_successor = any(broker in self._live and not self._is_isolated(broker) for broker in isr)
+            end = _End("a new leader is elected") if has_successor else self._healing(leader, self._servers)
+            return _Cause("waiting", why, self._unless_stalled(end))
         if len(reachable) < min_isr:
             return _Cause("waiting", why, self._more_replicas(partition, reachable))
         return _Cause("waiting", why, self._unless_stalled(_End("the silent followers leave the ISR")))
+
+    def _is_isolated(self, broker: int) -> bool:
+        """Return True if a broker is cut from all coordination servers."""
+        return all(are_cut(self._cuts, broker, server) for server in self._servers)
 
     def _unless_stalled(self, end: _End) -> _End:
         """Return `end`, which needs a write to a znode, or else the wait for the coordination service."""

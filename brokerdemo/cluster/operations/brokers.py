@@ -202,7 +202,7 @@ def _behind(state: ClusterState, broker: int) -> str:
     names = state.out_of_sync(broker)
     if not names:
         return ""
-    missing = f"it to join the ISR of {some(in_display_order(names))}"
+    missing = f"broker {broker} to join the ISR of {some(in_display_order(names))}"
     held = [partition for partition in state.partitions.values() if broker in partition.replicas]
     if awaited := sorted({other for partition in held for other in partition.waiting_for} - {broker}):
         missing += f"; some of its partitions are offline until these brokers return: {', '.join(map(str, awaited))}"

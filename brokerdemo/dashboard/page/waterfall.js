@@ -22,8 +22,8 @@ class Waterfall {
       Object.entries(STAGES).map(([name, text]) => element("span", {}, element("i", { class: `stage ${name}` }), text)),
     );
     this.moments = element("p", { class: "moments" });
-    const rows = element("div", { class: "rows" }, this.moments, this.list, this.empty);
-    section.append(element("h2", { id: "faults-title" }, "Time to recover"), rows, this.legend);
+    const rows = element("div", { class: "rows" }, this.list, this.empty);
+    section.append(element("h2", { id: "faults-title" }, "Time to recover"), this.moments, rows, this.legend);
   }
 
   draw(values, chosen) {

@@ -38,6 +38,11 @@ def status_of(brokers: dict[int, dict[str, Any]], **more: Any) -> Any:
         (status_of({2: PAUSED}), {}, "acknowledges no write until the silent followers leave the ISR"),
         (status_of({}, faults=[CUT]), {}, "acknowledges no write until the network is healed"),
         (
+            status_of({}, faults=[{**CUT, "peers": [3, "coordination"]}]),
+            {},
+            "acknowledges no write until a new leader is elected",
+        ),
+        (
             status_of({}, faults=[{**CUT, "peers": ["clients"], "left_ms": 3_000}]),
             {},
             "acknowledges no write until the network is healed, in 3 s",
