@@ -16,6 +16,7 @@ from brokerdemo.broker.connection import PendingResponse, handles
 from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.replica import Replica
 from brokerdemo.broker.timers import Timer, monotonic_ms
+from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.fetch import (
     FETCH,
     READ_COMMITTED,
@@ -237,13 +238,16 @@ class _Fetch:
 
     def _read_records(self, replica: Replica, asked: FetchPartition, data: PartitionData) -> None:
         """Add to `data` the records that the sender may read from its fetch offset on. May raise `KafkaError`."""
-        log = replica.log
+        log, at_least_one = replica.log, not self._found_bytes
         if self._follower >= 0:
             if error := self._follower_error(replica, asked):
                 raise KafkaError(error)
             end = log.log_end_offset
             # Report a new log start offset promptly, so that the follower deletes the same records.
             self._urgent |= asked.log_start_offset < log.log_start_offset <= asked.fetch_offset
+            # A follower of a coordinator's log takes an empty response as proof that it has the copies of the deleted
+            # records, so the size limit must not cause one.
+            at_least_one |= asked.log_start_offset < log.log_start_offset and replica.topic in INTERNAL_TOPICS
         else:
             end = data.last_stable_offset if self._read_committed else data.high_watermark
             if asked.fetch_offset < log.log_start_offset:
@@ -251,7 +255,7 @@ class _Fetch:
         max_bytes = min(asked.partition_max_bytes, self._body.max_bytes - self._found_bytes)
         if self._magic is not None:
             max_bytes = min(max_bytes, CONVERTED_BYTES_MAX)
-        found = log.read(asked.fetch_offset, max_bytes, end, at_least_one=not self._found_bytes)
+        found = log.read(asked.fetch_offset, max_bytes, end, at_least_one)
         if found is None:
             if self._follower >= 0 and replica.partition.is_level(self._follower):
                 self._up_to_date.append(replica.key)

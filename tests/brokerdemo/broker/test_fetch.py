@@ -17,6 +17,7 @@ from brokerdemo.broker.metadata_cache import LiveBroker, MetadataCache
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.request_handlers.fetch import fetch
 from brokerdemo.broker.timers import Timers
+from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchResponse, FetchTopic, ReplicaState
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, build
@@ -330,3 +331,31 @@ async def test_a_follower_starts_over_if_the_leader_has_copied_a_log_without_the
     # The follower may hold the only synced copy, so it discards its log only after the leader has synced.
     expected = (ErrorCode.OFFSET_OUT_OF_RANGE, log.log_end_offset) if is_tombstone_removed else (ErrorCode.NONE, 0)
     assert (code, log.flushed_offset) == expected
+
+
+async def test_the_size_limit_does_not_hide_the_copies_in_a_coordinators_log(apis: Any) -> None:
+    """The follower would otherwise delete the originals before it has fetched their copies."""
+    manager, assignment, offsets_id = apis.replica_manager, ReplicaAssignment((1, 2)), b"o" * 16
+    apis.metadata.put_topic(OFFSETS_TOPIC, offsets_id, {0: assignment})
+    manager.become_leader_or_follower(OFFSETS_TOPIC, offsets_id, 0, assignment, state(), 0)
+    log = manager.replicas[OFFSETS_TOPIC, 0].log
+    for value in (b"original", b"copy"):
+        log.append_as_coordinator(memoryview(build([Record(value)])), 3)
+    log.delete_records(1)
+    append(apis, 0)
+    follower = Follower(apis)
+    request = follower._request()
+    request.max_bytes = 1
+    request.topics = [
+        FetchTopic(
+            topic_id=topic_id,
+            partitions=[
+                FetchPartition(
+                    partition=0, fetch_offset=offset, last_fetched_epoch=3, log_start_offset=0, partition_max_bytes=9999
+                )
+            ],
+        )
+        for topic_id, offset in ((TOPIC_ID, 0), (offsets_id, 1))
+    ]
+    data = follower._send(request).answers[0].responses[1].partitions[0]
+    assert (data.error_code, data.log_start_offset, bool(data.records)) == (ErrorCode.NONE, 1, True)
