@@ -370,10 +370,11 @@ class Broker:
             self.metadata.notify()  # wake the requests that were held while the broker was fenced
 
         self._apis.session = self._topics.session = self.replicas.cleaner.session = zk
+        self.metadata.complete = False
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._controller_loop.run)
-                nursery.start_soon(metadata.run)
+                nursery.start_soon(config.run_when_complete, controller_loop.run)
+                nursery.start_soon(config.run_when_complete, metadata.run)
                 nursery.start_soon(self.metadata.watch_draining, zk)
                 nursery.start_soon(self.replicas.isr_writer.run, zk)
                 nursery.start_soon(delete_stray_logs, zk, self.replicas)

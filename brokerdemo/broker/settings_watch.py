@@ -49,12 +49,29 @@ class ConfigWatch:
         self._channel = channel
         self._apply = apply
         self._one_at_a_time = trio.Lock()
+        self._broker_znode = znodes.broker_config_path(live.broker_id)
+        self._unread = {znodes.CONFIG_CLUSTER, self._broker_znode, znodes.CONFIG_GROUPS, znodes.CONFIG_TOPICS}
+        self._complete = trio.Event()
+
+    async def run_when_complete(self, task: Callable[[], Awaitable[None]]) -> None:
+        """Run `task` once the settings of every config znode have been applied in this session.
+
+        Until then a topic may seem to have the cluster's defaults. Retention would delete records that the topic keeps,
+        and the controller would hold an unclean election that the topic forbids.
+        """
+        await self._complete.wait()
+        await task()
+
+    def _was_read(self, znode: str) -> None:
+        self._unread.discard(znode)
+        if not self._unread:
+            self._complete.set()
 
     async def run(self) -> None:
         """Watch all config znodes until cancelled. Raise `SessionExpiredError` if the session expires."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch, CLUSTER, znodes.CONFIG_CLUSTER, trio.CancelScope())
-            nursery.start_soon(self._watch, BROKER, znodes.broker_config_path(self._live.broker_id), trio.CancelScope())
+            nursery.start_soon(self._watch, BROKER, self._broker_znode, trio.CancelScope())
             nursery.start_soon(self._watch_children, GROUP, znodes.CONFIG_GROUPS, nursery)
             await self._watch_children(TOPIC, znodes.CONFIG_TOPICS, nursery)
 
@@ -68,6 +85,8 @@ class ConfigWatch:
                     else:
                         value, stat = version
                         await self._apply_version(scope, znode, value, stat)
+                    self._was_read(znode)
+        self._was_read(znode)  # it may have been deleted before its first read
 
     async def _watch_children(self, scope: str, parent: str, nursery: trio.Nursery) -> None:
         """Run one `_watch` for each child of `parent`, and revert the settings of a child that is deleted."""
@@ -76,6 +95,7 @@ class ConfigWatch:
             async for names in changes:
                 children = {f"{parent}/{name}" for name in names or ()}
                 for znode in children - watches.keys():
+                    self._unread.add(znode)
                     watches[znode] = trio.CancelScope()
                     nursery.start_soon(self._watch, scope, znode, watches[znode])
                 for znode in watches.keys() - children:
@@ -84,6 +104,7 @@ class ConfigWatch:
                 for znode in [path for path in self._live.znodes if path.startswith(f"{parent}/")]:
                     if znode not in children:
                         await self._revert(znode)
+                self._was_read(parent)
 
     async def _apply_version(self, scope: str, znode: str, value: bytes, stat: "coordination.Stat") -> None:
         """Apply the valid settings in one version of a znode, and report the outcome in events."""

@@ -2,12 +2,14 @@
 
 import logging
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from brokerdemo import znodes
 from brokerdemo.controller.model import ControllerSettings
+from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.settings.definitions import (
     LOG_LEVEL,
     REASSIGN_DELAY_MS,
@@ -19,7 +21,7 @@ from brokerdemo.settings.definitions import (
 from brokerdemo.settings.model import BROKER, CLUSTER, TOPIC, ConfigDef, Settings, as_text, integer
 from brokerdemo.settings.startup import StartSettings
 from brokerdemo.storage.log_validator import LogSettings
-from brokerdemo.znodes import Config, Topic, TopicRequest, Worker
+from brokerdemo.znodes import Config, PartitionState, ReplicaAssignment, Topic, TopicRequest, Worker
 
 
 @pytest.fixture(autouse=True)
@@ -216,3 +218,40 @@ def test_the_most_specific_scope_wins() -> None:
     assert Settings(cluster=settings.cluster).find(retention, "orders") == (8, "cluster")
     assert settings.find(SESSION_TIMEOUT_MS) == (1500, "start")
     assert Settings().find(SESSION_TIMEOUT_MS) == (10_000, "default")
+
+
+async def test_a_restarted_broker_applies_no_default_retention_to_a_topic(cluster: Any, tmp_path: Path) -> None:
+    """The settings of many topics take longer to apply than their logs take to open."""
+    topics, data_dir = [f"t{number}" for number in range(40)], str(tmp_path)
+    running = cluster.start(1, data_dir=data_dir)
+    await running.events.first(event="broker_registered")
+    for topic in topics:
+        await cluster.zk.create(znodes.topic_config_path(topic), Config({"retention.ms": "-1"}).encode())
+        await cluster.topic(topic, (1,))
+    for replica in running.broker.replicas.replicas.values():
+        batch = memoryview(build([Record(b"older than the default retention", timestamp_ms=1)]))
+        running.broker.replicas.appended(replica, replica.log.append_as_leader(batch, replica.partition.leader_epoch))
+    await running.stopped()
+    await cluster.zk.set(znodes.CONFIG_CLUSTER, Config({"log.retention.check.interval.ms": "1"}).encode())
+    running = cluster.start(1, data_dir=data_dir)
+    for topic in topics:
+        await running.events.first(event="leader_started", topic=topic)
+        await running.events.first(event="config_applied", znode=znodes.topic_config_path(topic))
+    emptied = [replica.topic for replica in running.broker.replicas.replicas.values() if replica.log.log_start_offset]
+    assert emptied == []
+
+
+async def test_a_restarted_controller_holds_no_unclean_election_that_a_topic_forbids(cluster: Any) -> None:
+    topics, setting = [f"t{number}" for number in range(200)], "unclean.leader.election.enable"
+    led_by_dead_broker = PartitionState(2, 0, (2,), 1, {2: 1})
+    await cluster.up(1)
+    await cluster.brokers[1].stopped()
+    await cluster.zk.set(znodes.CONFIG_CLUSTER, Config({setting: "true"}).encode())
+    for topic in topics:
+        await cluster.zk.create(znodes.topic_config_path(topic), Config({setting: "false"}).encode())
+    for topic in topics[:10]:
+        await cluster.zk.create(znodes.topic_path(topic), Topic(topic, {0: ReplicaAssignment((2, 1))}).encode())
+        await cluster.zk.create(znodes.state_path(topic, 0), led_by_dead_broker.encode(), makepath=True)
+    cluster.start(1)
+    leaders = [(await cluster.becomes(topic, 0, lambda state: state.leader != 2)).leader for topic in topics[:10]]
+    assert leaders == [znodes.NO_LEADER] * 10
