@@ -3,7 +3,9 @@
 That code is replaced here, so no cluster starts. The tests of its own package check what it does with its options.
 """
 
+import sys
 from collections.abc import Callable
+from contextlib import nullcontext
 from operator import attrgetter
 from pathlib import Path
 from typing import Any
@@ -15,6 +17,7 @@ from brokerdemo.certify import certification
 from brokerdemo.certify.outcome import Outcome
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.up_options import TopicSpec
+from brokerdemo.dashboard import server as dashboard_server
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore import exploration
 from brokerdemo.harness import fresh_cluster
@@ -215,3 +218,39 @@ def test_one_failed_scenario_fails_the_command(failing: str, cli: Cli, monkeypat
     assert cli("scenario run kill_master kill_worker --junit junit.xml").code == 10
     suites = ElementTree.parse("junit.xml").iter("testsuite")
     assert len(list(suites)) == 2
+
+
+@pytest.fixture
+def served(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
+    """The options that `dashboard` passes to its web server, which is replaced by one that returns at once."""
+    options: dict[str, Any] = {}
+
+    def run(name: str, listener: Any, token: str, *, until_down: bool, ready: Callable[[], None], shared: Any) -> None:
+        options.update(until_down=until_down, shared_host=shared and shared.getsockname()[0])
+        listener.close()
+        if shared:
+            shared.close()
+
+    monkeypatch.setattr(dashboard_server, "run", run)
+    return options
+
+
+@pytest.mark.parametrize(
+    ("option", "until_down", "shared_host"),
+    [("", False, None), ("--until-down", True, None), ("--share 127.0.0.2", False, "127.0.0.2")],
+)
+def test_dashboard_options_reach_the_web_server(
+    cli: Cli, served: dict[str, Any], option: str, until_down: bool, shared_host: str | None
+) -> None:
+    if shared_host and sys.platform == "darwin":
+        pytest.skip("macOS has only one loopback address")
+    cli(f"dashboard --no-open {option}")
+    assert served == {"until_down": until_down, "shared_host": shared_host}
+
+
+def test_run_reports_a_failed_command_to_the_given_directory(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fresh_cluster, "fresh_cluster", lambda options: nullcontext(options.name))
+    monkeypatch.setattr(ShellFixture, "begin_run", lambda self: {})
+    monkeypatch.setattr(ShellFixture, "explain", lambda self, title, directory: f"report in {directory}")
+    assert "report in" not in cli(["run", "--report", "failures", "--", sys.executable, "-c", ""]).err
+    assert "report in failures" in cli(["run", "--report", "failures", "--", sys.executable, "-c", "exit(3)"]).err

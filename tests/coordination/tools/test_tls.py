@@ -1,5 +1,6 @@
 """Tests for the shell and `4lw` over TLS."""
 
+import argparse
 import ssl
 from collections.abc import Iterator
 from pathlib import Path
@@ -8,6 +9,7 @@ import pytest
 import trustme
 
 from coordination.connect_string import parse
+from coordination.tools.commands import add_tls_options, tls_context
 from coordination.tools.shell.zkcli_client import Client
 from tests.coordination.client.conftest import secure_server
 
@@ -80,3 +82,25 @@ def test_a_server_that_requires_a_client_certificate(
     settings.write_text("zookeeper.client.secure=true\n")
     ran = run("cli", "-server", secure, "-client-configuration", settings, "ls", "/")
     assert (ran.code, "zookeeper.ssl.trustStore.location" in ran.err) == (2, True)
+
+
+@pytest.mark.parametrize("secure", ["need"], indirect=True)
+def test_tls_key_names_a_separate_key_file(
+    run: Run, secure: str, trusted: Path, authority: trustme.CA, tmp_path: Path
+) -> None:
+    identity = authority.issue_cert("client.example")
+    certificate, key = tmp_path / "only-certificate.pem", tmp_path / "only-key.pem"
+    identity.cert_chain_pems[0].write_to_path(str(certificate))
+    identity.private_key_pem.write_to_path(str(key))
+    command = ("4lw", "ruok", secure, "--tls-ca", trusted, "--tls-cert", certificate)
+    assert "with its private key in the same file" in run(*command).err
+    assert run(*command, "--tls-key", key).out == "imok\n"
+
+
+@pytest.mark.parametrize(("option", "checks_hostname"), [("--tls", True), ("--tls --tls-no-hostname", False)])
+def test_tls_no_hostname_disables_only_the_host_name_check(option: str, checks_hostname: bool) -> None:
+    parser = argparse.ArgumentParser()
+    add_tls_options(parser)
+    context = tls_context(parser.parse_args(option.split()))
+    assert context is not None
+    assert (context.check_hostname, context.verify_mode) == (checks_hostname, ssl.CERT_REQUIRED)
