@@ -6,6 +6,7 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -269,3 +270,16 @@ def test_help_describes_every_verb(cli: Run) -> None:
         "Print a znode's data.",
         " -b   Output data in base64 format",
     ]
+
+
+def test_read_only_option_reaches_the_client(run: Run, zk: ForkedServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    requested = []
+
+    def make_client(*arguments: Any, **options: Any) -> Client:
+        requested.append(options["read_only"])
+        return Client(*arguments, **options)
+
+    monkeypatch.setattr("coordination.tools.shell.terminal.Client", make_client)
+    run("cli", "-c", zk.connect, "ls", "/")
+    run("cli", "-c", zk.connect, "--read-only", "ls", "/")
+    assert requested == [False, True]

@@ -111,3 +111,15 @@ def test_invalid_input_gives_error_messages(run: Run, zk: ForkedServer, top: str
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = str(taken.getsockname()[1])
         assert [run(*discovery, kind, "--port", port).code for kind in ("dns", "serve")] == [7, 7]
+
+
+def test_discovery_dns_serves_the_given_domain(run: Run, zk: ForkedServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    domains = []
+
+    async def serve(client: object, *, domain: str, **options: object) -> None:
+        domains.append(domain)
+
+    monkeypatch.setattr("coordination.discovery.dns_server.serve", serve)
+    run("discovery", "-c", zk.connect, "dns")
+    run("discovery", "-c", zk.connect, "dns", "--domain", "shop.test")
+    assert domains == ["services.internal", "shop.test"]
