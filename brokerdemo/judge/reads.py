@@ -282,8 +282,10 @@ class Reads:
             cursor = group.cursors[partition]
             if cursor.start is None:
                 # The consumer started before the history began, or a tool is setting the group's start offset.
-                earlier = self._ungrouped.get((entry.client_id, partition))
-                cursor.start = offset if earlier is None or earlier.start is None else min(offset, earlier.start)
+                # A transactional commit comes from the producer, whose client id may differ from the consumer's.
+                readers = group.client_ids if entry.producer else [entry.client_id]
+                earlier = [self._ungrouped.get((client_id, partition)) for client_id in readers]
+                cursor.start = min([offset, *(one.start for one in earlier if one and one.start is not None)])
             group.coordinator = entry.broker
             if offset > cursor.committed:
                 cursor.commits.append(Commit(offset, t_ns))
