@@ -84,6 +84,7 @@ class LearnerHandler:
 TXNS_MAX = 10_000
 """Default size of the committed log. ZooKeeper's 500 (`commitLogCount`) last only 50 ms in a busy ensemble."""
 BYTES_MAX = 16 << 20
+"""The limit of the committed log's size. A DIFF must stay well below the leader's `BACKLOG_BYTES_MAX`."""
 
 
 class CommittedLog:

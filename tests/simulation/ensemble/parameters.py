@@ -70,3 +70,5 @@ class ServiceParameters:
             module = import_module(f"coordination.{module_name}")
             assert hasattr(module, constant), f"the product has no constant {name}"
             setattr(module, constant, value)
+        if backlog_bytes_max := self.limits.get("zab.leader.BACKLOG_BYTES_MAX"):  # a DIFF must fit, as in the product
+            import_module("coordination.zab.learner_handler").BYTES_MAX = backlog_bytes_max // 2
