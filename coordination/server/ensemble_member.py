@@ -33,6 +33,7 @@ from coordination.server.snapshots_and_recovery import (
     Snapshotter,
     check_history,
     collector_off,
+    finish_interrupted_snap,
     read_epochs,
     recover,
     snapshot_for_learner,
@@ -118,6 +119,7 @@ class EnsembleMember:
         directories = () if ensemble.votes_when_empty else (store.directory, store.log.directory)
         self._initialize_files = {directory.parent / INITIALIZE for directory in directories}
         check_history(store)
+        finish_interrupted_snap(store)
         accepted_epoch, current_epoch = read_epochs(store)
         logged_configuration = pipeline.tree.get(CONFIG_PATH).data if reconfig_enabled else None
         self.peer = QuorumPeer(

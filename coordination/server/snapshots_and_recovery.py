@@ -127,6 +127,18 @@ def check_history(store: TxnSnapLog) -> None:
         )
 
 
+def finish_interrupted_snap(store: TxnSnapLog) -> None:
+    """Delete the files that a leader's snapshot was to replace, if a crash came first. Raises `StorageError`.
+
+    The old log may end with txns that were never committed. A member takes snapshots of its own only after it has
+    saved their epoch as currentEpoch, so a snapshot of a later epoch is one that it was still installing.
+    """
+    current_epoch = read_epoch(store.directory, CURRENT_EPOCH)
+    for zxid, path in snapshot_files(store.directory)[:1]:
+        if current_epoch is not None and zxid >> 32 > current_epoch and zxid == store.log.last_zxid:
+            store.keep_only(path, zxid)
+
+
 def read_epochs(store: TxnSnapLog) -> tuple[int, int]:
     """Return the accepted and the current epoch of this member. Raises `StorageError`."""
     log_epoch = store.log.last_zxid >> 32

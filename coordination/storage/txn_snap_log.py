@@ -240,10 +240,14 @@ class TxnSnapLog:
         writer = SnapshotWriter(self.directory, zxid, {}, {}, ())
         writer.write(HEADER_BYTES + content.removesuffix(END_OF_NODES))
         writer.finish()
+        self.keep_only(writer.path, zxid)
+
+    def keep_only(self, snapshot: Path, zxid: int) -> None:
+        """Delete the log, and all snapshots but this one, whose zxid is `zxid`. Raises `StorageError`."""
         self.log.truncate(0)
         self.log.advance(zxid)
         for _, path in snapshot_files(self.directory):
-            if path != writer.path:
+            if path != snapshot:
                 path.unlink(missing_ok=True)  # a purge may be running in another thread
 
     def close(self) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from coordination import durable_file
-from coordination.server.snapshots_and_recovery import check_history
+from coordination.server.snapshots_and_recovery import check_history, finish_interrupted_snap
 from coordination.storage import DirectoryLockedError, LogDamagedError, NewerFormatError, StorageError, TxnSnapLog
 from coordination.storage.purge import purge
 from coordination.storage.snapshot import (
@@ -18,6 +18,7 @@ from coordination.storage.snapshot import (
     encode_head,
     encode_nodes,
 )
+from coordination.storage.txn_snap_log import CURRENT_EPOCH, write_epoch
 from coordination.tools import doctor, log_command
 from tests.coordination.storage.conftest import payload
 
@@ -305,3 +306,17 @@ def test_the_names_of_the_directories_survive_a_power_cut(tmp_path: Path, monkey
         TxnSnapLog.open(data, logs).close()
         assert synced == {directory.stat().st_ino for directory in expected}
         synced.clear()
+
+
+@pytest.mark.parametrize(("current_epoch", "is_finished"), [(1, True), (2, False), (None, False)])
+def test_only_a_snapshot_that_was_being_installed_replaces_the_old_files(
+    store: Store, current_epoch: int | None, is_finished: bool
+) -> None:
+    old_zxid, new_zxid = E1 + 1, E2 + 9
+    store.snapshot(0).txns(old_zxid).snapshot(new_zxid).reopen().restored()
+    if current_epoch is not None:
+        write_epoch(store.store.directory, CURRENT_EPOCH, current_epoch)
+    finish_interrupted_snap(store.store)
+    names = {path.name for path in store.store.directory.iterdir()}
+    assert {"snapshot.0", f"log.{old_zxid:x}"}.isdisjoint(names) == is_finished
+    assert store.reopen().restored() == (new_zxid, [])
