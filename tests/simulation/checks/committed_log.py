@@ -82,6 +82,7 @@ class CommittedLog:
         lost: The batches whose last in-sync copy was destroyed. Only their loss is excused.
         deletable: The offset before which retention or a client has allowed the deletion of records.
         is_compacted: True if the topic has ever had that cleanup policy.
+        compacted: The offsets that were missing from a replica or a response. `problems_of_copy` has judged each.
         names: The offset and the name of each record that was ever committed.
     """
 
@@ -93,6 +94,7 @@ class CommittedLog:
         self.lost: list[Batch] = []
         self.deletable = 0
         self.is_compacted = False
+        self.compacted: set[int] = set()
         self.names: set[tuple[int, bytes]] = set()
 
     def __str__(self) -> str:
@@ -149,6 +151,7 @@ class CommittedLog:
             if offset < end:
                 yield f"has {batch} in {self}, which was never committed"
         if missing:
+            self.compacted.update(record.offset for _, record in missing)
             yield from self._problems_of_gaps(missing, first_offsets, settings)
 
     def _problems_of_gaps(

@@ -44,13 +44,14 @@ def _problems_of_clients(
             yield from _check_transactions(model, ledger)
         # After a loss, a consumer's position may be beyond new records.
         reused_end = max((batch.end for batch in model.lost), default=0)
-        names = [name_of(record) for record in records if record.offset >= reused_end]
+        # Replicas compact independently, so this leader may have a record that an earlier one had rightly removed.
+        required = [one for one in records if one.offset >= reused_end and one.offset not in model.compacted]
+        names = map(name_of, required)
         if workload.groups.get(AUDIT) == where.topic and (missed := set(names) - ledger.consumed[where]):
             yield f"the consumers of {model} have missed {sorted(missed)}"
         if where.topic == ORDERS and BILLING in workload.groups:
-            orders = [record for record in records if record.offset >= reused_end]
             for number in range(cluster.parameters.partitions[INVOICES]):
-                yield from _check_exactly_once(ledger.log_of(Leader(INVOICES, number)), ledger, orders)
+                yield from _check_exactly_once(ledger.log_of(Leader(INVOICES, number)), ledger, required)
 
 
 def _check_order(model: CommittedLog, sent: list[bytes]) -> Iterator[str]:
