@@ -271,6 +271,21 @@ def records(batch: Buffer) -> Iterator[Record]:
         raise CorruptBatchError(f"record batch at offset {header.base_offset} ends within a record") from None
 
 
+def timestamps(header: BatchHeader, batch: Buffer) -> Iterator[int]:
+    """Yield the timestamp of each record, several times as fast as `records`. May raise `CorruptBatchError`."""
+    body, at = body_of(header, batch), 0
+    try:
+        for _ in range(header.record_count):
+            size, at = read_varint(body, at)
+            if size < 0:
+                raise IndexError
+            delta_ms, _ = read_varint(body, at + 1)
+            yield header.max_timestamp_ms if header.has_log_append_time else header.base_timestamp_ms + delta_ms
+            at += size
+    except IndexError:
+        raise CorruptBatchError(f"record batch at offset {header.base_offset} ends within a record") from None
+
+
 def body_of(header: BatchHeader, batch: Buffer) -> bytes:
     """Return the decompressed bytes of a batch's records. Raise `CorruptBatchError` if that fails."""
     try:

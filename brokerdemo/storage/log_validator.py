@@ -22,7 +22,7 @@ from brokerdemo.kafka.record_batch import (
     check,
     keyed_records,
     read_header,
-    records,
+    timestamps,
     with_append_time,
     with_compression,
     with_records,
@@ -114,7 +114,7 @@ def as_configured(header: BatchHeader, batch: memoryview, settings: LogSettings,
     if settings.log_append_time:
         return memoryview(with_append_time(header, batch, now_ms))
     if min(settings.timestamp_before_max_ms, settings.timestamp_after_max_ms) < NO_LIMIT_MS:
-        _check_timestamps(batch, settings, now_ms)
+        _check_timestamps(header, batch, settings, now_ms)
     return batch
 
 
@@ -201,12 +201,12 @@ def _check_keys(header: BatchHeader, batch: memoryview) -> None:
         raise InvalidRecordsError(ErrorCode.INVALID_RECORD, dict.fromkeys(keyless, reason))
 
 
-def _check_timestamps(batch: memoryview, settings: LogSettings, now_ms: int) -> None:
+def _check_timestamps(header: BatchHeader, batch: memoryview, settings: LogSettings, now_ms: int) -> None:
     earliest, latest = now_ms - settings.timestamp_before_max_ms, now_ms + settings.timestamp_after_max_ms
     wrong = {
-        number: f"timestamp {record.timestamp_ms} is outside the allowed range, {earliest} to {latest}"
-        for number, record in enumerate(records(batch))
-        if record.timestamp_ms != NO_TIMESTAMP_MS and not earliest <= record.timestamp_ms <= latest
+        number: f"timestamp {timestamp_ms} is outside the allowed range, {earliest} to {latest}"
+        for number, timestamp_ms in enumerate(timestamps(header, batch))
+        if timestamp_ms != NO_TIMESTAMP_MS and not earliest <= timestamp_ms <= latest
     }
     if wrong:
         raise InvalidRecordsError(ErrorCode.INVALID_TIMESTAMP, wrong)
