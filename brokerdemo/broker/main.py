@@ -361,8 +361,10 @@ class Broker:
             live=self._live,
             known=self.metadata.partitions_of,
         )
-        metadata = MetadataWatch(zk, self.metadata, self.replicas, self._channel, controller_loop.state_read)
         config = ConfigWatch(zk, self._live, self._channel, partial(self._apply_settings, zk))
+        metadata = MetadataWatch(
+            zk, self.metadata, self.replicas, self._channel, controller_loop.state_read, config.wait_for_topic
+        )
         path = znodes.worker_path(self._id)
 
         def unfenced() -> None:

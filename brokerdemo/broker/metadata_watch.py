@@ -12,7 +12,7 @@ Kafka counterpart: KafkaApis.handleLeaderAndIsrRequest and handleUpdateMetadataR
 state to the brokers; here they read it themselves.
 """
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 import trio
@@ -37,7 +37,11 @@ StateRead = Callable[[str, int, PartitionState, int], None]
 
 
 class MetadataWatch:
-    """The metadata watches of one session. `state_read` is called with each partition state and its data version."""
+    """The metadata watches of one session. `state_read` is called with each partition state and its data version.
+
+    The settings of the topics that existed at the broker's registration must be in effect already. For a later topic,
+    `wait_for_settings` is awaited with its name, so that its logs are never opened with other settings.
+    """
 
     def __init__(
         self,
@@ -46,12 +50,14 @@ class MetadataWatch:
         replicas: ReplicaManager,
         channel: Channel,
         state_read: StateRead,
+        wait_for_settings: Callable[[str], Awaitable[None]],
     ) -> None:
         self._zk = zk
         self._cache = cache
         self._replicas = replicas
         self._channel = channel
         self._state_read = state_read
+        self._wait_for_settings = wait_for_settings
         self._topics: dict[str, trio.CancelScope] = {}
         self._states: dict[tuple[str, int], tuple[PartitionState, int]] = {}
         self._own_watches = 0
@@ -140,6 +146,8 @@ class MetadataWatch:
                         _cancel_all(watches)
                         await self._forget(name)
                         before = UNREAD
+                    if name not in self._cache.topics and stat.czxid > self._replicas.broker_epoch:
+                        await self._wait_for_settings(name)
                     self._cache.put_topic(
                         name, topic_id_bytes(topic.topic_id), topic.partitions, stat.version,
                         topic.first_leader_epoch, topic.hashed_partitions,

@@ -29,6 +29,9 @@ from brokerdemo.znodes import Config, ZnodeValueError
 # Series 0.2 defined all these names here, so they stay importable from this module.
 __all__ = ["TRIES", "BusyZnodeError", "ConfigWatch", "LiveSettings", "change_config", "read_config"]
 
+# A znode that is created and deleted between two reads is never reported, so a wait for its settings needs a timeout.
+RECHECK_S = 1.0
+
 
 class ConfigWatch:
     """Keeps `live` equal to the config znodes during one session.
@@ -52,6 +55,7 @@ class ConfigWatch:
         self._broker_znode = znodes.broker_config_path(live.broker_id)
         self._unread = {znodes.CONFIG_CLUSTER, self._broker_znode, znodes.CONFIG_GROUPS, znodes.CONFIG_TOPICS}
         self._complete = trio.Event()
+        self._next_reads: dict[str, trio.Event] = {}  # by znode, for `wait_for_topic`
 
     async def run_when_complete(self, task: Callable[[], Awaitable[None]]) -> None:
         """Run `task` once the settings of every config znode have been applied in this session.
@@ -62,7 +66,25 @@ class ConfigWatch:
         await self._complete.wait()
         await task()
 
+    async def wait_for_topic(self, topic: str) -> None:
+        """Wait until a topic's stored settings are in effect, and none of a deleted topic of the same name."""
+        znode = znodes.topic_config_path(topic)
+        try:
+            while True:
+                next_read = self._next_reads[znode] = trio.Event()
+                stat = await self._zk.exists(znode)
+                if stat is None and znode not in self._live.znodes:
+                    return
+                if stat is not None and self._live.answered.get(znode) == stat.mzxid:
+                    return
+                with trio.move_on_after(RECHECK_S):
+                    await next_read.wait()
+        finally:
+            self._next_reads.pop(znode, None)
+
     def _was_read(self, znode: str) -> None:
+        if znode in self._next_reads:
+            self._next_reads[znode].set()
         self._unread.discard(znode)
         if not self._unread:
             self._complete.set()
@@ -104,6 +126,7 @@ class ConfigWatch:
                 for znode in [path for path in self._live.znodes if path.startswith(f"{parent}/")]:
                     if znode not in children:
                         await self._revert(znode)
+                        self._was_read(znode)
                 self._was_read(parent)
 
     async def _apply_version(self, scope: str, znode: str, value: bytes, stat: "coordination.Stat") -> None:

@@ -28,7 +28,12 @@ async def replicas(cluster: Cluster, tmp_path, nursery: trio.Nursery) -> Replica
 
 
 def watch_of(cluster: Cluster, replicas: ReplicaManager) -> metadata_watch.MetadataWatch:
-    return metadata_watch.MetadataWatch(cluster.zk, replicas.metadata, replicas, replicas.channel, lambda *_: None)
+    async def wait_for_settings(topic: str) -> None:
+        """Return at once, because these topics have no settings."""
+
+    return metadata_watch.MetadataWatch(
+        cluster.zk, replicas.metadata, replicas, replicas.channel, lambda *_: None, wait_for_settings
+    )
 
 
 async def test_a_late_reply_does_not_bring_back_a_departed_broker(cluster, replicas, nursery, monkeypatch) -> None:

@@ -4,12 +4,19 @@ import logging
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from uuid import uuid4
 
 import pytest
+import trio
 
+import coordination
 from brokerdemo import znodes
+from brokerdemo.broker.main import Broker
+from brokerdemo.broker.replica import Replica
+from brokerdemo.broker.timers import wall_ms
 from brokerdemo.controller.model import ControllerSettings
 from brokerdemo.kafka.record_batch import Record, build
+from brokerdemo.replication.partition import Role
 from brokerdemo.settings.definitions import (
     LOG_LEVEL,
     REASSIGN_DELAY_MS,
@@ -255,3 +262,50 @@ async def test_a_restarted_controller_holds_no_unclean_election_that_a_topic_for
     cluster.start(1)
     leaders = [(await cluster.becomes(topic, 0, lambda state: state.leader != 2)).leader for topic in topics[:10]]
     assert leaders == [znodes.NO_LEADER] * 10
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+async def test_a_new_topic_accepts_no_record_before_its_settings_apply(
+    cluster: Any, is_recreated: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Slow settings stand for a backlog, which arises when hundreds of topics are created together."""
+
+    async def apply_slowly(*_: object) -> None:
+        await trio.sleep(0.05)
+
+    monkeypatch.setattr(Broker, "_apply_settings", apply_slowly)
+    topics = [f"t{number}" for number in range(10)]
+    keep, discard = {"retention.ms": "-1"}, {"retention.ms": "1000"}
+    await cluster.up(1)
+    running, retained = cluster.brokers[1], {}
+
+    def write_and_apply_retention(replica: Replica) -> None:
+        if replica.partition.role is Role.LEADER:
+            batch = memoryview(build([Record(b"a minute old", timestamp_ms=wall_ms() - 60_000)]))
+            written = replica.log.append_as_leader(batch, replica.partition.leader_epoch)
+            running.broker.replicas.appended(replica, written)
+            retained[replica.topic] = not replica.log.delete_old_segments(wall_ms(), replica.partition.high_watermark)
+
+    async def create_topics(config: dict[str, str]) -> None:
+        since, creations = len(cluster.events.heard), []
+        for topic in topics:
+            value = Topic(uuid4().hex, {0: ReplicaAssignment((1,))}).encode()
+            if config:
+                creations.append(coordination.Create(znodes.topic_config_path(topic), Config(config).encode()))
+            creations.append(coordination.Create(znodes.topic_path(topic), value))
+        await cluster.zk.multi(creations)
+        for topic in topics:
+            await cluster.events.first(since, event="leader_started", topic=topic)
+
+    if is_recreated:
+        await create_topics(discard)
+        for topic in topics:
+            await cluster.events.first(event="config_applied", znode=znodes.topic_config_path(topic))
+        await cluster.zk.multi([coordination.Create(znodes.delete_topic_path(topic)) for topic in topics])
+        assert await running.broker.metadata.until(lambda: not running.broker.metadata.topics, 30)
+    else:
+        await cluster.zk.set(znodes.CONFIG_CLUSTER, Config({"log.retention.ms": "1000"}).encode())
+        await cluster.events.first(event="config_applied", znode=znodes.CONFIG_CLUSTER)
+    running.broker.replicas.role_listeners.append(write_and_apply_retention)
+    await create_topics({} if is_recreated else keep)
+    assert [topic for topic in topics if not retained[topic]] == []
