@@ -37,6 +37,8 @@ BATCHES_KEPT = 5
 SEQUENCES = 2**31  # sequence numbers wrap around to 0
 # How long a rejected batch is remembered. After that, the producer is assumed to have given it up.
 KEPT_MS = 5_000
+# How long a producer is kept after its last batch, however old its timestamps are. Clients retry for a few minutes.
+IDLE_MIN_MS = 3600 * 1000
 
 
 class StoredBatch(NamedTuple):
@@ -76,6 +78,8 @@ class Producer:
     marker_offset: int = field(default=NO_OFFSET, compare=False)
     # The offset of the producer's last batch of any kind, if this process has seen it.
     last_offset: int = field(default=NO_OFFSET, compare=False)
+    # The time of this process's first expiry check after that batch.
+    idle_since_ms: int | None = field(default=None, compare=False)
 
 
 @dataclass(slots=True)
@@ -186,6 +190,7 @@ class ProducerStateManager:
             producer.epoch = header.producer_epoch
             producer.batches.clear()
         producer.last_timestamp_ms, producer.last_offset = header.max_timestamp_ms, header.base_offset
+        producer.idle_since_ms = None
         if marker is not None:
             producer.coordinator_epoch, producer.marker_offset = marker.coordinator_epoch, header.base_offset
             first, producer.transaction_offset = producer.transaction_offset, NO_OFFSET
@@ -223,15 +228,18 @@ class ProducerStateManager:
                 del self._transactions[producer.transaction_offset]
                 producer.transaction_offset = NO_OFFSET
 
-    def expire(self, before_ms: int) -> None:
-        """Forget the producers whose last batch is older than `before_ms`, unless they have an open transaction."""
-        old = [
-            producer_id
-            for producer_id, producer in self.producers.items()
-            if producer.last_timestamp_ms < before_ms and producer.transaction_offset == NO_OFFSET
-        ]
-        for producer_id in old:
-            del self.producers[producer_id]
+    def expire(self, before_ms: int, now_ms: int) -> None:
+        """Forget the idle producers whose last batch is older than `before_ms`, unless they have an open transaction.
+
+        Clients choose the timestamps, so a batch that looks old may have just arrived, and its retry would be stored
+        again. Unlike in Kafka, a producer must therefore also have written nothing for `IDLE_MIN_MS`.
+        """
+        for producer_id, producer in list(self.producers.items()):
+            if producer.idle_since_ms is None:
+                producer.idle_since_ms = now_ms
+            is_idle = now_ms - producer.idle_since_ms >= IDLE_MIN_MS
+            if is_idle and producer.last_timestamp_ms < before_ms and producer.transaction_offset == NO_OFFSET:
+                del self.producers[producer_id]
 
 
 def last_sequence(header: BatchHeader) -> int:

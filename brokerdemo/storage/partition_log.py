@@ -502,7 +502,7 @@ class PartitionLog:
         Only whole segments of committed records are deleted.
         """
         settings = self.settings
-        self.producers.expire(now_ms - PRODUCER_ID_EXPIRATION_MS)
+        self.producers.expire(now_ms - PRODUCER_ID_EXPIRATION_MS, now_ms)
         self.producers.first_unstable_offset(high_watermark)  # forgets transactions that have ended
         excess_bytes = self.size_bytes - settings.retention_bytes if settings.retention_bytes >= 0 else -1
         old = start_offset = 0

@@ -128,6 +128,9 @@ BREAKAGES = {
     "trusts-missing-max-timestamp": Breakage(
         "brokerdemo.storage.log_validator", {"header.max_timestamp_ms < header.base_timestamp_ms": "False"}
     ),
+    "expires-active-producers": Breakage(
+        "brokerdemo.replication.producer_state_manager", {"if is_idle and producer": "if producer"}
+    ),
     "compacts-latest-record": Breakage(
         "brokerdemo.broker.log_cleaner", {"-1) > record.offset:": "-1) >= record.offset:"}
     ),

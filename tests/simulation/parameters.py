@@ -40,6 +40,8 @@ LIMITS = {
     "storage.segment.INDEX_INTERVAL_BYTES": (150,),
 }
 """Low values for constants of the product. With them, a small cluster takes the code paths of a large one."""
+FIXED_LIMITS = {"storage.partition_log.PRODUCER_ID_EXPIRATION_MS": 0}
+"""Limits for every history. This one makes all timestamps look old, as those of a client that replays past events."""
 
 CHANGING_TOPIC_SETTINGS = {
     "cleanup.policy": ("delete", "delete", "compact", "compact", "compact,delete"),
@@ -122,7 +124,7 @@ class Parameters:
         return "log.flush.interval.messages" in self.settings or "flush.messages" in self.topic_settings.get(topic, ())
 
     def apply_limits(self) -> None:
-        for name, value in self.limits.items():
+        for name, value in (FIXED_LIMITS | self.limits).items():
             module_name, _, constant = name.rpartition(".")
             module = import_module(f"brokerdemo.{module_name}")
             assert hasattr(module, constant), f"the product has no constant {name}"

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import BatchHeader, Record, TxnMarker, build, read_header
-from brokerdemo.replication.producer_state_manager import ProducerStateManager
+from brokerdemo.replication.producer_state_manager import IDLE_MIN_MS, ProducerStateManager
 from brokerdemo.storage.producer_snapshots import decode_snapshot, encode_snapshot
 from tests.brokerdemo.histories import examples
 
@@ -127,9 +127,18 @@ def test_a_producer_may_continue_on_a_replica_that_has_only_its_marker() -> None
 
 def test_idle_producers_expire_and_may_continue() -> None:
     states = after(batch(0, now_ms=10), batch(0, producer=6, now_ms=20), batch(0, producer=7, transactional=True))
-    states.expire(before_ms=15)
+    states.expire(before_ms=15, now_ms=100)
+    states.expire(before_ms=15, now_ms=100 + IDLE_MIN_MS)
     assert set(states.producers) == {6, 7}  # the transaction of 7 is open
     assert states.check(batch(1)) is None
+
+
+def test_an_active_producer_with_old_timestamps_does_not_expire() -> None:
+    states = ProducerStateManager()
+    for sequence in range(3):
+        states.update(batch(sequence, at=sequence))
+        states.expire(before_ms=15, now_ms=100 + sequence * IDLE_MIN_MS)
+        assert states.check(batch(sequence)) is not None
 
 
 headers = st.lists(

@@ -2,9 +2,12 @@
 
 from pathlib import Path
 
+import pytest
+
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import Record, TxnMarker, build
 from brokerdemo.storage.partition_log import PartitionLog
-from tests.brokerdemo.storage.test_partition_log import Open, append
+from tests.brokerdemo.storage.test_partition_log import DAY_MS, Open, append
 
 
 def write_in_transaction(log: PartitionLog, producer_id: int = 7) -> None:
@@ -70,3 +73,34 @@ def test_a_transaction_whose_records_are_all_deleted_holds_back_nothing(open_log
     assert log.last_stable_offset(4) == 3
     log.truncate_to(3)
     assert log.last_stable_offset(3) == 3
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_a_retry_with_old_timestamps_is_recognized_after_a_retention_check(open_log: Open, is_restarted: bool) -> None:
+    batch = build([Record(b"v", timestamp_ms=1)], producer_id=7, producer_epoch=0, base_sequence=0)
+    log = open_log(retention_ms=-1)
+    log.append_as_leader(memoryview(batch), 0)
+    if is_restarted:
+        log.close()
+        log = open_log(retention_ms=-1)
+    for minutes in (0, 5, 10):
+        log.delete_old_segments(30 * DAY_MS + minutes * 60_000, high_watermark=1)
+    assert log.append_as_leader(memoryview(batch), 0).duplicate
+    log.delete_old_segments(31 * DAY_MS, high_watermark=1)
+    assert log.producers.producers == {}
+
+
+def test_a_deposed_coordinator_stays_fenced_after_a_restart_despite_old_timestamps(open_log: Open) -> None:
+    """A snapshot has the timestamps of a producer's batches, but not that of its marker."""
+    batch = build(
+        [Record(b"v", timestamp_ms=1)], producer_id=7, producer_epoch=0, base_sequence=0, is_transactional=True
+    )
+    log, now_ms = open_log(retention_ms=-1), 30 * DAY_MS
+    log.append_as_leader(memoryview(batch), 0)
+    log.append_marker(7, 0, TxnMarker(True, coordinator_epoch=2), now_ms, 0)
+    log.close()
+    log = open_log(retention_ms=-1)
+    log.delete_old_segments(now_ms, high_watermark=2)
+    with pytest.raises(KafkaError) as rejection:
+        log.append_marker(7, 0, TxnMarker(True, coordinator_epoch=1), now_ms, 0)
+    assert rejection.value.code is ErrorCode.TRANSACTION_COORDINATOR_FENCED
