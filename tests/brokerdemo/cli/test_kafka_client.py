@@ -178,6 +178,7 @@ def test_a_file_that_cannot_be_used_is_rejected(settings: str, says: str, read: 
         "groups describe billing",
         "groups reset-offsets billing --to end",
         "reassign plan",
+        "reassign apply {plan}",
         "reassign status",
         "reassign cancel",
         "elect",
@@ -189,12 +190,14 @@ def test_a_file_that_cannot_be_used_is_rejected(settings: str, says: str, read: 
         "config get",
         "config set cluster log.level=debug",
         "config unset cluster log.level",
+        "scenario run kill_master --bootstrap 127.0.0.1:1",
     ],
 )
 def test_commands_accept_a_client_config(command: str, tmp_path: Path, cli: Cli) -> None:
     file = tmp_path / "client.properties"
     file.write_text("ssl.cipher.suites=x")
-    ran = cli(f"{command} --client-config {file}")
+    (plan := tmp_path / "plan.json").write_text('{"partitions": [{"topic": "demo", "partition": 0, "replicas": [1]}]}')
+    ran = cli(f"{command.format(plan=plan)} --client-config {file}")
     assert ran.code == 2
     assert "ssl.cipher.suites is not supported" in ran.err
 

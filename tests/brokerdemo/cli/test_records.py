@@ -2,6 +2,7 @@
 
 import json
 import socket
+from pathlib import Path
 
 import pytest
 
@@ -55,12 +56,23 @@ def test_records_with_wrong_options(line: str, says: str, cli: Cli) -> None:
     assert says in ran.err
 
 
-@pytest.mark.parametrize("line", ["consume demo", "produce demo", "groups list", "reassign status", "elect"])
-def test_an_unreachable_address_fails_immediately(line: str, cli: Cli) -> None:
+@pytest.mark.parametrize(
+    "line",
+    [
+        "consume demo", "produce demo", "elect",
+        "groups list", "groups describe billing", "groups reset-offsets billing --to end",
+        "reassign plan", "reassign apply {plan}", "reassign status", "reassign cancel",
+        "topics list", "topics describe demo", "topics create orders", "topics delete orders -y",
+        "topics alter orders -p 9", "topics alter orders -c retention.ms=1",
+        "config get", "config set cluster log.level=debug", "config unset cluster log.level",
+    ],
+)  # fmt: skip
+def test_an_unreachable_address_fails_immediately(line: str, cli: Cli, tmp_path: Path) -> None:
+    (plan := tmp_path / "plan.json").write_text(plan_of({"topic": "demo", "partition": 0, "replicas": [1]}))
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))  # bound, but not listening
         address = f"127.0.0.1:{silent.getsockname()[1]}"
-        ran = cli(f"{line} -b {address}")
+        ran = cli(f"{line.format(plan=plan)} -b {address}")
     assert (ran.code, f"no Kafka broker answers at {address}" in ran.err) == (3, True), ran.err
 
 

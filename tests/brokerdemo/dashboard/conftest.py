@@ -47,15 +47,20 @@ def ours(url: str) -> bool:
 class Dashboard:
     """A running `brokerdemo dashboard` process, and a control client for its cluster."""
 
-    def __init__(self) -> None:
+    def __init__(self, *options: str) -> None:
+        self._options = options
         self.cluster = ControlClient.find(timeout_s=50)
         self.start()
 
     def start(self) -> None:
-        command = [sys.executable, "-m", "brokerdemo", "dashboard", "--no-open", "--json"]
+        command = [sys.executable, "-m", "brokerdemo", "dashboard", "--no-open", "--json", *self._options]
         self._process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
         assert self._process.stdout is not None
         self.url: str = json.loads(self._process.stdout.readline())["url"]
+
+    def wait(self, timeout_s: float) -> int:
+        """Wait for the process to exit, and return its exit code. Raise `subprocess.TimeoutExpired` if it does not."""
+        return self._process.wait(timeout_s)
 
     def stop(self) -> None:
         assert self._process.stdout is not None

@@ -2,7 +2,9 @@
 
 import http.client
 import json
+import sys
 from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -14,6 +16,8 @@ from brokerdemo.dashboard.recording import Recording, page_with
 from brokerdemo.harness.fresh_cluster import fresh_cluster
 from tests.brokerdemo.dashboard.conftest import Dashboard
 
+SHARED_HOST = "" if sys.platform == "darwin" else "127.0.0.2"  # macOS has only one loopback address
+
 
 @pytest.fixture(scope="module")
 def dashboard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dashboard]:
@@ -21,7 +25,7 @@ def dashboard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dashboard]:
         patch.setenv("BROKERDEMO_HOME", str(tmp_path_factory.mktemp("home")))
         topics = (TopicSpec(name="demo", partitions=3),)
         with fresh_cluster(UpOptions(brokers=3, base_port=0, topics=topics, load_per_s=50)):
-            found = Dashboard()
+            found = Dashboard("--share", SHARED_HOST)
             yield found
             found.stop()
 
@@ -66,6 +70,35 @@ def test_a_malformed_command_is_rejected(body: str, dashboard: Dashboard) -> Non
     connection.request("POST", "/commands", body, {"X-Brokerdemo-Token": link.fragment.removeprefix("t=")})
     assert connection.getresponse().status == 400
     connection.close()
+
+
+@pytest.mark.skipif(not SHARED_HOST, reason="there is no second loopback address")
+@pytest.mark.parametrize("host", [SHARED_HOST, "127.0.0.1"])
+def test_the_shared_view_shows_the_page_but_rejects_commands_with_the_token(host: str, dashboard: Dashboard) -> None:
+    link = urlsplit(dashboard.url)
+    headers = {"Host": f"{host}:{link.port}", "X-Brokerdemo-Token": link.fragment.removeprefix("t=")}
+    with closing(http.client.HTTPConnection(SHARED_HOST, link.port, timeout=50)) as connection:
+        connection.request("GET", "/", headers=headers)
+        shown = connection.getresponse()
+        assert (shown.status, b"<html" in shown.read()) == (200, True)
+        connection.request("POST", "/commands", json.dumps({"verb": "heal", "target": "1"}), headers)
+        rejected = connection.getresponse()
+        assert (rejected.status, b"for watching only" in rejected.read()) == (403, True)
+
+
+def test_until_down_ends_the_dashboard_with_its_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path))
+    with ExitStack() as stack:
+        with fresh_cluster(UpOptions(brokers=1, base_port=0, topics=(), load_per_s=0)):
+            started = Dashboard("--until-down", "--port", "0")
+            stack.callback(started.stop)
+            connection = stack.enter_context(
+                closing(http.client.HTTPConnection(urlsplit(started.url).netloc, timeout=50))
+            )
+            connection.request("GET", "/events")
+            messages = stack.enter_context(connection.getresponse())
+            assert any(b'"state":"live"' in message for message in messages)
+        assert started.wait(timeout_s=30) == 0
 
 
 # --- in the browser

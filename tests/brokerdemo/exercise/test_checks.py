@@ -98,6 +98,71 @@ def test_the_diagram_of_a_master_shows_its_assignments_and_its_watch(tmp_path: P
     assert texts[-1] == "is the master, without a watch on /workers"
 
 
+SEED_CHECK = """
+from brokerdemo.exercise.texts import Failed
+
+async def check(trial):
+    if f"seed{trial.seed}" not in trial.file.read_text():
+        raise Failed("absent")
+"""
+
+
+@pytest.fixture
+def own_exercise(tmp_path: Path) -> Path:
+    """The directory of exercise 99, whose check starts no process: an answer passes seed 1 if it contains `seed1`."""
+    directory = tmp_path / "exercises" / "99_seeds"
+    (directory / "wrong").mkdir(parents=True)
+    files = {
+        "exercise.md": "# Seeds\n\n## Verdicts\n\n- passed: Found.\n- absent: Not found.\n",
+        "check.py": SEED_CHECK,
+        "start.py": "",
+        "solution.py": "# seed1 seed2",
+        "wrong/empty.py": "# absent: it names no seed",
+    }
+    for name, text in files.items():
+        (directory / name).write_text(text)
+    return directory
+
+
+@pytest.mark.usefixtures("own_exercise")
+def test_mark_fails_a_submission_that_fails_any_seed(run: Run, tmp_path: Path) -> None:
+    for name, text in {"ann/week/seeds.py": "seed1 seed2", "bob/notes.txt": "", "cy.py": "seed1"}.items():
+        (file := tmp_path / "class" / name).parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(text)
+    rows = run("mark", "99", "class", "--seeds", "2").stdout.splitlines()[1:]
+    assert [" ".join(row.split()) for row in rows] == [
+        "ann passed 2 of 2",
+        "bob missing - there is no seeds.py",
+        "cy.py FAILED 1 of 2 absent (seed 2): Not found.",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("file", "text", "bad_answers"),
+    [
+        ("solution.py", "# seed1 seed2", []),
+        ("solution.py", "# seed1", ["solution.py"]),
+        ("start.py", "# seed2", ["start.py"]),
+        ("wrong/empty.py", "# absent: it passes with seed1", ["empty.py"]),
+    ],
+)
+def test_exercise_test_fails_if_a_sample_answer_gets_another_verdict(
+    file: str, text: str, bad_answers: list[str], own_exercise: Path, run: Run
+) -> None:
+    (own_exercise / file).write_text(text)
+    tested = run("test", "99", "--seeds", "2")
+    rows = [line.split() for line in tested.stdout.splitlines()]
+    assert len(rows) == 6, tested  # three answers, with two seeds each
+    assert [row[2] for row in rows if row[0] == "BAD"] == bad_answers
+    assert tested.returncode == (10 if bad_answers else 0)
+
+
+def test_begin_records_the_given_seed(run: Run, own_exercise: Path, tmp_path: Path) -> None:
+    (own_exercise / "exercise.md").write_text("# Seeds\n\n## Question\n\n- [x] Yes\n")
+    run("begin", "99", "--seed", "4000")
+    assert json.loads((tmp_path / "progress.ndjson").read_text())["seed"] == 4000
+
+
 @pytest.mark.long
 def test_a_folder_of_submissions_is_marked(run: Run, tmp_path: Path) -> None:
     for folder in ("ann/week 11", "bob"):

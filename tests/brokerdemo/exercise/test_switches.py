@@ -1,17 +1,19 @@
 """Safety mechanisms that can be disabled for teaching: that is allowed on loopback only, and is always shown."""
 
+import re
 from types import SimpleNamespace
 
 import pytest
 from starlette.requests import Request
 
 from brokerdemo.broker.membership import Fence
-from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.controller.elections import next_state
 from brokerdemo.dashboard.server import _Routes
 from brokerdemo.errors import ClusterError
 from brokerdemo.observe.events import SafetyOff
 from brokerdemo.znodes import NO_LEADER, PartitionState, ReplicaAssignment
+from tests.brokerdemo.cluster.conftest import home, up  # noqa: F401 (fixtures)
 
 
 @pytest.mark.parametrize(("unclean", "leader", "isr"), [(True, 2, (2,)), (False, NO_LEADER, (1,))])
@@ -42,6 +44,17 @@ def test_without_fencing_a_broker_does_not_notice_a_pause() -> None:
         fence.attach(SimpleNamespace(session_timeout_ms=1500, last_heard=lambda: 0.0, state=None))
         fence.check()
         assert fence.fenced != is_off
+
+
+def test_two_leaders_without_fencing_lose_records_only_with_acks_1(up, run_command) -> None:  # noqa: F811
+    up(topics=(TopicSpec(name="demo", partitions=1, rf=3),), unsafe="no-fence", load_per_s=0)
+    has_lost = {}
+    for acks in ("1", "all"):
+        ran = run_command("exercise", "two-leaders", "--acks", acks)
+        counts = re.match(rf"acks={acks}: (\d+) of [1-9]\d* acknowledged", ran.stdout)
+        assert counts, ran
+        has_lost[acks] = int(counts[1]) > 0
+    assert has_lost == {"1": True, "all": False}
 
 
 def test_a_disabled_mechanism_is_reported_until_it_is_enabled_again() -> None:

@@ -8,6 +8,7 @@ import pytest
 
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.harness import fresh_cluster
+from brokerdemo.harness.zookeeper import zookeeper_server
 from brokerdemo.pytest_plugin.fixtures import Clusters
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 
@@ -86,6 +87,65 @@ def test_a_failed_scenario_and_a_failed_cleanup_fail_their_tests(project: Path) 
     assert (project / "evidence/test_shop.py-test_reported/report.html").exists()
     (result,) = (json.loads(path.read_text()) for path in project.glob("home/runs/*/result.json"))
     assert (result["seed"], len(result["runs"])) == (7, 2)
+
+
+EXTERNAL_CONFTEST = """
+from dataclasses import astuple
+import pytest
+from brokerdemo.external import supervisor
+from brokerdemo.scenario import runner
+
+def stop(user, options):
+    pytest.fail(f"{user} got {astuple(options)}", pytrace=False)
+
+supervisor.supervised = lambda options, *_: stop("the fixture", options)
+runner.run = lambda _, options: stop("the scenario", options.external)
+"""
+
+
+def test_the_options_for_an_external_cluster_reach_the_fixture_and_the_scenarios(project: Path) -> None:
+    """The project's conftest.py replaces the code that would connect to the cluster."""
+    (project / "pyproject.toml").write_text("")
+    (project / "conftest.py").write_text(EXTERNAL_CONFTEST)
+    (project / "client.properties").write_text("security.protocol=PLAINTEXT")
+    (project / "scenarios").mkdir()
+    (project / "scenarios" / "too_slow.py").write_text(SCENARIOS)
+    (project / "test_shop.py").write_text("def test_shop(brokers): pass")
+    words, expected = ["--brokers-client-config=client.properties"], []
+    for prefix, user, address in (
+        ("brokers", "the fixture", "127.0.0.1:1"),
+        ("scenario", "the scenario", "127.0.0.1:2"),
+    ):
+        commands = {verb: f"{prefix}-{verb} {{broker}}" for verb in ("kill", "restart", "pause", "resume")}
+        words += [f"--{prefix}-{name}={value}" for name, value in {"bootstrap": address, **commands}.items()]
+        expected.append(f"{user} got {(address, *commands.values(), 'client.properties')}")
+    _, out = run(project, *PLAIN, *words)
+    assert [line for line in expected if line not in out] == [], out
+
+
+EXPLORE_CONFTEST = """
+import pytest
+from brokerdemo.pytest_plugin import explore_marker
+
+explore_marker._explore = lambda item, marker: pytest.exit(f"{item.name} is explored")
+"""
+
+
+def test_brokers_explore_explores_each_test_that_uses_a_cluster(project: Path) -> None:
+    (project / "pyproject.toml").write_text("")
+    (project / "conftest.py").write_text(EXPLORE_CONFTEST)
+    (project / "test_shop.py").write_text("def test_plain(): pass\ndef test_shop(brokers): pass")
+    _, out = run(project, *PLAIN, "--brokers-explore")
+    assert ("1 passed" in out, "test_shop is explored" in out) == (True, True), out
+
+
+def test_the_zookeeper_option_selects_the_server_of_the_fixture(project: Path) -> None:
+    (project / "pyproject.toml").write_text("")
+    with zookeeper_server() as server:
+        test = f"def test_shop(zookeeper): assert zookeeper.direct_hosts.startswith('{server.hosts}/')"
+        (project / "test_shop.py").write_text(test)
+        code, out = run(project, *PLAIN, f"--zookeeper={server.hosts}")
+    assert (code, "1 passed" in out) == (0, True), out
 
 
 EXPLORED = """

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from coordination.tools.shell.zkcli_client import Client
 from tests.coordination.forked_server import ForkedServer
 
 from .conftest import Run
@@ -54,14 +55,29 @@ def test_elect_and_party(run: Run, zk: ForkedServer, top: str) -> None:
     assert run(*asks("party")[3:]).out == ""
 
 
+def test_party_watch_lists_the_members_after_each_change(zk: ForkedServer, client: Client, top: str) -> None:
+    command = [sys.executable, "-m", "coordination", "party", "-c", zk.connect, "--watch", top]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+        try:
+            assert process.stdout.readline() == b"\n"
+            client.create(f"{top}/member", b"ann")
+            assert process.stdout.readline() == b"ann\n"
+            client.delete(f"{top}/member")
+            assert process.stdout.readline() == b"\n"
+        finally:
+            process.terminate()
+
+
 def test_discovery(run: Run, zk: ForkedServer, top: str) -> None:
     discovery = ("discovery", "-c", zk.connect, "--base-path", top)
     assert run(*discovery, "resolve", "shop").code == 3
     assert run(*discovery, "register", "shop", "here").code == 2
-    command = [sys.executable, "-m", "coordination", *discovery, "register", "shop", "10.0.0.1:80"]
+    command = [sys.executable, "-m", "coordination", *discovery, "register", "--payload", '{"zone": "a"}']
+    command += ["shop", "10.0.0.1:80"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, env={**os.environ, "PYTHONUNBUFFERED": "1"}) as process:
         assert process.stdout.readline().startswith(b"registered ")
         assert run(*discovery, "resolve", "shop").out == "10.0.0.1:80\n"
+        assert json.loads(run(*discovery, "--json", "resolve", "shop").out)["payload"] == {"zone": "a"}
         assert json.loads(run(*discovery, "--json", "list").out) == {"name": "shop", "instances": 1}
         process.send_signal(signal.SIGINT)
         assert process.wait(30) == 130
