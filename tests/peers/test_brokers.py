@@ -70,7 +70,8 @@ def test_a_killed_broker_and_a_killed_controller_are_detected_by_certificate(
 
 
 def test_without_certificates_detection_takes_the_session_timeout(zoo: apache.Ensemble, host: LocalBrokers) -> None:
-    up(host, zoo, "--no-certificates", "--session-timeout", "2s")
+    # The sessions of another test's brokers may still be open, so this cluster gets znodes of its own.
+    up(host, zoo, "--no-certificates", "--session-timeout", "2s", "--connect", f"{zoo.connect}/no-certificates")
     (fault,) = host.run("kill", "controller")["faults"]
     assert fault["detected_by"] == "session_timeout"
     assert fault["recovered"] is True
