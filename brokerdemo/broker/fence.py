@@ -81,7 +81,7 @@ class Fence:
         paused_s, silent_s = now_s - self._checked_s, now_s - self._zk.last_heard()
         self._checked_s, timeout_ms = now_s, self._zk.session_timeout_ms
         if paused_s > limit_s:
-            self._fence(f"stood still for {paused_s * 1000:.0f} ms (paused?), session timeout {timeout_ms} ms")
+            self._fence(f"stalled for {paused_s * 1000:.0f} ms (paused?), session timeout {timeout_ms} ms")
         elif self._zk.state is coordination.ConnectionState.LOST:
             self._fence("the session expired")
         elif silent_s > limit_s:

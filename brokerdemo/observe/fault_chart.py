@@ -283,7 +283,7 @@ def _detail(name: str, fault: FaultReport) -> str:
                 return some((f"{name} -> {moved[name]}" for name in in_display_order(moved)), 2)
             if fault.get("offline"):
                 return "no replica can take over"
-            return "ISR without it written" if fault.get("led") == [] else "new leaders written"
+            return "removed from the ISRs" if fault.get("led") == [] else "new leaders written"
         case "first_ack":
             return f"a write to {some(fault.get('probed') or (), 2)}"
         case _:

@@ -272,7 +272,7 @@ class Session:
 FENCES = [
     # now, last heard, last check, connection state, start of the expected reason
     (0.5, 0.5, 0.4, "connected", None),
-    (0.7, 0.65, 0.0, "connected", "stood still for 700 ms"),
+    (0.7, 0.65, 0.0, "connected", "stalled for 700 ms"),
     (0.7, 0.05, 0.6, "connected", "coordination service not heard for 650 ms"),
     (0.1, 0.1, 0.1, "lost", "the session expired"),
 ]

@@ -61,7 +61,7 @@ async def _await(answer: Awaitable[None]) -> None:
     await answer
 
 
-@pytest.mark.parametrize("why", ["the leader is dead", "this broker stood still"])
+@pytest.mark.parametrize("why", ["the leader is dead", "this broker has stalled"])
 async def test_requests_of_a_connection_keep_their_order_whatever_task_runs_first(
     tmp_path: Path, nursery: trio.Nursery, why: str
 ) -> None:
@@ -72,7 +72,7 @@ async def test_requests_of_a_connection_keep_their_order_whatever_task_runs_firs
     manager = ReplicaManager(
         1, str(tmp_path), Channel(1), metadata, LiveSettings({}, 1), nursery, may_serve=lambda: True
     )
-    if why == "this broker stood still":
+    if why == "this broker has stalled":
         metadata.put_broker(2, leader)
         manager.may_serve = lambda: False
     apis = apis_of(manager, nursery)
