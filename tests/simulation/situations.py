@@ -52,7 +52,7 @@ CALLS: dict[str, tuple[Any, str, Callable[..., object]]] = {
     "a kill while a compaction copies": (log_loader, "finish_replacement", lambda _, name: name.endswith(".cleaned")),
     "a kill while a compaction swaps": (log_loader, "finish_replacement", lambda _, name: name.endswith(".swap")),
     "a power cut within a compaction": (power_cuts, "finish_replacement", lambda *_: True),
-    "a log ends before its start offset": (power_cuts, "repair_log", _lost_its_start),
+    "a log ends before its start offset": (power_cuts, "stored_end_offset", _lost_its_start),
     "a producer's epochs are used up": (
         transaction.Transaction, "end_and_bump_epoch", lambda _, old, *__, **___: old.epoch + 1 == transaction.EPOCH_MAX
     ),
