@@ -36,7 +36,7 @@ class LiveSettings:
     def put(self, znode: str, values: dict[str, Value]) -> None:
         """Replace the settings of one znode, and wake the tasks that wait for a change."""
         self.znodes[znode] = values
-        self.present = Settings.of(self.start, self.znodes, self.broker_id)
+        self.present = self.present.with_znode(znode, values, self.broker_id)
         self.changed.set()
         self.changed = trio.Event()
 

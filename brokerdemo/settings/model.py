@@ -12,7 +12,7 @@ Kafka counterpart: ConfigDef, and the precedence of DynamicBrokerConfig.
 import difflib
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Generic, TypeVar
 
 from brokerdemo import znodes
@@ -186,16 +186,36 @@ class Settings:
     @classmethod
     def of(cls, start: Values, by_znode: Mapping[str, Values], broker_id: int) -> "Settings":
         """Build one broker's settings from its startup values and the validated values of each /config znode."""
-        prefix = znodes.CONFIG_TOPICS + "/"
-        topics = {path.removeprefix(prefix): values for path, values in by_znode.items() if path.startswith(prefix)}
-        return cls(
-            start,
-            _with_milliseconds(by_znode.get(znodes.CONFIG_CLUSTER, {})),
-            _with_milliseconds(by_znode.get(znodes.broker_config_path(broker_id), {})),
-            # Coordinators compact their topics themselves, so report the policy that administrators expect.
-            topics | {name: {"cleanup.policy": "compact", **topics.get(name, {})} for name in INTERNAL_TOPICS},
-            {group: values for path, values in by_znode.items() if (group := znodes.group_of_config(path))},
-        )
+        settings = cls(start, topics=dict.fromkeys(INTERNAL_TOPICS, _INTERNAL_TOPIC_DEFAULTS))
+        for path, values in by_znode.items():
+            settings = settings.with_znode(path, values, broker_id)
+        return settings
+
+    def with_znode(self, path: str, values: Values, broker_id: int) -> "Settings":
+        """Return a copy in which the /config znode at `path` has `values`. Another broker's znode changes nothing."""
+        parent, _, name = path.rpartition("/")
+        if path == znodes.CONFIG_CLUSTER:
+            return replace(self, cluster=_with_milliseconds(values))
+        if path == znodes.broker_config_path(broker_id):
+            return replace(self, broker=_with_milliseconds(values))
+        if parent == znodes.CONFIG_TOPICS:
+            defaults = _INTERNAL_TOPIC_DEFAULTS if name in INTERNAL_TOPICS else {}
+            return replace(self, topics=_with_entry(self.topics, name, {**defaults, **values}))
+        if group := znodes.group_of_config(path):
+            return replace(self, groups=_with_entry(self.groups, group, values))
+        return self
+
+
+# Coordinators compact their topics themselves, so report the policy that administrators expect.
+_INTERNAL_TOPIC_DEFAULTS: Values = {"cleanup.policy": "compact"}
+
+
+def _with_entry(by_name: Mapping[str, Values], name: str, values: Values) -> dict[str, Values]:
+    """Return a copy of `by_name` in which `name` has `values`, or is left out if there are none."""
+    result = {**by_name, name: values}
+    if not values:
+        del result[name]
+    return result
 
 
 def _with_milliseconds(values: Values) -> Values:

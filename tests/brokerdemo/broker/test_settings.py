@@ -227,6 +227,24 @@ def test_the_most_specific_scope_wins() -> None:
     assert Settings().find(SESSION_TIMEOUT_MS) == (10_000, "default")
 
 
+@pytest.mark.parametrize(
+    "path",
+    [
+        znodes.CONFIG_CLUSTER,
+        znodes.broker_config_path(1),
+        znodes.topic_config_path("orders"),
+        znodes.topic_config_path("__consumer_offsets"),
+        f"{znodes.CONFIG_GROUPS}/billing",
+    ],
+)
+def test_a_znode_changes_a_copy_of_the_settings_until_it_is_emptied(path: str) -> None:
+    original = Settings.of({}, {}, broker_id=1)
+    changed = original.with_znode(path, {"retention.ms": 5}, broker_id=1)
+    assert changed != original == Settings.of({}, {}, broker_id=1)
+    assert changed.with_znode(path, {}, broker_id=1) == original
+    assert changed.with_znode(znodes.broker_config_path(2), {"log.level": "debug"}, broker_id=1) == changed
+
+
 async def test_a_restarted_broker_applies_no_default_retention_to_a_topic(cluster: Any, tmp_path: Path) -> None:
     """The settings of many topics take longer to apply than their logs take to open."""
     topics, data_dir = [f"t{number}" for number in range(40)], str(tmp_path)
