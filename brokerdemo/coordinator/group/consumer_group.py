@@ -154,9 +154,9 @@ class ConsumerGroup(ConsumerState):
             return ConsumerMember(member_id) if known is None else known.joining_again(member_id)
         member = self._member(member_id, request.instance_id)
         if epoch != member.epoch:
-            # Accept the previous epoch if the last response was lost and the member owns only assigned partitions.
+            # Accept the previous epoch if the last response was lost and the member reports only its own partitions.
             may_have_missed_it = epoch == member.previous_epoch and request.topic_partitions is not None
-            if not may_have_missed_it or not partitions_of(request.topic_partitions or ()) <= member.assigned:
+            if not may_have_missed_it or not partitions_of(request.topic_partitions or ()) <= member.owned:
                 raise KafkaError(
                     ErrorCode.FENCED_MEMBER_EPOCH,
                     f"the member has epoch {member.epoch}, not {epoch}; it must give up its partitions and join again",

@@ -227,7 +227,9 @@ class ConsumerMember:
             return self
         kept, lost = self.assigned & target, self.assigned - target
         if may_own(lost):
-            return self._at(self.epoch, MemberState.UNREVOKED_PARTITIONS, kept, lost)
+            # Releasing partitions must end the epoch, or a late commit could overwrite their next owner's offsets.
+            epoch = self.epoch + 1 if self.revoking else self.epoch
+            return self._at(epoch, MemberState.UNREVOKED_PARTITIONS, kept, lost)
         released = frozenset(part for part in target - kept if owners.get(part, self.member_id) == self.member_id)
         state = MemberState.STABLE if kept | released == target else MemberState.UNRELEASED_PARTITIONS
         return self._at(target_epoch, state, kept | released)

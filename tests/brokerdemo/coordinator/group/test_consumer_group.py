@@ -125,6 +125,42 @@ def test_an_earlier_epoch_commits_the_partitions_that_the_member_has_owned_since
         coordinator.die()
 
 
+def revoking_twice() -> tuple[Coordinator, Consumer, Consumer, Consumer]:
+    """Return a group whose first member has revoked partitions, and will lose another when it confirms that."""
+    coordinator = Coordinator(orders=6)
+    a, b, c = (Consumer(coordinator, name, "orders") for name in "abc")
+    for member in (a, b, a, c):
+        member.beat()
+    return coordinator, a, b, c
+
+
+def test_a_late_commit_of_a_revoked_partition_is_rejected_during_the_next_revocation() -> None:
+    """The commit would overwrite the offset of the partition's new owner."""
+    coordinator, a, b, _ = revoking_twice()
+    epoch, kept = a.epoch, list(a.owned)
+    a.beat()
+    b.beat()
+    moved = list(b.owned)
+    assert moved
+    assert coordinator.group.members["a"].revoking
+    for _ in range(2):
+        group = coordinator.group
+        assert group.commit_error("a", None, epoch, 0, moved) is ErrorCode.STALE_MEMBER_EPOCH
+        assert group.txn_commit_error("a", None, epoch, moved) is ErrorCode.ILLEGAL_GENERATION
+        assert group.commit_error("a", None, epoch, 0, kept) is ErrorCode.NONE
+        coordinator.die()
+
+
+def test_a_member_that_missed_its_second_revocation_is_not_fenced() -> None:
+    coordinator, a, b, c = revoking_twice()
+    a.send()
+    coordinator.die(stored=1)
+    a.lose()
+    assert a.beat() is ErrorCode.NONE
+    until_stable(a, b, c)
+    assert [len(member.owned) for member in (a, b, c)] == [2, 2, 2]
+
+
 def test_a_partition_that_a_member_never_got_needs_no_revocation() -> None:
     coordinator = Coordinator(orders=2)
     a, b, c = (Consumer(coordinator, name, "orders") for name in "abc")
