@@ -146,20 +146,23 @@ class StateLog(Generic[State]):
         """Append a producer's commit or abort marker. `done` also gets the records that this marker has decided.
 
         A rejected or repeated marker decides no records, even while another marker of the producer is being replicated.
+        `done` does not get the records that a later one has replaced.
         """
         decided: list[Record] = []
+        replaced: set[int] = set()
 
         def write() -> Appended:
             nonlocal decided
             log = self._replica.log
             written = log.append_marker(producer_id, producer_epoch, marker, now_ms, self.leader_epoch)
+            replaced.update(self.state.replaced(producer_id))
             decided = self.state.decide(producer_id, marker.committed)
             return written
 
         def acknowledge(error: ErrorCode) -> None:
             if self.state.decided.get(producer_id) is decided:
                 del self.state.decided[producer_id]
-            done(error, decided)
+            done(error, [record for record in decided if record.offset not in replaced])
 
         self._append(write, acknowledge)
 

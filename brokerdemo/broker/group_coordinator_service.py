@@ -175,7 +175,8 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
         log_offset = self._log_end_offset(shard)
 
         def stored(error: ErrorCode, written: list[Record]) -> None:
-            if error is ErrorCode.NONE:
+            # The offsets are stable even if the marker failed after its append, so apply those that replaced them too.
+            if error is ErrorCode.NONE or (marker.committed and self._log_end_offset(shard) > log_offset):
                 shard.apply_committed(log_offset)
             if marker.committed:
                 shard.commit(map(read, written))

@@ -113,16 +113,18 @@ class StoredState:
         known = self.latest.get(key)
         return _place_of(record) >= max(-1 if known is None else known.offset, self._removed.get(key, -1))
 
+    def replaced(self, producer_id: int) -> set[int]:
+        """Return the log offsets of the producer's undecided records that a later record of their key has replaced."""
+        return {r.offset for r in self.undecided.get(producer_id, ()) if r.key is None or not self._is_latest(r.key, r)}
+
     def decide(self, producer_id: int, committed: bool) -> list[Record]:
         """Apply a producer's transaction marker: its records take effect on commit, and are dropped on abort.
 
-        Return the transaction's records, except those that a later record of the same key has replaced.
+        Return the transaction's records.
         """
         written = self.undecided.pop(producer_id, None)
         if written is not None:
-            self.decided[producer_id] = written = [
-                r for r in written if r.key is not None and self._is_latest(r.key, r)
-            ]
+            self.decided[producer_id] = written
             if committed:
                 self.note(written)
         if not self.undecided:

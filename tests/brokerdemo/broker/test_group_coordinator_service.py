@@ -331,6 +331,32 @@ async def test_a_failed_commit_takes_effect_once_its_record_is_committed(leader:
     assert offsets_of(shard) == offsets_of(await leader.take_over()) == {"g": 6}
 
 
+@pytest.mark.parametrize("fails", [False, True], ids=["being replicated", "failed after the append"])
+async def test_an_unreplicated_commit_does_not_hide_the_offset_of_a_transaction(
+    leader: Replicated, monkeypatch, fails: bool
+) -> None:
+    """The producer's commit of offset 6 has been acknowledged, so no consumer may start at 5."""
+    monkeypatch.setattr(leader.groups.topics, "learn", AsyncMock(return_value=True))
+    shard = await leader.take_over()
+    leader.commit(shard, 5)
+    leader.commit(shard, 6, producer=PRODUCER)
+    leader.replicate()
+    leader.commit(shard, 7)
+    leader.groups.end_transaction(shard, *PRODUCER, TxnMarker(True, 0), lambda _error: None)
+    if fails:
+        leader.set_isr(1, epoch=leader.epoch)
+    responses: list[OffsetFetchResponse] = []
+    topics = [OffsetFetchRequestTopic(name="orders", partition_indexes=[0])]
+    request = Request(OFFSET_FETCH, 7, 1, "", OffsetFetchRequest(group_id="g", topics=topics, require_stable=True))
+    await offset_fetch(cast("Any", leader), request, cast("Any", SimpleNamespace(answer=responses.append)))
+    (fetched,) = responses[0].topics[0].partitions
+    expected = (ErrorCode.NONE, 7) if fails else (ErrorCode.UNSTABLE_OFFSET_COMMIT, -1)
+    assert (fetched.error_code, fetched.committed_offset) == expected
+    leader.set_isr(1, 2, epoch=leader.epoch)
+    leader.replicate()
+    assert (offsets_of(shard), shard.unstable("g")) == ({"g": 7}, set())
+
+
 async def test_a_failed_deletion_takes_effect_once_its_record_is_committed(leader: Replicated) -> None:
     shard = await leader.take_over()
     leader.commit(shard, 5)
