@@ -1,5 +1,16 @@
 """Systematic fault injection: run a program without a fault, then once per fault and request type.
 
+The modules share these terms:
+
+    point       one fault at one request, such as a kill of the program at its second Produce request
+    clean run   a run without a fault; the clean runs with which later runs are compared are also called samples
+    baseline    what the clean runs have shown about the program, such as its start-up time and its commit interval
+    check       the user's `--check` command, which verifies effects outside Kafka, such as rows in a database
+    instalment  a part of the input; a service gets its input in several parts, so that some of it follows the fault
+    linger      to let a program keep running after it seems to have finished, in case more output follows
+    control     an additional run that tests one explanation of a result, such as "the run was ended too soon"
+    void run    a run that shows nothing about its point, for example because its fault came at the wrong moment
+
 These modules do no I/O:
 
     plan.py                the user's input and promises, and the baseline that the clean (fault-free) runs establish

@@ -36,9 +36,15 @@ class CleanRuns:
     references: list[Reference] = field(default_factory=list)
     zookeeper: ZooKeeperCleanRuns = field(default_factory=ZooKeeperCleanRuns)
     runs_in_parallel: bool = True
-    """False if the program has crashed beside another clean run."""
+    """False if the program crashed while two clean runs were active at once, for example because it uses a fixed port.
+
+    All further runs are then made one at a time.
+    """
     output_delay_ns: int | None = None
-    """How late the last output came in a run that waited for it, or None if there was no such run."""
+    """How long the program continued to write after it had seemed finished, in the control that waits for `--within`.
+
+    It is 0 if no further output came, and None if that control was not needed.
+    """
     linger: Linger = field(default_factory=Linger)
     """The additional wait of every run. It grows when a control shows that a run has ended too soon."""
     _runs: list[Run] = field(default_factory=list)
@@ -59,7 +65,8 @@ class CleanRuns:
     def learn(self, run: Run) -> bool:
         """Update the baseline from a clean run. Return False if the run must be repeated with the new baseline.
 
-        For example, a program that turns out to start at the end of its input has to be fed later.
+        For example, a consumer with `auto.offset.reset=latest` skips the input that was written before it started. Its
+        run is repeated, and this time the input is written once the consumer is fetching.
         """
         has_failed = bool(run.crashes) or run.is_stuck
         if not self.zookeeper.learn(run.zookeeper, has_failed=has_failed, check_failed=bool(run.check_failure)):
@@ -126,7 +133,10 @@ class CleanRuns:
         return ClusterError(Code.SCENARIO_BROKEN, what, f"{output}\nsee {run.directory}", do)
 
     def add(self, *runs: Run) -> None:
-        """Add runs to the samples, and choose the comparison of each topic anew. Raises ClusterError (usage)."""
+        """Add clean runs to the samples, and choose again how each output topic is compared.
+
+        Raises ClusterError (usage) if `--id-field` matches the records of no output topic.
+        """
         self._runs += runs
         self.zookeeper.add(*(run.zookeeper for run in runs))
         self.baseline = replace(self.baseline, runs_alone=self._why_it_runs_alone())
@@ -142,7 +152,10 @@ class CleanRuns:
         return "it exits when it has done its work" if self.baseline.kind is Kind.BATCH_JOB else ""
 
     def references_for(self, inputs: Sequence[TopicRecord]) -> list[Reference]:
-        """Return the expected records of each output topic, for inputs that may have other offsets in some runs."""
+        """Return the expected records of each output topic, given the inputs at the offsets that they have in one run.
+
+        The offsets differ between runs if a feed command writes the input, or if an odd record is inserted.
+        """
         samples, internal = [run.kafka.findings.outputs for run in self._runs], self._internal_topics
         topics = {topic for sample in samples for topic in sample if sample[topic]} - {one.topic for one in inputs[:1]}
         references, errors = [], []
@@ -164,14 +177,15 @@ class CleanRuns:
         return self.references if inputs is self.plan.inputs else self.references_for(inputs)
 
     def compare(self, run: Run) -> None:
-        """Compare a run that has ended with the samples as they are now."""
+        """Compare a run that has ended with the current samples, including those that were added after it began."""
         run.zookeeper.reference, run.zookeeper.baseline = self.zookeeper.tree, self.zookeeper.baseline
         run.compare(self.references_of(run), run.kafka.compared_ns)
 
     def commit_comparisons(self, run: Run) -> list[Comparison]:
-        """Compare the commits of a clean run with its outputs.
+        """Return for each output topic whether a clean run committed any input before its output was acknowledged.
 
-        If a topic has as many records as there are inputs but they cannot be told apart, only their order is compared.
+        If a topic has as many records as there are inputs, but nothing shows which input caused which record, they are
+        paired by order: the first commit of an input belongs to the first acknowledged output, and so on.
         """
         self.compare(run)
         kafka, comparisons = run.kafka, list(run.kafka.findings.comparisons)
@@ -190,7 +204,7 @@ class CleanRuns:
 
     @property
     def probe_requests(self) -> Sequence[Request]:
-        """The requests to the destination that get points."""
+        """The requests to the destination that the probe record caused in a clean run. Faults are tried at these."""
         return self._runs[PROBE_SAMPLE].destination.probe_requests
 
     # --- what each topic is for
@@ -207,8 +221,9 @@ class CleanRuns:
     def _internal_topics(self) -> set[str]:
         """The undeclared topics that the program reads back, such as the repartition topics of Kafka Streams.
 
-        A verdict does not depend on being able to compare them. A topic also counts if the program only asks for its
-        end offset, which is all that it does with an empty changelog.
+        An exploration can pass even if the records of these topics cannot be compared. A topic also counts as read back
+        if the program only asks for its end offset, because that is all that Kafka Streams does with an empty changelog
+        topic.
         """
         if not self.plan.inputs:
             return set()
@@ -256,7 +271,11 @@ class CleanRuns:
 
     @property
     def may_have_late_output(self) -> bool:
-        """True if a service has left an input without a record in one of its outputs, or a declared topic empty."""
+        """True if the clean runs of a service may have ended before it had written all of its output.
+
+        The signs are an input that has no record in one of the output topics, or a declared topic that is empty. The
+        service may be a filter, but it may also write late, for example when a time window closes.
+        """
         if not self.plan.inputs or self.baseline.kind is Kind.BATCH_JOB or not self.references:
             return False
         if not self.outputs or self._declared_outputs - self.methods.keys():
@@ -345,7 +364,9 @@ def hint_for_missed_file(name: str) -> str:
 def _status_topics(run: Run) -> set[str]:
     """Return the topics that hold only status records, such as "started" or heartbeats.
 
-    Such a topic has no more distinct contents than the program had written to it before it read any input.
+    A topic counts if its number of distinct records, ignoring timestamps and random ids, is at most the number of
+    records that the program wrote to it before reading any input. For example, one heartbeat before the first input and
+    50 identical ones later make a status topic. One "started" followed by 12 different invoices does not.
     """
     history, early = run.kafka.history, Counter[str]()
     reads_ns = (entry.t_ns for entry in history.requests if any(one.next_offset for one in entry.fetched))

@@ -1,24 +1,25 @@
 """When a fault point is run again, and when its failure counts as confirmed.
 
-There is one rule: a point is run until its result is established, or until it has had the runs that this result allows.
+A point is run until its result is established, or until it has used up the runs that are allowed for that result:
 
-| the result so far               | is established by            | runs allowed                                      |
-|---------------------------------|------------------------------|---------------------------------------------------|
-| void: the run shows nothing     | any other result             | `VOID_RUNS_MAX`                                   |
-| failed                          | a second run with a symptom  | `CHANCES` more, or `RACING_RUNS` after a loss     |
-| survived, at a point of `--at`  | nothing: a race may hide it  | `RACING_RUNS` if it races; more if they are cheap |
-| anything else                   | the first run                | 1                                                 |
+* A void run shows nothing about the point, so it is repeated, up to `VOID_RUNS_MAX` runs in all.
+* A failure is confirmed when a second run shows one of the same symptoms. The point gets up to `CHANCES` more runs for
+  that, or `RACING_RUNS` if records were lost or the check failed. A timeout is confirmed while no other run is active,
+  because the load of parallel runs may have caused it.
+* If the program survives a point that the user has named with `--at`, a race may have hidden the bug. So the point gets
+  `RACING_RUNS` runs if its result depends on timing, and up to `SPARE_RUNS` if its runs are short.
+* Any other result is established by the first run.
 
-A run that is to confirm a timeout is made while no other run is active.
+If an idle program has failed only because output is missing, we may have ended its run too soon, for example while it
+was backing off before a retry. Such a failure is confirmed by a *control*: a run of the same point with a long wait. A
+control that passes proves nothing by itself, because a real loss need not happen in every run. The failure is dismissed
+only if the wait is shown to make the difference, in one of two ways:
 
-If a quiet program has failed only for missing output, its run may have ended too soon. The failure is then confirmed by
-a *control*: a run of the same point with a long wait. A control that passes proves nothing by itself, because a real
-loss need not happen in every run. The failure is excused only if the wait is shown to make the difference:
+* In a control, the missing records arrive after the time at which an ordinary run would have ended.
+* If only `--check` has failed, we cannot see when the missing effects arrive. Ordinary runs and controls then
+  alternate. The check must fail in `SHORT_FAILURES` ordinary runs, and pass in all of the controls.
 
-* missing records arrive in a control after the moment at which an ordinary run would have ended; or
-* the check, which shows no such moment, fails in `SHORT_FAILURES` ordinary runs and in none of the controls between.
-
-All further runs then wait longer, and the point is tried anew.
+All further runs then wait longer, and the point is tried again from the beginning.
 """
 
 from collections.abc import Sequence
@@ -28,23 +29,42 @@ from brokerdemo.judge.verdict import Evidence, Verdict
 from brokerdemo.kafka.request_faults import KILL_CLIENT_AFTER_MS, SIGNALS_CLIENT, Point
 
 VOID_RUNS_MAX = 3
-"""An instance loses a race with another about every other time, so three runs reach most points."""
+"""The most runs that a point gets if all of them are void.
+
+For example, a request may be sent only if instance 1 loses a race with instance 2. That happens in about half of the
+runs, so three runs reach most such points.
+"""
 CHANCES = 2
-"""How many more runs a failure gets. One that shows in half of the runs is then confirmed three times out of four."""
+"""How many more runs are made to reproduce a failure.
+
+If a failure shows in half of all runs, two more runs reproduce it with a probability of 75%.
+"""
 RACING_RUNS = 5
 """Five runs find a failure that shows in half of them with a probability of 97%."""
 SPARE_RUNS = 10
 """Ten runs find a failure that shows in a quarter of them with a probability of 94%."""
 SHORT_FAILURES = 3
-"""As many controls must pass. A loss that does not depend on the wait shows this pattern less than once in ten."""
+"""How often `--check` must fail after the ordinary wait, and pass after a long wait, before we blame the wait.
+
+With 3, the runs of a point must go: fail, pass, fail, pass, fail, pass, where every second run has the long wait. A
+real loss that strikes at random, however long we wait, produces this sequence with a probability below 10%.
+"""
 SHORT_RUN_S = 10
-"""`RACING_RUNS` runs of this length take under a minute."""
+"""A run that takes less than this is cheap to repeat: `RACING_RUNS` such runs take under a minute."""
 
 
 def runs_allowed(point: Point, evidence: Evidence, seconds: float, *, is_named: bool, spare_s: float) -> int:
-    """Return how many runs a point may have while none fails, given the evidence and the duration of the last one.
+    """Return how many runs a point may have as long as none of them fails.
 
-    A named point that has survived gets as many as fit into `spare_s`, because batching can hide any failure.
+    A derived point gets one run. A point that the user has named with `--at` may get more, because the user is probably
+    testing a fix, and the way in which records happen to be batched can hide a failure in any one run.
+
+    Args:
+        point: The fault point.
+        evidence: What its latest run has shown.
+        seconds: The duration of that run.
+        is_named: Whether the user has named the point.
+        spare_s: The time to spend on a named point that the program survives. With 20 s, it gets five runs of 4 s.
     """
     if not is_named:
         return 1
@@ -57,9 +77,11 @@ def runs_allowed(point: Point, evidence: Evidence, seconds: float, *, is_named: 
 
 
 def point_to_confirm(failed: Point, evidence: Evidence, repeats: Sequence[Point], *, is_named: bool) -> Point | None:
-    """Return the point at which to try to reproduce a failure, or None to give up. `repeats` have been tried in vain.
+    """Return the point at which to try to reproduce a failure, or None to give up.
 
-    The first request of the failed point's type is tried first, because it gives the shortest reproducer.
+    `repeats` are the points of the earlier attempts, none of which has reproduced it. The first attempt moves the fault
+    to the first request of its type, for example from `Produce#2` to `Produce#1`, because that gives the shortest
+    reproducer.
     """
     if not repeats and not is_named and not _is_periodic(failed):
         return replace(failed, nth=1)
@@ -74,10 +96,16 @@ def is_same_failure(first: Evidence, second: Evidence) -> bool:
 
 
 def _races_with_program(point: Point, seconds: float) -> bool:
-    """Return whether what the program has done at the fault depends on timing.
+    """Return whether the result at a point can vary between runs, because the fault hits the program in varying states.
 
-    That is so at periodic requests, at late requests and for quick kills. Any other signal also races with the way in
-    which the records were batched. This rarely changes the result, so it counts only if a run takes few `seconds`.
+    This is the case for three kinds of point:
+
+    * A request that is sent periodically, such as a Heartbeat, can come at any stage of the program's work.
+    * Which records the third or a later request of a type carries depends on how the earlier ones were batched.
+    * A kill that follows its request after only a few milliseconds may or may not let other threads finish their work.
+
+    The effect of any other kill, stop or pause of the program also depends on batching, but only rarely. Such a point
+    counts only if it is cheap to repeat, that is, if a run takes fewer `seconds` than `SHORT_RUN_S`.
     """
     if _is_periodic(point) or point.nth > 2 or 0 < point.ms < KILL_CLIENT_AFTER_MS:
         return True

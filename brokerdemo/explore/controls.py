@@ -1,14 +1,21 @@
 """Makes the clean (fault-free) runs of a program, and the control experiments that test what they seem to show.
 
-| the clean runs suggest                         | the control                                       |
-|------------------------------------------------|---------------------------------------------------|
-| the program filters its input                  | a clean run that goes on until nothing more comes |
-| the check proves that the input was processed  | the check, without the program                    |
-| the program is a service, so an exit is a bug  | a clean run that leaves it idle                   |
-| a difference in the output is due to the fault | further clean runs                                |
-| the setup gives each run its own state         | two clean runs at once, and the check beside them |
-| the program fails its check without a fault    | a clean run with a long wait                      |
-| the program is broken                          | a clean run alone, or without $ZOOKEEPER_CONNECT  |
+Each observation below has two possible explanations, and its control tells them apart:
+
+* Some inputs have no output. The program may be a filter, or it may write late. The control is a clean run that waits
+  until no more output comes.
+* The check passes. The program may have done its work, or the check may always pass. The control runs the check without
+  ever starting the program.
+* The program exits with 0 during a fault. It may have crashed, or it may be a batch job that exits whenever it has no
+  input. The control is a clean run that leaves it idle.
+* The output differs after a fault. The fault may be the cause, or the output may vary anyway. The controls are further
+  clean runs.
+* The runs have a setup or a feed command. Each run may have its own state, or they may share a database table. The
+  control overlaps two clean runs with a check that has no program.
+* The check fails without a fault. The program may be wrong, or its run may have ended too soon. The control is a clean
+  run with a long wait.
+* The program fails without a fault. It may be broken, or it may be disturbed by a parallel run or by our
+  $ZOOKEEPER_CONNECT. The control is a clean run that is made alone, or without that variable.
 """
 
 import os
@@ -33,9 +40,9 @@ from brokerdemo.explore.runner_pool import Runner, RunnerPool, cpu_seconds
 from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLE
 
 EXTRA_CLEAN_RUNS_MAX = 2
-"""With the first two, the clean runs have then split the input in each of the four ways of `instalments`."""
+"""How many clean runs may be added to the first two. `instalments` has four ways to split the input, one for each."""
 ISOLATION_RUNNERS = 3
-"""The experiment on isolation has two clean runs, and a run without the program."""
+"""The runners that `are_runs_isolated` needs: two for clean runs, and one for a check without the program."""
 
 
 class Controls:
@@ -87,7 +94,10 @@ class Controls:
         return next(filter(None, map(self._clean.problem, runs)), None)
 
     async def _two_clean_runs(self) -> list[Run]:
-        """Run the program twice, at once if there are two runners. A crash or a timeout is confirmed alone."""
+        """Make two clean runs, in parallel if there are two runners.
+
+        A parallel run that crashes or times out is repeated alone, because the other run may have caused that.
+        """
         runners, clean = self._pool.runners, self._clean
         parallel: dict[int, Run] = {}
 
@@ -110,7 +120,7 @@ class Controls:
         return runs
 
     async def _clean_run(self, runner: Runner, sample: int) -> Run:
-        """Make a clean run, and repeat it as long as it shows a better way to run the program."""
+        """Make a clean run, and repeat it while `CleanRuns.learn` finds that the program must be run differently."""
         while True:
             run = await self._valid_run(runner, sample)
             if self._clean.learn(run):
@@ -126,9 +136,10 @@ class Controls:
         return run
 
     async def _has_ended_too_soon(self, runs: Sequence[Run]) -> bool:
-        """Return whether a clean run has failed its check for lack of time, and make further runs wait longer if so.
+        """Return whether a clean run failed its check because we ended it too soon. If so, make runs wait longer.
 
-        The check has to pass after a long wait, and to fail again without it. Raises ClusterError if it fails even so.
+        Two controls must show this: the check passes in a run with a long wait, and then fails again in a run with the
+        ordinary wait. Raises ClusterError if the run with the long wait fails too.
         """
         clean, runner = self._clean, self._pool.runners[0]
         failed = next((run for run in runs if clean.problem(run)), None)
@@ -146,9 +157,10 @@ class Controls:
         return False
 
     def _may_need_its_own_zookeeper(self, runs: Sequence[Run]) -> bool:
-        """Return whether the program has failed, or done nothing, with the empty tree that $ZOOKEEPER_CONNECT named.
+        """Return whether the program may have failed, or done nothing, because we pointed it at our ZooKeeper server.
 
-        It may expect its settings in a ZooKeeper of its own, which it uses if that variable is not set.
+        We set $ZOOKEEPER_CONNECT to a server with an empty tree. A program that reads its configuration from an
+        existing ZooKeeper finds nothing there, and may work if that variable is not set.
         """
         if self._pool.subject.asks_for_zookeeper or os.environ.get(CONNECT_VARIABLE):
             return False
@@ -245,7 +257,7 @@ class Controls:
             await first.execute(before_end=partial(second.execute, before_end=interfere))
 
     def _sign_of_shared_state(self, runs: Sequence[Run], control: Run) -> str:
-        """Return what the overlapping runs have shown against their isolation, or an empty string."""
+        """Return a description of what shows that the runs of `_overlap` share state, or an empty string."""
         if self._clean.plan.has_check and not control.check_failure:
             return "the check of a run without the program passed beside two other runs"
         if self._problem(runs):
@@ -272,7 +284,11 @@ class Controls:
         return self._clean.baseline.kind is Kind.BATCH_JOB
 
     async def compare_with_more_samples(self, runner: Runner, run: Run) -> None:
-        """Compare a run anew, after further clean runs if the earlier ones may have agreed by accident."""
+        """Compare a run with the clean runs again, after making more of them if its differences may be due to timing.
+
+        For example, a program that writes one sum for each batch of input can have the same output in two clean runs by
+        chance. A clean run that splits the input differently shows that the sums vary even without a fault.
+        """
         if may_depend_on_timing(run):
             async with self._sampling:  # a sample in progress may explain the difference
                 self._clean.compare(run)

@@ -3,7 +3,8 @@
 The protocol is unknown. A *request* is whatever the program sends on a connection until the server sends something
 back, which is the *reply*. One write may take several requests, such as BEGIN, INSERT and COMMIT, and their number
 depends on how the input is batched. So a service first gets half of its input, and then a single record, the *probe*.
-Requests are counted from the probe on, which gives each step of a write the same number in every run.
+Requests are counted from the probe on, which gives each step of a write the same number in every run: for example,
+BEGIN is always request 1, INSERT request 2 and COMMIT request 3.
 
 A server such as syslog never replies. What the program sends to it for one instalment of input is then one request.
 """
@@ -79,7 +80,7 @@ def parse_destination(text: str) -> tuple[str, int]:
 class Request:
     sent_ns: int
     number: int
-    """The `nth` of a point at this request, or 0 if it came before the probe."""
+    """The number by which a point names this request: 1 for the first request of the probe, or 0 before the probe."""
     instalment: int
     """The index of the first record of the latest instalment of input."""
     replied_ns: int = 0

@@ -34,7 +34,11 @@ def has_wrong_records(run: Run) -> bool:
 
 
 def is_void(run: Run) -> bool:
-    """Return whether a run should be repeated because, by chance, it missed its point or met a client's own hang."""
+    """Return whether a run shows nothing about its point, and should be repeated.
+
+    Either the program hung in a bug of its client library that is unrelated to the fault, or a ZooKeeper fault was not
+    triggered as planned and the run has not failed.
+    """
     if run.is_stuck and hangs_by_chance(run.kafka.history):
         return True
     return run.zookeeper.has_missed_point and not evidence_of(run, is_compared=True).failures
@@ -75,7 +79,7 @@ def doubts(run: Run) -> list[str]:
 
 
 def twice(run: Run) -> list[TopicRecord]:
-    """Return the repeated records, if they count."""
+    """Return the records that were written more than once, or an empty list if this run may repeat records."""
     if not _must_not_repeat(run):
         return []
     repeated = (record for one in run.kafka.findings.differences for record in one.twice)
@@ -83,7 +87,7 @@ def twice(run: Run) -> list[TopicRecord]:
 
 
 def surplus(run: Run) -> list[TopicRecord]:
-    """Return the records that no clean run has, if they count."""
+    """Return the records that no clean run has written, or an empty list if this run may repeat records."""
     if not _must_not_repeat(run):
         return []
     return [record for one in run.kafka.findings.differences for record in one.unexpected]

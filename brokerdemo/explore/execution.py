@@ -40,7 +40,10 @@ from brokerdemo.judge.reference import Reference
 from coordination.connect_string import host_and_port
 
 STOP_WITHIN_S = 5.0
-"""The time between SIGTERM and SIGKILL at the end of a run. A program that ignores SIGTERM costs it in every run."""
+"""The time between SIGTERM and SIGKILL at the end of a run.
+
+It is short because a program that ignores SIGTERM makes every run this much longer.
+"""
 ZOOKEEPER, DESTINATION = "{zookeeper}", "{destination}"
 
 
@@ -76,7 +79,10 @@ class Subject:
 
     @property
     def needs_isolation(self) -> bool:
-        """True if the runs use resources of the user's, so that they are parallel only after a control experiment."""
+        """True if the runs use the user's own resources, such as a database that `--setup` prepares.
+
+        Such runs are made in parallel only after `Controls.are_runs_isolated` has shown that they share no state.
+        """
         return bool(self.setup or self.feed_command)
 
     def stdin_of(self, index: int) -> bytes:
@@ -199,7 +205,11 @@ class Execution:
         return self._command(command, output, self._kafka.access(is_under_test=True), zookeeper, variables)
 
     def _helper(self, command: str, name: str, kafka: tuple[str, dict[str, str]]) -> Program:
-        """Return the setup, feed or check command. It has the variables of instance 1, and the real destination."""
+        """Return the setup, feed or check command as a `Program`.
+
+        It gets the same environment variables as instance 1, such as $BROKERDEMO_PORT. Unlike an instance, it connects
+        to the destination directly, so that no fault hits it.
+        """
         zookeeper, variables = self._instances.access(name)
         variables |= self._variables.of_instance(variables[INSTANCE_VARIABLE])
         if self._subject.destination:
@@ -296,7 +306,8 @@ class Execution:
             run.last_output = program.last_output()
         await program.kill()  # its children
         await self._instances.close_sessions(name)
-        self._end_fault_of_destination()  # it must not end the new process too
+        # End the outage, so that it does not also make the restarted process exit.
+        self._end_fault_of_destination()
         if run.is_over or run.instances[name].has_finished:
             return
         await self._stop_second()
@@ -342,11 +353,15 @@ class Execution:
             self._proxy.end_fault()
 
     async def _evict(self) -> None:
-        """Remove all members from the groups after an instance has died, because we cannot tell which are its own."""
+        """Remove all members from the program's consumer groups, so that no rebalance waits for a dead instance.
+
+        The members of live instances are removed too, because the requests do not show which process owns a member.
+        """
         self._kafka.read_requests()
         await self._remove_members()
         if self._run.kafka.history.strike:
-            self._kafka.disarm()  # an error that persists must not end the new process too
+            # Disarm the fault, so that a persistent error does not also make the restarted process exit.
+            self._kafka.disarm()
 
     async def _remove_members(self, only: Collection[str] | None = None) -> None:
         await self._kafka.remove_members(only)
@@ -399,8 +414,9 @@ class Execution:
     async def _end(self) -> None:
         """Read the results, and stop the instances that are still running.
 
-        A program may flush its buffers at SIGTERM, so missing records and the check get that chance. But if its records
-        were already right, they are not read again: a duplicate that our own signal causes is no failure.
+        A program may flush its buffers when it gets SIGTERM. So if records are missing or wrong, the topics are read
+        again after the stop. If the records were already right, they are not read again, because a duplicate that only
+        our SIGTERM causes has nothing to do with the fault.
         """
         run, kafka = self._run, self._run.kafka
         culprit = run.crashes[-1].instance if run.gave_up else FIRST

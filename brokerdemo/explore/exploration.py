@@ -58,7 +58,7 @@ class Exploration(Results[Description]):
     jobs: int = 1
     """The most runs at once. Each has its own cluster, unless the program uses only ZooKeeper.
 
-    After the clean runs, it is the number that they have allowed.
+    After the clean runs, it is replaced by the number that is actually used, which is 1 if runs disturb each other.
     """
     zookeeper_jobs: int = 1
     """`jobs` for a program that uses ZooKeeper, if its clean runs also pass in parallel."""
@@ -102,9 +102,14 @@ class _Explorer:
         self._methods: dict[str, str] = {}
         """The methods of comparison that `notify` was last called for."""
         self._early_commits: dict[Point, list[int]] = {}
-        """The crashes that aim at a write after its commit, each with the instalments of the clean run that had it."""
+        """The points that kill the program between the commit of an input and the write of its output.
+
+        Each point was derived from a clean run that committed too early, and is mapped to the `instalments` of that
+        run. The run with the fault splits its input in the same way, so that the same write has the same request
+        number.
+        """
         self._confirming = 0
-        """With `first`, the number of failures that are being reproduced. No new point competes with them."""
+        """With `--first`, the number of failures that are being reproduced. No new point is started meanwhile."""
 
     async def run(self) -> None:
         try:
@@ -180,9 +185,11 @@ class _Explorer:
         return list(dict.fromkeys(points))
 
     async def _applies(self, point: Point) -> bool:
-        """Return False for a point that this program can never reach, so that no CI job is given only that point.
+        """Return whether `--list` should print a point, which it should not if this program can never reach it.
 
-        FENCED_LEADER_EPOCH needs a client that sends leader epochs. The request log does not show that, but a run does.
+        A CI job that is given only an unreachable point would end without a verdict. The one such case is
+        FENCED_LEADER_EPOCH, which needs a client that sends leader epochs. The request log does not show whether a
+        client does, so the point is run once to find out.
         """
         if point.error != "FENCED_LEADER_EPOCH":
             return True

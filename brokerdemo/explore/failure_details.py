@@ -201,7 +201,10 @@ def affected(outcome: Outcome[Run]) -> list[tuple[str, Sequence[TopicRecord]]]:
 
 
 def _change(record: TopicRecord, clean: TopicRecord) -> str:
-    """Describe how a record differs from that of the clean runs. A long value begins at the first differing field."""
+    """Describe how a record differs from the one that the clean runs wrote.
+
+    A long value is shown from its first differing field on, as in `... "total": 7}, not ... "total": 5}`.
+    """
     if mask(record.key) != mask(clean.key):
         return f"{record} should have {'no key' if clean.key is None else f'the key {_text(clean.key)!r}'}"
     headers = [[(name, mask(value)) for name, value in one.headers] for one in (record, clean)]

@@ -1,4 +1,7 @@
-"""Runs `--feed-command` once for each record of the input, and again until the record is accepted."""
+"""Runs `--feed-command` once for each record of the input, and again until the record is accepted.
+
+Each call of the command is an *offer* of a record. The record is *accepted* if the command exits with 0.
+"""
 
 import time
 from collections.abc import Callable
@@ -16,7 +19,10 @@ from brokerdemo.harness.request_log_reader import POLL_S
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.1, 0.8
 """The pause before a record is offered again. It grows, so that the offers leave CPU time to a starting program."""
 WITHOUT_PROGRAM_NS = 5 * NS_PER_S
-"""An offer that takes longer before the program's start is taken to wait for it. A JVM can finish in this time."""
+"""How long one call of the feed command may take before we conclude that it waits for the program to be started.
+
+A command that does not need the program finishes within this time, even if it has to start a JVM.
+"""
 _NOT_EXECUTED = (126, 127)
 """The exit codes with which a shell reports that a command is not executable, or does not exist."""
 
@@ -57,9 +63,10 @@ class FeedCommand:
         self._scope.cancel()
 
     async def wait_while_accepted(self) -> None:
-        """Wait until the records that are due are accepted, or until it shows that the command needs the program.
+        """Delay the program's start until the first instalment is accepted, unless the feed command needs the program.
 
-        A command that writes to a topic or a table has then delivered them before the start, as our producer does.
+        A command that writes to a topic or a table succeeds without the program, so its records are in place before the
+        start, as with `--feed`. A command that calls the program, such as `curl`, fails or hangs, which ends this wait.
         """
         kafka, began_ns = self._run.kafka, time.monotonic_ns()
         while kafka.is_offering and not kafka.baseline.feed_needs_program and not kafka.offers.refusal:

@@ -13,8 +13,10 @@ from brokerdemo.judge.records import RETRY_NS
 def seems_finished(kafka: KafkaObservations, now_ns: int, *, awaits_fault: bool) -> bool:
     """Return whether the program has got all of its input, and has finished by the rule of its kind.
 
-    A batch job has finished when it exits, which `Run.ended` handles. To save that wait, a job with input is also
-    judged as a service, except while it `awaits_fault`: it may yet send the request of its fault as it shuts down.
+    A batch job has finished when it exits, which `Run.ended` handles. But a job may wait several seconds for more input
+    before it exits, so a job with input may also finish by the rule of a service. That shortcut is not taken if
+    `awaits_fault` is true, that is, if the fault has not been triggered yet: the job may send the request in question,
+    such as its only OffsetCommit, as it shuts down.
     """
     must_exit = kafka.baseline.kind is Kind.BATCH_JOB and (awaits_fault or not kafka.plan.inputs)
     if must_exit or not kafka.is_all_fed or kafka.has_late_request(now_ns):
@@ -24,11 +26,15 @@ def seems_finished(kafka: KafkaObservations, now_ns: int, *, awaits_fault: bool)
 
 
 def _service_rule(kafka: KafkaObservations, now_ns: int) -> bool:
-    """Return whether a service has committed its input, or has read it and owes no commit, and is then quiet."""
+    """Return whether a service that reads a topic has finished.
+
+    It must have committed all of its input, or have read all of it if `_must_commit` requires no commit. In both cases
+    it must then have been idle for long enough.
+    """
     if kafka.is_committed:
         return _is_quiet_after_commit(kafka, now_ns)
     clean_wait_ns = kafka.commit_wait_ns(kafka.baseline.commits_everything and kafka.observed.commits_each_instalment)
-    return kafka.has_read_everything and not _owes_commit(kafka) and _is_quiet(kafka, now_ns, clean_wait_ns)
+    return kafka.has_read_everything and not _must_commit(kafka) and _is_quiet(kafka, now_ns, clean_wait_ns)
 
 
 def _fed_service_rule(kafka: KafkaObservations, now_ns: int) -> bool:
@@ -46,11 +52,18 @@ def _source_rule(kafka: KafkaObservations, now_ns: int) -> bool:
     return has_begun and not kafka.has_backlog and _is_quiet(kafka, now_ns, clean_wait_ns)
 
 
-def _owes_commit(kafka: KafkaObservations) -> bool:
-    """Return whether a service with uncommitted input has to commit it before its run with a fault can end.
+def _must_commit(kafka: KafkaObservations) -> bool:
+    """Return whether a run with a fault must continue until the service has committed the rest of its input.
 
-    A service that has written all of its outputs need not commit if it leaves input uncommitted in the clean runs, if
-    its next commit is far off and the fault has not hit its group, or if it has ignored one failed commit and gone on.
+    Normally it must, if the service commits in the clean runs. But once all expected outputs are written, the run does
+    not wait for the commit in three cases:
+
+    * The service leaves some input uncommitted in the clean runs too, for example because it commits every 10 records.
+    * Its commit interval is longer than `--within`, as with the 30 s of Kafka Streams, and the fault did not hit a
+      request of its consumer group.
+    * Since the last input was fed, it has committed a part of it, or the fault has hit a request. For example, the
+      fault rejected the last commit, and the service ignores that error because its next commit would cover the same
+      offsets.
     """
     baseline, history = kafka.baseline, kafka.history
     is_far_off = kafka.works_rarely and history.strike is not None and not history.strike.group
@@ -60,7 +73,7 @@ def _owes_commit(kafka: KafkaObservations) -> bool:
 
 
 def _is_quiet_after_commit(kafka: KafkaObservations, now_ns: int) -> bool:
-    """Return whether a service that has committed all input has had the time to write what it still holds."""
+    """Return whether a service that has committed all input has had the time to write any output that it buffers."""
     since_commit_ns = now_ns - kafka.history.reads.committed_ns
     if since_commit_ns > max(COMMIT_NS, kafka.pause_ns_max):
         return True  # it will never be quiet, for example because it writes heartbeat records
@@ -70,7 +83,8 @@ def _is_quiet_after_commit(kafka: KafkaObservations, now_ns: int) -> bool:
     if kafka.lacks_output:
         silent_ns = min(kafka.idle_ns(now_ns), now_ns - kafka.history.writes.last_sent_ns)
         return silent_ns > RETRY_NS + 2 * kafka.baseline.late_write_ns
-    return since_commit_ns >= QUIET_NS or not kafka.plan.has_check  # the check's effects had this time in a clean run
+    # Give the effects that `--check` verifies as much time after the commit as they had in a clean run.
+    return since_commit_ns >= QUIET_NS or not kafka.plan.has_check
 
 
 def _is_quiet(kafka: KafkaObservations, now_ns: int, clean_wait_ns: float) -> bool:

@@ -31,16 +31,24 @@ COMMIT_NS = 35 * NS_PER_S
 FLUSH_NS = 6 * NS_PER_S
 """How long a clean run waits for a write if no commit is expected. Periodic flushes are commonly 5 s apart."""
 FETCHING_NS = NS_PER_S
-"""A consumer that has been in its group for this long fetches from all of its partitions: two idle fetches."""
+"""How long a consumer must be idle before we assume that it fetches from all of its partitions.
+
+This is the time of two empty fetches, with the default `fetch.max.wait.ms` of 500 ms.
+"""
 LINGER_PERIODS = 3
-"""A lingering program that still writes after this many periods is taken to write forever. Two retries fit in."""
+"""A run lingers for at most this many times its linger time, even if the program never becomes idle.
+
+Each write restarts the linger time. The limit allows for two late retries, and still ends the run of a program that
+writes forever, such as one that sends heartbeat records.
+"""
 
 
 @dataclass(slots=True, eq=False)
 class KafkaObservations:
     """The Kafka side of a run. `point` is None in a clean run.
 
-    `instalments` holds the number of records that have been fed after each instalment, in ascending order.
+    `instalments` holds the total number of records that have been fed after each instalment. For example, `[6, 11, 12]`
+    feeds six records, then five, and then the last one.
     """
 
     plan: Plan
@@ -68,7 +76,7 @@ class KafkaObservations:
     output_delay_ns: int = 0
     """How long a lingering program went on writing after it had seemed finished."""
     was_late: bool = False
-    """True if records of the clean runs were missing when the program seemed finished, and came while it lingered."""
+    """True if expected records were missing when the program seemed finished, but arrived while the run lingered."""
     final_idle_ns: int = 0
     """How long the program had been idle when its run ended."""
     seemed_finished_ns: int = 0
@@ -108,7 +116,7 @@ class KafkaObservations:
         self._active_ns = now_ns
 
     def note_progress(self) -> None:
-        """Take the latest progress from the history."""
+        """Restart the idle time if the history shows new progress, and record the start-up time or pause before it."""
         progress_ns = self.history.advanced_ns
         if progress_ns <= self._active_ns:
             return
@@ -160,7 +168,8 @@ class KafkaObservations:
     def has_late_request(self, now_ns: int) -> bool:
         """Return whether a request that the fault delays has yet to take effect, or has only just done so.
 
-        A client that has timed out and retried may look finished, and still has to cope with that effect.
+        The run must not end before that. For example, a producer may time out, retry successfully and look finished,
+        while its delayed first attempt is still going to be appended to the log.
         """
         is_delayed = self.point is not None and self.point.action is Action.DELAY and not self.point.after
         return is_delayed and now_ns < self._fault_end_ns + QUIET_NS
@@ -181,7 +190,10 @@ class KafkaObservations:
 
     @property
     def pause_ns_max(self) -> int:
-        """How long a program may make no progress: `--within`, plus what it needs in the clean runs."""
+        """How long a program may make no progress before it counts as stuck.
+
+        This is `--within` plus, with a margin, the program's start-up time or its longest pause in the clean runs.
+        """
         return self.plan.within_ns + with_margin(max(self.baseline.startup_ns, self.baseline.pause_ns))
 
     @property
@@ -207,7 +219,7 @@ class KafkaObservations:
 
     @property
     def kind_by_input(self) -> Kind:
-        """The kind of the program unless it is a batch job, which only its exit shows."""
+        """The kind of the program, judged by how it gets its input. Never `BATCH_JOB`, which only an exit shows."""
         if self.input_topics:
             return Kind.SERVICE
         return Kind.FED_SERVICE if self.plan.inputs else Kind.SOURCE
@@ -273,7 +285,7 @@ class KafkaObservations:
 
     @property
     def skips_input(self) -> bool:
-        """True if a program that was presumed to read from the beginning has started after its input."""
+        """True if the program has skipped its existing input unexpectedly, as with `auto.offset.reset=latest`."""
         if self.baseline.starts_at_end or not self.plan.inputs:
             return False
         return any(self._input_positions) and self.input_topics.isdisjoint(self.history.reads.topics)
@@ -331,10 +343,15 @@ class KafkaObservations:
         return len(self._input_positions) >= self.plan.partitions
 
     def reaction_wait_ns(self, usual_ns: int) -> float:
-        """Return how long a program without an input topic must be idle to be done with the latest input.
+        """Return how long a program without an input topic must be idle before it counts as done with the latest input.
 
-        That is `usual_ns` if the program has reacted to the input. If it has not, as a filter may not, or if it may yet
-        begin to read a topic that the feed command has written, it gets as much time as a stuck program.
+        This is `usual_ns` if the program has written or read a record since that input was fed. In two cases the wait
+        is almost as long as the time after which the program would count as stuck:
+
+        * The program has not reacted yet. It may have filtered the input out, or it may be slow.
+        * In a clean run, the feed command has written to a topic, and the program may still begin to read that topic.
+
+        In these cases there is no limit while the program has shown no sign of having started.
         """
         history = self.history
         may_read_topic = self.plan.has_feed_command and bool(history.fed_ends) and self.point is None
@@ -375,7 +392,7 @@ class KafkaObservations:
         return idle_ns > self.pause_ns_max
 
     def has_lingered(self, now_ns: int) -> bool:
-        """Return whether a program that has seemed finished has since been given the time of `linger`."""
+        """Return whether a program that seemed finished has since been idle for the time that `linger` requires."""
         wait_ns = max(self.linger) if self.lacks_records else self.linger.always_ns
         writes_forever = now_ns >= self.seemed_finished_ns + LINGER_PERIODS * wait_ns
         return writes_forever or self.idle_ns(now_ns) >= wait_ns
@@ -399,7 +416,7 @@ class KafkaObservations:
 
     @property
     def has_backlog(self) -> bool:
-        """True if, in a run with a fault, the program has yet to read a record that it has queued for itself."""
+        """True if, in a run with a fault, the program has yet to read a record from one of its `followed_topics`."""
         return self.point is not None and bool(self.baseline.followed_topics & self._unread_topics)
 
     @property
@@ -461,7 +478,11 @@ class KafkaObservations:
 
 
 def _allow_for_repeated_input(difference: Difference, repeated: Sequence[TopicRecord], outputs_per_input: int) -> None:
-    """Remove the differences that a correct program may have because these records were offered to it again."""
+    """Remove the differences that a correct program may have because the feed command delivered some inputs twice.
+
+    The feed command is called again for a record after it has failed, although the program may have processed the first
+    attempt. `repeated` are these records. Their outputs may exist twice, and a total may include them twice.
+    """
     if difference.matches:
         # The references of a run in progress do not know the offsets of its inputs.
         contents = set(map(exact, repeated))

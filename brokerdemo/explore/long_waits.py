@@ -12,13 +12,16 @@ from brokerdemo.explore.run_states import State
 from brokerdemo.judge.verdict import Evidence
 
 LEASE_NS = 60 * NS_PER_S
-"""The usual lease on a row of an outbox. After a crash, the row is sent only when its lease has run out."""
+"""The usual time for which a relay of a transactional outbox locks the rows that it is about to send.
+
+If the relay crashes, its next process can send those rows only when this lease has expired.
+"""
 
 
 def may_have_ended_too_soon(run: Run, evidence: Evidence) -> bool:
-    """Return whether all that is wrong with a run is missing output, which its quiet program might yet have written.
+    """Return whether a run failed only because output is missing, which the idle program might still have written.
 
-    This does not apply to a program that uses ZooKeeper, which is checked repeatedly while it runs.
+    This does not apply to a program that uses ZooKeeper, because its results are checked repeatedly while it runs.
     """
     if run.state is not State.FINISHED or run.zookeeper.is_used:
         return False
@@ -27,9 +30,10 @@ def may_have_ended_too_soon(run: Run, evidence: Evidence) -> bool:
 
 
 def control_linger(run: Run) -> Linger:
-    """Return the wait of a control, which is `--within`.
+    """Return how long a control lingers: as long as the program may be idle before it would count as stuck.
 
-    A program that does not commit has already had that long for its missing records, so it also gets time for a lease.
+    A program that does not commit offsets already gets that much time for missing records in an ordinary run. Its
+    control therefore waits longer still, so that a lease that the killed process held can expire (`LEASE_NS`).
     """
     within_ns, is_committing = run.kafka.pause_ns_max, run.baseline.commits and not run.kafka.ends_when_idle
     lease_ns = 0 if is_committing else min(LEASE_NS, 4 * run.plan.within_ns)
@@ -44,9 +48,11 @@ def has_waited_long(run: Run) -> bool:
 
 
 def longer_linger(linger: Linger, too_short: Run) -> Linger:
-    """Return the wait that replaces `linger` after a run has been shown to have ended too soon.
+    """Return the linger time for all further runs, after the run `too_short` has been shown to have ended too soon.
 
-    The wait for records ends when they arrive. The wait for a check is spent in every run, so it grows in steps.
+    If records were missing, the wait for them is raised to that of a control at once. This costs little, because the
+    wait ends when they arrive. If only the check failed, every run has to spend the whole wait before its check, so
+    that wait is only doubled.
     """
     longest = control_linger(too_short)
     if _lacks_records(too_short):

@@ -28,9 +28,13 @@ def is_time_to_abort(
 ) -> bool:
     """Return whether the restarted program has had its chance to finish the transactions that were open at its death.
 
-    A program is past its recovery when it has started a transactional producer, or has asked for its offsets and found
-    them locked. If they are locked it can do nothing else, so it only gets the time for a retry. Otherwise it may have
-    its own reason to be idle, and gets half of `within_ns`. A program that shows neither sign gets all of `within_ns`.
+    How long the program must be idle before we abort them depends on its requests since the restart:
+
+    * It has asked for its offsets and got UNSTABLE_OFFSET_COMMIT, because an open transaction has locked them. It can
+      do nothing but wait, so it only gets the time for one retry.
+    * It has initialised a transactional producer. Its recovery is probably over, but it may be idle for a reason of its
+      own, so it gets half of `within_ns`.
+    * It has done neither, so it may still be recovering, and gets all of `within_ns`.
 
     Args:
         history: The program's requests.

@@ -44,7 +44,10 @@ class Status(StrEnum):
 
 WARNINGS = (Status.KNOWN_BUG, Status.NOT_REPEATED, Status.TREE_DIFFERS)
 NTH_SLACK = 3
-"""By how much the number of a derived point may differ between explorations, for example through idle fetches."""
+"""How much higher the request number of a named point may be than that of a derived point that it stands for.
+
+Request numbers vary with timing: one exploration may list a fault at `Fetch#5`, and the next one at `Fetch#3`.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +86,11 @@ class Results(Generic[R]):
     are_chosen: bool = False
     """True if the user named the points."""
     derived: Sequence[Point] = ()
-    """The points of a whole exploration, which `--list` prints. Other named points must be reached."""
+    """The points that were derived from the clean runs, which `--list` prints.
+
+    A point of `--at` that is among them may stay unreached, as it may in a full exploration. Any other point of `--at`
+    must be reached, or there is no verdict.
+    """
     needs_crash: bool = False
     needs_destination: bool = False
     """True if the exploration passes only if a fault of the destination was injected."""
@@ -126,7 +133,11 @@ class Results(Generic[R]):
         return failure[0] if self._counts_at_once(failure[0]) else self.confirmed(failure)
 
     def _counts_at_once(self, failure: Outcome[A]) -> bool:
-        """Return whether a failure needs no second run: the user has named its point, and it is not due to timing."""
+        """Return whether a failure needs no second run to confirm it.
+
+        That is the case if the user has named its point with `--at`, unless the run may have ended too soon, or has
+        timed out while other runs were competing for the CPU.
+        """
         return self.are_chosen and not failure.needs_control and (failure.was_alone or not failure.rests_on_timeout)
 
     def needs_another_run(self, point: Point, evidence: Evidence, runs: int, seconds: float) -> bool:
@@ -147,9 +158,10 @@ class Results(Generic[R]):
         return point_to_confirm(first.point, first.evidence, [one.point for one in repeats], is_named=self.are_chosen)
 
     def confirmed(self, outcomes: Sequence[Outcome[A]]) -> Outcome[A]:
-        """Return the outcome of the point of the first run.
+        """Return the outcome of a point, given its first run and the runs that tried to reproduce its failure.
 
-        A failure counts if a second run shows it, or if its cause is that of a confirmed failure.
+        The failure is confirmed if a second run shows it, or if another point has already failed with the same cause.
+        Otherwise the status is `NOT_REPEATED`.
         """
         first, last = outcomes[0], outcomes[-1]
         if first.status is not Status.FAILED:
@@ -236,24 +248,36 @@ def ended_too_soon(outcomes: Sequence[Outcome[R]]) -> bool:
 
 
 def _confirms(later: Outcome[R], earlier: Outcome[R]) -> bool:
-    """Return whether two failed runs share a symptom, and cannot both have ended too soon."""
+    """Return whether a later failed run confirms an earlier one.
+
+    They must share a symptom. Two runs that may both have ended too soon do not confirm each other.
+    """
     return is_same_failure(earlier.evidence, later.evidence) and not (earlier.needs_control and later.needs_control)
 
 
 def _alternates(failure: Outcome[R]) -> bool:
-    """Return whether controls alternate with ordinary runs after this failure, because only the check has shown it."""
+    """Return whether a failure is tested by alternating controls and ordinary runs, as `SHORT_FAILURES` describes.
+
+    This is necessary if only the check has failed, because a check does not show when the missing effects arrive.
+    """
     return failure.needs_control and failure.evidence.failures == ["check"]
 
 
 def _since_failure(outcomes: Sequence[Outcome[R]]) -> list[Outcome[R]]:
-    """Return the outcomes from the first failure on. Void runs are left out, except the last one that is allowed."""
+    """Return the outcomes from the first failure on, without the void runs that were repeated.
+
+    Once `VOID_RUNS_MAX` runs have been void, the last of them is not repeated, and counts like any other run.
+    """
     repeated = [index for index, outcome in enumerate(outcomes) if outcome.is_void][: VOID_RUNS_MAX - 1]
     valid = [outcome for index, outcome in enumerate(outcomes) if index not in repeated]
     return list(dropwhile(lambda outcome: not outcome.evidence.failures, valid))
 
 
 def _is_accepted(point: Point, pattern: str) -> bool:
-    """Return whether a pattern of `--accept` matches a point. A path may contain the characters of a pattern."""
+    """Return whether a glob pattern of `--accept` matches a point.
+
+    A znode path may contain `[`, as in `/jobs[eu]`, so the pattern is also tried with `[` as a literal character.
+    """
     text, pattern = _without_numbers(str(point)), _without_numbers(pattern)
     return fnmatchcase(text, pattern) or fnmatchcase(text, pattern.replace("[", "[[]"))
 

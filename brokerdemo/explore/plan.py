@@ -16,7 +16,7 @@ SPLITS_TRIED = 10
 _MAY_STAY_EMPTY = re.compile(
     "(?i:dl[qt]|dead|error|fail|invalid|park|poison|quarantin|reject|retry)|changelog|repartition"
 )
-"""The usual names of dead-letter and internal topics. They count only for a topic that the program never uses."""
+"""The usual names of dead-letter and internal topics, which a correct program may leave empty in a clean run."""
 
 
 class Kind(StrEnum):
@@ -35,7 +35,7 @@ class Linger(NamedTuple):
 
     always_ns: int = 0
     for_output_ns: int = 0
-    """The time that applies while records of the clean runs are missing."""
+    """The idle time that is required instead while expected records are missing, if it is longer than `always_ns`."""
 
 
 def with_margin(usual_ns: int) -> int:
@@ -81,7 +81,8 @@ class Plan:
     def half(self) -> int:
         """The size of the first instalment: about half of the input.
 
-        If possible, some key occurs both before and after the split, so that state that is lost at the fault shows.
+        If possible, the input is split so that some key occurs in both parts. A program that keeps state for each key,
+        such as a running total, then writes a wrong value if it loses that state at the fault.
         """
         keys, middle = [record.key for record in self.inputs], len(self.inputs) // 2
         sizes = sorted(range(1, len(keys)), key=lambda size: abs(size - middle))[:SPLITS_TRIED]
@@ -91,7 +92,11 @@ class Plan:
         return middle
 
     def with_odd_input(self, point: Point | None) -> "Plan":
-        """Return the plan with the offsets that the inputs get if `point` puts odd input at the index `half // 2`."""
+        """Return the plan for a run at `point`, in which odd input may shift the offsets of the ordinary inputs.
+
+        An `Input` point inserts its odd record before the input with the index `half // 2`. That input, and the later
+        ones in its partition, get higher offsets. For any other point the plan is unchanged.
+        """
         if point is None or point.request != INPUT or not self.inputs:
             return self
         inputs, first = list(self.inputs), self.half // 2
@@ -146,11 +151,12 @@ def probe_index(plan: Plan, baseline: Baseline) -> int:
 
 
 def instalments(plan: Plan, baseline: Baseline, sample: int | None, probe: int = 0) -> list[int]:
-    """Return the sizes of the input after each instalment, for the clean run number `sample` or a run with a fault.
+    """Return the total number of records that have been fed after each instalment of a run.
 
-    Each clean run splits the input differently, so that outputs which depend on batching do not agree by accident. A
-    run with a fault holds back the last record until the fault has been triggered. The record at the index `probe` is
-    an instalment of its own.
+    `sample` is the number of a clean run, or None for a run with a fault. Each clean run splits the input differently,
+    so that outputs which depend on batching do not agree by accident. With 12 records, the clean runs get `[6, 12]`,
+    `[11, 12]`, `[12]` and `[1, 12]`. A run with a fault gets `[6, 11, 12]`, which holds back the last record so that
+    some input follows the fault. The record at the index `probe` is an instalment of its own.
     """
     records = len(plan.inputs)
     splits = [plan.half, records - 1, records, 1]

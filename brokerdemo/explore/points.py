@@ -42,11 +42,14 @@ OUTAGE_MS: Final = 4000
 LONG_HOLD_MS: Final = 6000
 """How long to hold a Produce request so that a program times out, as with `flush(5)`, and commits anyway."""
 MID_BATCH_MS: Final = 50
-"""How soon after a fetch to kill a program, so that it is still processing the records: one poll of ours."""
+"""How soon after a fetch to kill a program, so that it is still processing the records.
+
+We read the request logs at about this interval, so we cannot react sooner.
+"""
 KILL_CLIENT_AFTER_MS_MAX: Final = 10_000
 """The longest hold of a write. It covers two automatic commits, and stays below the request timeouts of clients."""
 EARLY_COMMITS_MAX: Final = 4
-"""How many writes of a clean run to one topic get a crash of their own because their input was committed first."""
+"""The most points that `early_commit_points` derives for one output topic of one clean run."""
 DESTINATION_REQUESTS_MAX: Final = 12
 """How many requests to a destination get points. A new connection with TLS, a login and a transaction take nine."""
 
@@ -101,10 +104,13 @@ def points_of(
 
 
 def early_commit_points(history: ProgramHistory, comparisons: Sequence[Comparison]) -> list[Point]:
-    """Return a crash at the writes of a clean run that were acknowledged only after their input had been committed.
+    """Return points that kill the program at the writes whose input a clean run had already committed.
 
-    If that is true of every write to a topic, one crash is enough: at the write that came longest after its commit.
-    Otherwise only a branch of the program commits early, and each of its writes gets a crash, the latest first.
+    A crash at such a write loses the record, because the restarted program does not read its input again.
+
+    If the program commits early for every write to a topic, one point is enough: the write that came longest after its
+    commit. If only some writes are affected, for example those of large orders, each of them gets a point, up to
+    `EARLY_COMMITS_MAX`. The writes that came longest after their commits are tried first.
     """
     points, has_several_topics = [], len({topic for topic, _ in history.writes.partitions}) > 1
     for comparison in comparisons:
@@ -123,10 +129,11 @@ def early_commit_points(history: ProgramHistory, comparisons: Sequence[Compariso
 def early_commit_points_at_destination(
     history: ProgramHistory, destination: DestinationObservations, pause_ns: int
 ) -> list[Point]:
-    """Return a crash at each request to the destination that a clean run sent after two commits in a row.
+    """Return points that kill the program at the requests to its destination that followed two commits in a row.
 
-    No write lies between those commits, so the second may cover an input that is only about to be written. Requests
-    have the same numbers in other runs only from the probe on.
+    A correct program alternates: write, commit, write, commit. In the sequence write, commit, commit, write, the second
+    commit may cover the input of the write that follows it, and a crash at that write would lose the record. Only
+    requests from the probe on get points, because earlier ones have no number that is stable between runs.
     """
     numbers = []
     for previous, request in pairwise(destination.requests):
@@ -197,7 +204,7 @@ class _Points:
 
     def _slow(self) -> Iterator[Point]:
         """Yield the points whose runs mostly wait, so that the quick ones can run beside them."""
-        next_heartbeat = len(self._early(self._sent(self._heartbeat))) + 1
+        next_heartbeat = len(self._in_first_instalment(self._sent(self._heartbeat))) + 1
         yield Point(self._heartbeat, Action.SECOND_INSTANCE, nth=next_heartbeat)
         yield Point("Heartbeat", Action.ERROR, nth=next_heartbeat, error="REBALANCE_IN_PROGRESS")
         yield from self._at("Produce", Action.PAUSE_CLIENT)
@@ -242,15 +249,22 @@ class _Points:
                     yield from self._at(request, Action.ERROR, error=error)
 
     def _after_input(self, action: Action, ms: int = 0, *, all_of_it: bool = False) -> Iterator[Point]:
-        """Yield a point at the Fetch request that followed the first records, or all of the first instalment."""
+        """Yield a point at the first Fetch request that the program sent after it had received records.
+
+        With `all_of_it`, yield one at the first Fetch request after it had received the whole first instalment.
+        """
         fetches = self._sent("Fetch")
         with_records = [one.t_ns for one in fetches if any(result.next_offset for result in one.fetched)]
         if early := [t_ns for t_ns in with_records if t_ns < (self._until_ns or math.inf)]:
             delivered_ns = max(early) if all_of_it else min(early)
             yield Point("Fetch", action, nth=sum(one.arrived_ns < delivered_ns for one in fetches) + 1, ms=ms)
 
-    def _early(self, requests: list[LogEntry]) -> list[LogEntry]:
-        """Return the requests before the last instalment of input or, if there is only one, all but the last."""
+    def _in_first_instalment(self, requests: list[LogEntry]) -> list[LogEntry]:
+        """Return the requests that the clean run sent while it was processing the first instalment of its input.
+
+        A fault at one of these requests is followed by more input, so the program has to show that it still works. If
+        the run got all of its input at once, return all requests but the last, so that at least one follows the fault.
+        """
         return requests[:-1] if self._until_ns is None else [one for one in requests if one.arrived_ns < self._until_ns]
 
     def _at(
@@ -264,14 +278,19 @@ class _Points:
         topics = self._topics if request == "Produce" else [""]
         for topic in topics:
             if sent := self._sent_to(request, topic):
-                nth = 2 if len(self._early(sent)) > 1 and request != "Fetch" else 1
+                nth = 2 if len(self._in_first_instalment(sent)) > 1 and request != "Fetch" else 1
                 yield Point(request, action, after, nth, error, ms, topic)
 
     def _sent_to(self, request: str, topic: str) -> list[LogEntry]:
         return [one for one in self._sent(request) if not topic or any(batch.topic == topic for batch in one.batches)]
 
     def _time_to_commit_ms(self) -> int:
-        """Return how long to hold a Produce request so that a periodic commit overtakes it, or 0 to use the default."""
+        """Return how long to hold a Produce request before the kill, or 0 to use the default.
+
+        The hold is longer than any gap between a write and the next commit in the clean run, but at most
+        `KILL_CLIENT_AFTER_MS_MAX`. A program that commits on a timer, as with `enable.auto.commit=true`, then commits
+        the input while its output is still held.
+        """
         commits = [entry.t_ns for entry in self._sent("OffsetCommit")]
         writes = (entry.t_ns for entry in self._sent("Produce"))
         gaps_ns = [min((commit for commit in commits if commit > t_ns), default=t_ns) - t_ns for t_ns in writes]

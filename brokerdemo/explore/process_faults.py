@@ -30,9 +30,10 @@ Steps = Iterator[Step]
 
 
 def is_held(point: Point, *, ordered: bool) -> bool:
-    """Return whether an error is held back until new input is in flight, so that it meets a busy program.
+    """Return whether the fault's error response is held back until the program has fetched more input.
 
-    A rebalance then finds records in the program's buffers, and the retry of a batch can be overtaken by the next one.
+    Some bugs show only in a busy program. A rebalance must come while the program has unprocessed records in its
+    buffers. And with `--ordered`, a rejected batch can be reordered only if a later batch is already on its way.
     """
     is_rejected_once = point.request == "Produce" and bool(point.error) and not point.after and not point.is_lasting
     return (point.request == "Heartbeat" and point.error in REBALANCE_ERRORS) or (ordered and is_rejected_once)
@@ -73,7 +74,8 @@ class ProcessFault:
         self.second_exit_code = code
         if lacks_port or not any(member.assigned_ns for member in self.second_members.values()):
             self.skipped = f"a second instance ended with exit code {code}: {''.join(output.splitlines()[-1:])}"
-        elif self._point.action is Action.SECOND_INSTANCE:  # beside a paused instance, it may find a file locked
+        # An exit during a pause is not a crash, because the paused instance may hold a lock on a file.
+        elif self._point.action is Action.SECOND_INSTANCE:
             self.second_has_crashed = True
 
     @property
@@ -87,7 +89,7 @@ class ProcessFault:
     def next_instalment(self) -> range:
         """The indexes of the records that the next `FEED` step writes. The last record is left for after the fault."""
         plan, fed = self._kafka.plan, self._kafka.records_fed
-        # A second instance gets a share of its own, after the one that is in flight when it joins.
+        # A second instance needs two instalments: one is in flight when it joins, and it processes the next itself.
         shares = 4 if self._point.action is Action.SECOND_INSTANCE else 2
         end = min(fed + ceil((len(plan.inputs) - plan.half) / shares), len(plan.inputs) - 1)
         return range(fed, max(fed, end))
@@ -190,7 +192,11 @@ class ProcessFault:
         return history.sent("JoinGroup")[-1].t_ns + HAND_OVER_NS // 2 < self._now_ns
 
     def _has_second_worked(self) -> bool:
-        """Return whether the input so far is committed, or has been read since a rebalance and nothing has followed."""
+        """Return whether the instances have processed the input that has been fed so far.
+
+        They have if it is committed. They also have if the group has rebalanced since the second instance started, all
+        input has been fetched, and the program has since been idle.
+        """
         kafka = self._kafka
         if kafka.is_committed:
             return True

@@ -38,10 +38,11 @@ def with_absolute_paths(command: str, origin: Path) -> str:
 
 
 def _with_paths(command: str, origin: Path, locate: Callable[[str, str], str]) -> str:
-    """Replace each relative path that exists in `origin` with `locate(path, the text of the command before it)`.
+    """Replace each relative path in a command that exists in `origin` with the result of `locate`.
 
-    A word counts as a path if it contains a slash or a dot, or follows `cd` or a class path option. So `python` is left
-    unchanged even if a directory has that name. Everything after the argument of `cd` is also left unchanged.
+    `locate` gets the path, and the text of the command before it. A word counts as a path if it contains a slash or a
+    dot, or follows `cd` or a class path option. So `python` is left unchanged even if a directory has that name.
+    Everything after the argument of `cd` is also left unchanged.
     """
     previous, has_changed_directory = "", False
 
@@ -124,7 +125,10 @@ class PrivateCopies:
         return self._root / original.relative_to("/")
 
     def create(self) -> None:
-        """Make the copies. Their neighbours become symbolic links, so that a script still finds what it imports."""
+        """Copy the `originals`, and add symbolic links to the other files in their directories.
+
+        The links let a copied script, such as `tools/setup.py`, still import `tools/helpers.py`.
+        """
         for original in sorted(self.originals):
             self._copy(original)
         self._versions = self._current_versions()

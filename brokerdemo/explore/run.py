@@ -23,9 +23,10 @@ from brokerdemo.judge.reference import Reference
 from brokerdemo.kafka.request_faults import INPUT, SIGNALS_CLIENT, Action, Point
 
 PAUSES_MAX = 8
-"""A run that is still active after this many of the longest allowed pauses is endless, and counts as stuck.
+"""A run counts as stuck if it lasts this many times `pause_ns_max`, even if the program keeps making progress.
 
-Three instalments, a restart and the steps of the longest fault can each take one such pause.
+A correct run can have several pauses of that length: after each of three instalments, after a restart, and between the
+steps of the fault.
 """
 INSPECT_EVERY_NS = NS_PER_S
 """How often the results of a settled service are inspected. Each inspection starts the check, so it is not cheap."""
@@ -143,7 +144,10 @@ class Run:
             self._observed = replace(self.kafka.finished(now_ns), writes_after_commit=writes_after_commit)
 
     def _share_progress(self, now_ns: int) -> None:
-        """Keep the time that the program spends on ZooKeeper, on Kafka or on its destination from counting as idle."""
+        """Tell the observations of Kafka and of ZooKeeper when the program was busy elsewhere, and so was not idle.
+
+        For example, a program sends nothing to Kafka while it reconnects to ZooKeeper or to its destination.
+        """
         kafka, zookeeper = self.kafka, self.zookeeper
         if zookeeper.is_used:
             is_held_up = self.state in (State.AWAITING_TAKEOVER, State.RECOVERING) or zookeeper.is_injecting
@@ -229,10 +233,12 @@ class Run:
         return Step.FEED if wants_input and not self._is_writing_around_probe(now_ns) else Step.WAIT
 
     def _is_writing_around_probe(self, now_ns: int) -> bool:
-        """Return whether a program that commits before it writes has yet to write the probe, or the input before it.
+        """Return whether the next instalment must wait because the probe, or the input before it, is being written.
 
-        More input would mix the requests of two writes, so that a point would not hit the write of the probe. A program
-        that polls its destination is never silent, so the wait has a limit.
+        Normally a commit shows that the program is done with an instalment. A program that commits first is still
+        writing to its destination at that time. More input would mix the requests of two writes, so that the request
+        number of a point would no longer belong to the write of the probe. The wait has a time limit, because a program
+        that polls its destination never stops sending requests.
         """
         destination, committed_ns = self.destination, self.kafka.history.reads.committed_ns
         if not destination.probe or destination.struck or not committed_ns:
@@ -416,9 +422,10 @@ class Run:
 
     @property
     def may_have_stalled(self) -> bool:
-        """True if only a restart can show whether missing records are lost, or wait in a file or a table.
+        """True if records are missing, and only a restart of the program can show whether they are lost.
 
-        A program without an input topic commits nothing that we can see, so a stalled one looks as if it had finished.
+        A program without an input topic commits no offsets, so we cannot tell whether it has finished or has stalled.
+        For example, the missing records may still be in its outbox table, from which a new process would send them.
         """
         if self.point is None or self.state is not State.FINISHED or not self.kafka.ends_when_idle:
             return False

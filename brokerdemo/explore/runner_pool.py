@@ -26,7 +26,7 @@ from brokerdemo.harness.fresh_cluster import fresh_cluster
 from brokerdemo.judge.reference import Reference
 
 USUAL_LOAD_PER_CORE = 2
-"""The load that an exploration itself leaves behind. Only a higher one shows that the cores are shared with others."""
+"""The load average per core that an exploration causes by itself. A higher one shows that the machine is shared."""
 
 
 @dataclass(slots=True)
@@ -65,7 +65,11 @@ class Turns:
 
 
 class RunnerPool:
-    """Runs `subject`. A run holds one of `cores` while its cluster is reset and its program starts, and then waits."""
+    """Runs the program `subject` on a set of runners.
+
+    A run holds a token of `cores` only during its CPU-intensive phases, the reset of its cluster and the start of its
+    program. It mostly waits after that, so more runs than cores can be active.
+    """
 
     def __init__(self, subject: Subject, cluster: UpOptions, directory: Path, cores: int) -> None:
         self.subject = subject
@@ -152,6 +156,7 @@ def affordable_jobs(cores_per_run: float, cores: int, load_per_core: float) -> i
     The number is lower if `load_per_core` shows that other processes use the machine too.
     """
     if load_per_core > USUAL_LOAD_PER_CORE:
-        # Others leave us only a part of each core. They have also stretched the runs in which we measured.
+        # The factor applies twice. Other processes leave us only a part of each core. They have also prolonged the
+        # clean runs, so that `cores_per_run`, their CPU time divided by their duration, was measured too low.
         cores_per_run *= (load_per_core / USUAL_LOAD_PER_CORE) ** 2
     return max(1, round(cores / max(cores_per_run, 0.01)))

@@ -68,7 +68,7 @@ def _effect_of_repeat(run: ZooKeeperObservations, struck: Call, calls: list[Call
         if not is_removed or (original.ephemeral and original.path in {znode.path for znode in run.tree}):
             return "it created a second sequential znode; before a retry, look for the first by a unique id in its name"
     elif original.verb == "create" and repeat.error == "NodeExists" and is_same_znode:
-        # Only a watch follows if the program takes itself for the loser.
+        # A program that wrongly concludes that another instance owns the znode only watches it or retries the create.
         if all(one.watch or one.verb == "create" for one in uses) and (original.ephemeral or evidence.has_crashed):
             return (
                 "it failed with NodeExists, although the znode is the program's own; compare the znode's "

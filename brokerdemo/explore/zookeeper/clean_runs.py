@@ -10,7 +10,11 @@ from brokerdemo.harness.zookeeper_points import ZooKeeperPoint
 from brokerdemo.kafka.request_faults import Point
 
 SLOW_SAMPLE = 2
-"""The number of the clean run in which instance 1 is as late as a fault can make it: the first additional one."""
+"""The number of the clean run in which the other instances get a long head start over instance 1.
+
+A fault can delay instance 1 as much, so this run shows which differences such a delay alone causes. Clean runs are
+numbered from 0, so it is made only if the first two do not explain a difference.
+"""
 
 
 @dataclass(slots=True)
@@ -43,15 +47,16 @@ class ZooKeeperCleanRuns:
         self.baseline = run.learned(self.baseline)
         if run.baseline.is_known:
             return True
-        # This run was ended in the middle of periodic work, or its instances were not made to contend.
+        # The first run is made without a baseline. Repeat it if it was stopped in the middle of periodic writes, or if
+        # we waited for ephemeral creates to make its instances contend, and the program has none.
         has_contended = run.plan.instances == 1 or self.baseline.has_ephemerals
         return has_contended and not self.baseline.periodic
 
     def _has_another_way_to_run(self, failed: ZooKeeperObservations, *, check_failed: bool) -> bool:
-        """Return whether a clean run that has failed should be repeated in another way, and choose that way.
+        """Return whether a failed clean run should be repeated under other conditions, and set those conditions.
 
-        If instance 2 was ahead, instance 1 leads from now on. If the check of a service has failed while the service
-        was running, it runs after SIGTERM from now on.
+        If the run let instance 2 win the contested znodes, all further runs let instance 1 win. Otherwise, if the check
+        of a service failed while the service was running, all further runs stop the service before the check.
         """
         if self.runs:
             return False

@@ -16,9 +16,11 @@ from brokerdemo.harness.program import Program
 
 CONNECT_VARIABLE, INSTANCE_VARIABLE = "ZOOKEEPER_CONNECT", "BROKERDEMO_INSTANCE"
 ABANDONED_NS = 5 * NS_PER_S
-"""A session expires after this long without a connection, so that what waits for it ends well within `--within`.
+"""How long a session may be without a connection before we expire it.
 
-The time in which the program is yet to reconnect after a fault does not count.
+The real session timeout is 60 s (see `server.py`). An instance that waits for an ephemeral znode of an abandoned
+session would count as stuck long before that. The time in which the program has yet to reconnect after a fault does not
+count.
 """
 
 NewProgram = Callable[[str, str, Mapping[str, str]], Program]

@@ -1,8 +1,13 @@
 """The proxy's hooks in one run: they make the instances contend in a fixed order, and inject the ZooKeeper fault.
 
-Left alone, one instance is often done before another has started. So the others wait until the winner has made its
-first *claim*, an ephemeral create (any write, in a program without those), and the winner gets its reply only when they
-have made the same claim. Each of these waits ends early if the instance that is waited for does something else.
+Without these hooks, one instance is often done before another has started, so they never contend. The hooks order the
+*claims* of the instances. A claim is the create of an ephemeral znode such as `/master`, or any write if the program
+uses no ephemeral znodes. One instance is chosen as the *winner* before the run:
+
+1. The requests of the other instances are held until the winner has made its first claim.
+2. The reply to the winner is held until the others have made the same claim, and so have lost.
+
+Each wait also ends if the awaited instance exits, or sends no new kind of request for `TURN_NS`.
 """
 
 import signal
@@ -25,13 +30,14 @@ from brokerdemo.harness.zookeeper_proxy import Lose, Proxy
 from brokerdemo.kafka.request_faults import Action
 
 TURN_NS = 400 * NS_PER_MS
-"""An instance has had its turn when it has sent no new kind of request for this long: four polls of 100 ms."""
+"""We stop waiting for an instance when it has sent no new kind of request for this long: four polls of 100 ms."""
 TAKEOVER_NS = 3 * NS_PER_S
 """How long a pause lasts if the other instances show no reaction to it. They may poll every second or two."""
 UNAWARE_S = 0.3
-"""How long a paused instance runs again before its connection closes, so that it acts on what it knew.
+"""How long a paused instance runs after SIGCONT before its connection closes and it learns of its session's expiry.
 
-That covers a step or two of its work. A longer time would only delay every run with a pause.
+In this time it still acts as the leader or as the holder of its lock, which is the bug that a pause looks for. The time
+covers a step or two of its work. A longer time would only delay every run with a pause.
 """
 _POLL_S = 0.01
 
@@ -94,7 +100,7 @@ class Interference:
         return is_claim and _kind(call) not in self._claims[call.program]
 
     async def _let_run(self, names: Iterable[str], is_done: Callable[[str], object]) -> None:
-        """Wait until each of these instances is done, has exited, or has had its turn."""
+        """Wait until each of these instances satisfies `is_done`, has exited, or has sent nothing new for `TURN_NS`."""
         run, began_ns = self._run, time.monotonic_ns()
         turn_ns = 3 * TURN_NS if run.is_first_slow else TURN_NS
 
@@ -123,7 +129,8 @@ class Interference:
         run.history.steps.append(Step(*ends, text, is_fault=True, is_lost=point.action is not Action.DELAY))
         with trio.CancelScope(shield=True):  # the connection may end first
             if point.action is Action.DROP:
-                await self._let_run(run.plan.names[1:], lambda _other: False)  # they overtake the retry
+                # Let the other instances act before instance 1 can retry its request.
+                await self._let_run(run.plan.names[1:], lambda _other: False)
             elif point.action is Action.EXPIRE:
                 await self._proxy.expire(call.session)
             else:

@@ -36,7 +36,10 @@ class ZooKeeperBaseline:
     changing: frozenset[str] = frozenset()
     """The patterns of the paths that it writes periodically."""
     is_checked_late: bool = False
-    """True if `--check` passes only after a service has had three times as long, and has been stopped."""
+    """True if `--check` failed while the service was running in a clean run.
+
+    Runs then wait three times as long for the service to finish, and stop it before they run the check.
+    """
     startup_ns: int = 0
     work_ns: int = 0
     """The time from the start to the last progress that is not periodic."""
@@ -252,16 +255,17 @@ class ZooKeeperObservations:
         if not self.baseline.is_known:
             if max(self.progress_ns.values(), default=0) > self._since_ns + 2 * self._patience_ns:
                 return True  # it writes forever
-            # A check would notice that a slow program was taken for an idle service.
+            # With a check, a shorter wait is safe: if we take a slow program for an idle one, the check fails.
             return self._idle_ns(now_ns) > (self._patience_ns if self.plan.has_check else self.plan.within_ns)
         is_quiet = self._idle_ns(now_ns) > self.quiet_ns and self.waited_ns(now_ns) > self.baseline.work_ns
         return (is_quiet and self._has_resumed) or self._is_overdue(now_ns, self.plan.within_ns)
 
     @property
     def _is_serving(self) -> bool:
-        """True if the program is a service that is back in operation, judging by its current `tree`.
+        """True if the program is a service that works normally again, judging by its progress and its current `tree`.
 
-        A service may no longer need an ephemeral znode once its work is done. If there is a check, it decides that.
+        It must have resumed its periodic work, and have as many ephemeral znodes as in the clean runs. If there is a
+        check, missing ephemeral znodes are left to it, because a service may no longer need them once its work is done.
         """
         return self._has_resumed and (self.plan.has_check or not self.differences.vacant)
 
@@ -314,7 +318,7 @@ class ZooKeeperObservations:
 
     @property
     def misuses(self) -> list[str]:
-        """What the instances have done with ephemeral znodes although no clean run does."""
+        """A sentence for each use of ephemeral znodes that no clean run shows, such as deleting a foreign lock."""
         if self.reference is None:
             return []
         return list(self.ownership.misuses(self.baseline.ownership, self.ended_by_us))

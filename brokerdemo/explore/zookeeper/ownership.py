@@ -1,6 +1,7 @@
 """Tracks the ephemeral znodes of one run: who owns each, who waits for it, and who has deleted it.
 
-No use of them is wrong in itself, so each is judged against what the clean runs did.
+No use of an ephemeral znode is wrong in every program. For example, some programs delete the znode of another session
+on purpose. So a use counts as a mistake only if it never occurs in the clean runs.
 """
 
 from collections import Counter, defaultdict
@@ -102,9 +103,11 @@ class Ownership:
     def awaited(self, running: Collection[str], usual: UsualOwnership) -> list[str]:
         """Return the ephemeral znodes of instance 1, such as `/master`, that a `running` instance must take over.
 
-        Two kinds need no takeover. A znode that the clean runs delete again is a lock, which the waiting instance may
-        no longer need. Among sequential znodes the order decides who is next, so a restart of instance 1 cannot hide a
-        standby that fails to act.
+        Instance 1 is kept down until that has happened. Otherwise it could create the znode again after its restart,
+        and hide a standby that never acts. Two kinds of znode are left out:
+
+        * A znode that the clean runs delete again is a lock, and the instance that waited for it may no longer need it.
+        * With sequential znodes, the restarted instance 1 joins the end of the queue, so it cannot hide such a standby.
         """
         paths = []
         for path, owner in self._owners.items():
@@ -117,7 +120,10 @@ class Ownership:
         return paths
 
     def _has_alternative(self, instance: str, path: str, usual: UsualOwnership) -> bool:
-        """Return whether an instance has taken another contested znode beside `path`, such as the next free id."""
+        """Return whether an instance has taken a sibling of `path` instead, and so no longer waits for `path`.
+
+        For example, it failed to create `/ids/1`, and then created `/ids/2`.
+        """
         for other, owner in self._owners.items():
             is_sibling = owner.instance == instance and _parent(other) == _parent(path)
             if is_sibling and (pattern(other) == pattern(path) or len(usual.claimants(other)) > 1):

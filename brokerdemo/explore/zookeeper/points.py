@@ -26,12 +26,21 @@ FAULTS: Final = (
 )
 """The faults to try, with those that find the most bugs first."""
 PAUSE_AFTER_MS_MIN, PAUSE_AFTER_MS_MAX = 5, 50
-"""A second pause begins halfway to the next request, within these limits. It lands between a read and a write of a
-resource that ZooKeeper does not see."""
+"""The limits for the delay of a pause that begins some time after its request.
+
+Besides the pause right after a request, a second point pauses the program halfway to its next request. That pause can
+fall between a read and a write of a resource outside ZooKeeper, such as a file that a lock protects.
+"""
 SIBLINGS_MAX: Final = 3
-"""Siblings that the program treats alike show the same bugs, so a first, a middle and a later one are enough."""
+"""How many children of one znode get points, if the program sends the same types of request for all of them.
+
+Such znodes, for example `/jobs/a` to `/jobs/z`, show the same bugs, so the first three are enough.
+"""
 NTH_MAX: Final = 3
-"""Later occurrences of a request depend on polling and conflicts, and would often not be reached."""
+"""The highest request number that a point may have.
+
+How often a request is repeated depends on polling and on conflicts, so a run would often not reach a later one.
+"""
 
 
 def zookeeper_points(runs: Sequence[ZooKeeperObservations]) -> list[ZooKeeperPoint]:

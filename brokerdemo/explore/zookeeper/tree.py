@@ -43,9 +43,15 @@ class Differences(NamedTuple):
 class TreeReference:
     """What the trees of the clean runs have in common.
 
-    Persistent znodes with the same pattern are compared together, in the strictest way in which the clean runs agree:
-    exactly, without UUIDs and instance numbers, or by name only. Sequence numbers and timestamps never count. Ephemeral
-    znodes are counted by parent. `changing` are the patterns of the paths that a service keeps writing.
+    Persistent znodes are grouped by their `pattern`, so that `/jobs/job-1` and `/jobs/job-2` both belong to
+    `/jobs/job-*`. Each group is compared in the strictest of three ways in which the clean runs agree:
+
+    1. By path and value.
+    2. By path and value, ignoring UUIDs and instance numbers.
+    3. By path only, ignoring the same parts.
+
+    Sequence numbers and timestamps are always ignored. Ephemeral znodes are only counted under each parent. `changing`
+    are the patterns of the paths that a service keeps writing; those znodes are not compared.
     """
 
     def __init__(self, trees: Sequence[Sequence[Znode]], instances: int, changing: Collection[str] = ()) -> None:
