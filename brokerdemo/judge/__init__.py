@@ -6,7 +6,7 @@ It does no I/O. `explore`, its marker, `certify`, `watch()` and the report of a 
     records.py       the batches that clients sent, and the logs in which they should be
     reads.py         what each consumer group fetched and committed
     matching.py      which output belongs to which input
-    expectations.py  whether each committed input has an output that was safe in time
+    expectations.py  whether each input had an acknowledged output before its offset was committed
     reference.py     how the outputs differ from those of the clean runs
     content.py       which fields of an output can be compared
     findings.py      the records that are lost, at risk or repeated

@@ -28,15 +28,24 @@ AUTO_COMMIT_S = 5.0
 AT_ONCE_NS = NS_PER_S // 10
 """Requests this close together belong to one action of a client, whose shortest backoff is 100 ms."""
 CAUSED_WITHIN_NS = NS_PER_S // 2
-"""A client that commits on closing or in a rebalance sends its next request within one `fetch.max.wait.ms`."""
+"""A commit is attributed to a shutdown or a rebalance if the consumer leaves or rejoins its group within this time.
+
+The client may first wait for a pending fetch, which takes up to `fetch.max.wait.ms`.
+"""
 SILENCE_NS = NS_PER_S
 """Delays shorter than this, such as in finding a new leader, are too small to give advice about."""
 TIMEOUT_NS_MIN = 500 * NS_PER_MS
 """A record that is given up sooner than this has run out of retries, not of time."""
 RECORDS_FOR_A_PATTERN = 20
-"""Fewer records may have had equally many attempts only because they were written at about the same time."""
+"""How many abandoned records it takes to conclude from their equal numbers of attempts that `retries` ran out.
+
+Fewer records may just have been written at about the same time, so that they also timed out together.
+"""
 IDLE_SCAN_NS = 300 * NS_PER_MS
-"""A reconnection later than this was not a retry, but librdkafka's scan for brokers once a second."""
+"""A reconnection that takes longer than this is attributed to librdkafka's search for a broker once a second.
+
+An ordinary retry would have come sooner.
+"""
 KAFKA_SESSION_TIMEOUT_MS_MIN = 6_000
 KAFKA_TIMESTAMP_AFTER_MS_MAX = 3_600_000
 """The defaults of Apache Kafka 4."""
@@ -218,7 +227,7 @@ def _commits(comparison: Comparison, history: ProgramHistory, *, is_explained: b
     commits = "the one early commit" if len(times_ns) == 1 else f"all {len(times_ns)} early commits"
 
     def is_last_before(changes_ns: Iterable[int], t_ns: int) -> bool:
-        """Return whether one of these changes of membership followed the commit at `t_ns`, before any other."""
+        """Return whether the commit at `t_ns` was the last one before one of these changes of the membership."""
         next_ns = min((one for one in (*group.commits_ns, history.killed_ns) if one > t_ns + AT_ONCE_NS), default=inf)
         return any(t_ns <= change_ns <= min(t_ns + CAUSED_WITHIN_NS, next_ns) for change_ns in changes_ns)
 
@@ -243,7 +252,11 @@ def _pending_output(comparison: Comparison, history: ProgramHistory) -> SentBatc
 
 
 def _acknowledged_late(comparison: Comparison) -> Iterator[tuple[Violation, SentBatch]]:
-    """Yield the late outputs, except those with `acks=0`, which a client reports as delivered at once."""
+    """Yield each input that was committed before its output was acknowledged, with the batch of that output.
+
+    Batches with `acks=0` are left out. A client reports them as delivered at once, so advice to wait for the delivery
+    report would not help.
+    """
     for violation in comparison.at_risk:
         if violation.is_certain and violation.output and (batch := violation.output.batch) and batch.acks:
             yield violation, batch
@@ -278,7 +291,7 @@ def _read_again(records: int, history: ProgramHistory) -> Iterator[Advice]:
         again, lifetime_s = f"{records_were(records)} read again", (group.last_ns - group.first_ns) / NS_PER_S
         if group.members and not group.commits_ns and not group.producer_ids and lifetime_s > 2 * AUTO_COMMIT_S:
             yield Advice("enable.auto.commit", f"{again}: {group.name} committed nothing in {lifetime_s:.0f} s")
-        # The commit interval does not explain a rewind over a longer backlog.
+        # If the repeated records span more than two commit intervals, a shorter interval would not have helped.
         has_backlog = any(cursor.rewound_by_ns > 2 * AUTO_COMMIT_S * NS_PER_S for cursor in group.cursors.values())
         if _commits_automatically(group) and not has_backlog:
             why = f"{again}: the group {group.name} commits every {AUTO_COMMIT_S:.0f} s"

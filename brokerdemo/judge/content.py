@@ -10,7 +10,12 @@ from brokerdemo.judge.matching import TopicRecord, texts_of
 Groups = Mapping[Hashable, list[TopicRecord]]
 """The records of one run, grouped by what identifies them in every run, such as their input."""
 Field = tuple[str, Literal["exact", "masked", "present"]]
-"""The key, a header, a JSON field or a word of other text, and how much of it is compared."""
+"""The name of a part of a record, and how that part is compared.
+
+The part is the key, a header, a JSON field, or one word of a value that is not JSON. For example,
+`("field total", "exact")` compares the JSON field `total` as it is. `masked` ignores timestamps and random ids in it,
+and `present` only requires that the field exists.
+"""
 _SEPARATORS = re.compile(rb"[,;|\s]+")
 _SMALL_NUMBER = re.compile(rb"\d{1,9}(\.\d+)?")
 _VOLATILE = re.compile(
@@ -38,7 +43,10 @@ def masked(record: TopicRecord) -> Hashable:
 
 
 def fields(record: TopicRecord, only: Container[Field] | None = None) -> frozenset[tuple[Field, bytes]]:
-    """Return the fields of a record, each both as it is and masked. A JSON field that is null is not present."""
+    """Return the fields of a record with their contents, each once exact and once masked.
+
+    A JSON field whose value is null counts as absent. With `only`, return only those fields.
+    """
     found: list[tuple[Field, bytes]] = []
     for part, name, text in texts_of(record):
         data = text.encode(errors="replace")
@@ -52,8 +60,9 @@ def fields(record: TopicRecord, only: Container[Field] | None = None) -> frozens
 class Shapes:
     """The masked contents of the clean runs, which show where a record has a random id.
 
-    An id that is not padded, such as a random number, is now and then too short for `mask` to recognise. The methods
-    here mask it all the same if the clean runs have an id in that place.
+    `mask` recognises an id by its length. A random number without leading zeros is sometimes too short for that, and
+    its record would then differ from the clean runs by chance. The methods here also mask such an id, if the clean runs
+    have a masked id in the same place.
     """
 
     def __init__(self, records: Iterable[TopicRecord]) -> None:
@@ -66,13 +75,20 @@ class Shapes:
                     self._known[name].add(text)
 
     def masked(self, record: TopicRecord) -> Hashable:
-        return record.key, record.value and self._fitted(None, _VOLATILE.sub(_MASK, record.value))
+        return record.key, record.value and self._mask_short_ids(None, _VOLATILE.sub(_MASK, record.value))
 
     def fields(self, record: TopicRecord, only: Container[Field]) -> frozenset[tuple[Field, bytes]]:
-        return frozenset((name, self._fitted(name, text)) for name, text in fields(record, only))
+        return frozenset((name, self._mask_short_ids(name, text)) for name, text in fields(record, only))
 
-    def _fitted(self, name: Field | None, text: bytes) -> bytes:
-        """Return the known content that differs from a masked text only in ids that are too short, or the text."""
+    def _mask_short_ids(self, name: Field | None, text: bytes) -> bytes:
+        """Mask the ids in `text` that were too short for `mask`, if the clean runs have an id in the same place.
+
+        For example, the clean runs wrote `paid ref=8203471956`, which is masked as `paid ref=<id>`. This run wrote
+        `paid ref=73019482`, whose eight digits `mask` leaves alone. The rest of the text is the same, so the result is
+        `paid ref=<id>`. A text that fits no content of the clean runs is returned unchanged.
+
+        `name` is the field that `text` comes from, or None if `text` is the whole value of a record.
+        """
         known = self._known.get(name, ())
         if text in known:
             return text
@@ -110,7 +126,11 @@ def constant_fields(samples: Sequence[Groups]) -> dict[Field, bytes]:
 
 
 def keeps_constants(found: frozenset[tuple[Field, bytes]], constants: Mapping[Field, bytes]) -> bool:
-    """Return whether a record's fields include these constants. A 0 or a 1 may have grown, as in `"attempt": 2`."""
+    """Return whether a record's fields have the values that are constant in the clean runs.
+
+    A constant 0 or 1 may be replaced by a larger number, because it may be a counter that only a fault increases. For
+    example, `"attempt": 1` in every clean run may become `"attempt": 2` after a retry.
+    """
     for name, text in constants.items():
         numbers = (other for its_name, other in found if its_name == name and _SMALL_NUMBER.fullmatch(other))
         has_grown = text in (b"0", b"1", b"0.0") and any(float(number) > float(text) for number in numbers)
@@ -122,12 +142,13 @@ def keeps_constants(found: frozenset[tuple[Field, bytes]], constants: Mapping[Fi
 def result_fields(samples: Sequence[Groups]) -> set[Field]:
     """Return the fields that hold a program's results: they vary with the input, and the clean runs agree on them.
 
-    Constants are left out, because `keeps_constants` compares them, and so are running numbers, which may restart at 1
-    after a crash. For every JSON field, the fact that it is present counts as a result.
+    An example is the `total` of an invoice. Constants are left out, because `keeps_constants` compares them. Running
+    numbers such as `INV-001`, `INV-002` are left out too, because a correct program may restart them after a crash. The
+    presence of a JSON field always counts as a result, even if its value cannot be compared.
     """
     records = sum(map(len, samples[0].values()))
     columns = {name: {text for _, text in column} for name, column in _columns(samples[0]).items()}
-    results = {name for name, texts in columns.items() if len(texts) > 1 and not _counts(texts, records)}
+    results = {name for name, texts in columns.items() if len(texts) > 1 and not _is_running_number(texts, records)}
     return {name for name in stable_fields(samples) if name in results or name[1] == "present"}
 
 
@@ -139,7 +160,7 @@ def _columns(groups: Groups) -> Mapping[Field, set[tuple[Hashable, bytes]]]:
     return columns
 
 
-def _counts(texts: set[bytes], records: int) -> bool:
-    """Return whether these values, such as `INV-007`, number all records consecutively."""
+def _is_running_number(texts: set[bytes], records: int) -> bool:
+    """Return whether these values are a running number, such as `INV-007` to `INV-018` for 12 `records`."""
     numbers = {int(b"0" + re.sub(rb"\D", b"", text)[-18:]) for text in texts}
     return len(numbers) == max(numbers) - min(numbers) + 1 == records

@@ -43,7 +43,10 @@ class Expectation:
 
 
 class Output(NamedTuple):
-    """When an output record was acknowledged or committed, and its batch; both unset if its writer is unknown."""
+    """An output record's batch, and when it became safe: when it was acknowledged, or its transaction was committed.
+
+    Both fields keep their defaults if no client under test has sent the record.
+    """
 
     safe_ns: float = 0
     batch: SentBatch | None = None
@@ -173,7 +176,12 @@ def _is_swapped(matching: Matching, sent: Mapping[TopicRecord, Output], history:
 
 
 def _service_groups(expectation: Expectation, history: ProgramHistory, batches: list[SentBatch]) -> list[Group]:
-    """Return the consumer groups that may have written the outputs, excluding those that only read the input."""
+    """Return the consumer groups that may belong to the service that wrote the output `batches`.
+
+    Other groups, such as that of an audit tool, may read the same input. Unless the user has named the group, prefer
+    the groups whose offsets the outputs' producers commit in transactions, then those that were active while the
+    outputs were written, and then those with the same client id as the outputs.
+    """
     groups = [
         group
         for group in history.reads.groups.values()
@@ -243,7 +251,8 @@ def _compare_group(
             else:
                 comparison.safe += 1
         if at_risk and len(its_outputs) < len(inputs):
-            # One missing output makes all later ones look late, so count no more than may be missing.
+            # Commits and outputs are paired by order, so one missing output shifts the pairs and makes all later
+            # outputs look late. Report at most as many inputs as may lack an output and are not already `gone`.
             unexplained = len(inputs) - max(len(its_outputs), len(committed))
             at_risk = [one._replace(is_certain=False) for one in at_risk[:unexplained]]
         comparison.at_risk += at_risk

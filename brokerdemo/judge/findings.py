@@ -1,8 +1,8 @@
 """Finds lost and duplicated records by comparing the clients' requests with the partition logs.
 
 A record is *lost* if it is an input that was committed, or a write that was acknowledged, and it has no record in the
-output. Uncommitted input is never lost. A write that its producer gave up on counts only if nothing shows what became
-of its input.
+output. Uncommitted input is never lost. A write that its producer gave up on also counts as lost, unless the service
+is going to process its input again, or the comparison with the clean runs shows that no record is missing.
 """
 
 from collections import Counter, defaultdict
@@ -40,7 +40,10 @@ class Findings:
     """The committed records of each topic that the program wrote to. Set only in a comparison with clean runs."""
     differences: list[Difference] = field(default_factory=list)
     is_complete: bool = False
-    """True if the program has claimed that all its work is done, so that every record of the clean runs must exist."""
+    """True if the program has shown that it is done, for example by committing all of its input.
+
+    Only then does a record of the clean runs that is missing in this run count as lost.
+    """
     stored_twice: int = 0
     stored_twice_by_retries: int = 0
     """The number of duplicates caused by retries of a producer without idempotence."""

@@ -29,7 +29,7 @@ BUSY_NS = 3 * NS_PER_S
 It is longer than a client takes to drain its buffers.
 """
 SIGNS_MIN = 3
-"""Three occurrences give two pauses, the fewest from which a usual pause can be told."""
+"""How often an activity must occur before its usual interval counts as known. Three occurrences give two intervals."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +108,10 @@ class ProgramHistory:
         """When a record was last written or read."""
         self._advanced_ns = 0
         self._joins_ns: dict[tuple[int, str, int], int] = {}
-        """For each JoinGroup request that awaits its response, when the session of any absent member has expired."""
+        """For each JoinGroup request that awaits its response, the time until which the coordinator may delay it.
+
+        The coordinator waits for the other members to rejoin, and gives up on a dead one after a session timeout.
+        """
         self.positions: dict[TopicPartition, int] = {}
         """The next fetch offset in each partition that the program has fetched from since it was last started."""
         self.fed_ends: dict[TopicPartition, int] = {}
@@ -293,7 +296,8 @@ class ProgramHistory:
     def has_committed(self, inputs: Mapping[TopicPartition, int]) -> bool:
         """Return whether the running program has committed its input up to these offsets.
 
-        It must also have committed the records that it wrote to itself, as to a repartition topic.
+        If it also consumes a topic that it writes, such as a repartition topic of Kafka Streams, it must have committed
+        all records of that topic too.
         """
         ends = dict(inputs)
         for batch in self.writes.batches:
@@ -413,9 +417,10 @@ class ProgramHistory:
     def unfinished(self, since_ns: int, now_ns: int, *, commits: bool = True) -> list[str]:
         """List the activities from before the fault that the program has not resumed since `since_ns`.
 
-        A consumer has resumed once it commits a record that was written after `since_ns`. If it never commits or has no
-        new input, it only has to fetch. If `commits` is false, it is enough to write, or to fetch for a program that
-        does not write.
+        The items are phrases such as "to write a record" and "to read orders/0". A consumer has resumed once it commits
+        a record that was written after `since_ns`. If it never commits or has no new input, it only has to fetch. If
+        `commits` is false, no commit is required: a program that wrote before the fault only has to write again, and
+        any other program only has to fetch again.
         """
         missing = []
         judged_by_commits: set[TopicPartition] = set()
@@ -454,7 +459,11 @@ def _has_ended(group: Group, fault_ns: int) -> bool:
 
 
 def _is_behind(group: Group, targets: dict[TopicPartition, int], since_ns: int) -> bool:
-    """Return whether a group has yet to commit the target offsets. A steadily committing but slow group passes."""
+    """Return whether a group has yet to resume its work, which it shows by committing the offsets in `targets`.
+
+    A group with a large backlog may need long to reach them. So it also counts as resumed once it has been committing
+    for `BUSY_NS`, unless it has caught up on some partitions and has committed nothing on another.
+    """
     behind = [partition for partition, offset in targets.items() if group.cursors[partition].committed <= offset]
     commits_ns = {
         partition: [commit.t_ns for commit in group.cursors[partition].commits if commit.t_ns > since_ns]

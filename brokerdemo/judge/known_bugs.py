@@ -43,7 +43,11 @@ def _offsets_are_never_fetched_again(point: Point, strike: LogEntry, history: Pr
 
 
 def _topics_of_other_consumers(strike: LogEntry, history: ProgramHistory) -> set[str]:
-    """Return the topics that a program, such as a join, reads with other consumers than the one that met the fault."""
+    """Return the topics that the program reads only with other consumers than the one whose request the fault hit.
+
+    For example, a program that joins two topics may have a consumer for each. Requests for the other topic do not show
+    that the affected consumer has recovered.
+    """
     earlier = [entry for entry in history.requests if entry.t_ns < strike.t_ns]
     own_groups = {entry.group for entry in earlier if entry.request[:2] == strike.request[:2]} - {""}
     if not own_groups:
@@ -200,7 +204,8 @@ def known_bug(history: ProgramHistory, symptoms: Sequence[str], output: str) -> 
         client_id = bug.shown_by(Point.parse(strike.struck), strike, history)
         if client_id is None or bug.message not in output or not set(symptoms) <= {bug.symptom, "check"}:
             continue
-        # The requests show a loss, and the output a crash. A hang needs a client that has been waited for.
+        # A bug that makes the client hang explains a failure only if the run was stuck, or lasted long enough to show
+        # the hang. The bugs with other symptoms are already proved by the requests or by the program's output.
         if bug.symptom == "stuck" and "stuck" not in symptoms and not _has_hung(client_id, strike, history):
             continue
         if _is_affected(bug, client_id, history):
@@ -210,7 +215,10 @@ def known_bug(history: ProgramHistory, symptoms: Sequence[str], output: str) -> 
 
 
 def _has_hung(client_id: str, strike: LogEntry, history: ProgramHistory) -> bool:
-    """Return whether an explored test ended while its client, a group member or a transactional producer, hung."""
+    """Return whether a test with the `explore` marker ran long enough after the fault to show that a client hangs.
+
+    Such a test fails by its own assertion, not as "stuck". Only a group member or a transactional producer counts.
+    """
     requests = [entry for entry in history.requests if entry.client_id == client_id]
     is_at_work = any(entry.member or entry.transactional_id for entry in requests)
     return is_at_work and history.observed_until_ns > strike.t_ns + HANG_NS

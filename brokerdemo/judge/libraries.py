@@ -30,7 +30,10 @@ _REPLACED: Final = {
     ),
     "reconnect.backoff.max.ms": (None, "", "", "RetryBackoffFn", ""),
 }  # fmt: skip
-"""What each of `_LIBRARIES` has in place of a setting of the Java client: None for the same, and "" for nothing."""
+"""For each setting of the Java client, the equivalent setting of each of `_LIBRARIES`, in that order.
+
+None means that the library has the same setting, and "" that it has no equivalent.
+"""
 _SPELLED: Final = {
     "acks=all": ("Producer.RequiredAcks = WaitForAll", "RequiredAcks(AllISRAcks())", "acks: -1"),
     "enable.idempotence=true": (

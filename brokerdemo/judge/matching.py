@@ -29,7 +29,10 @@ _SAMPLE = 200
 """About how many outputs are used to rank the candidates, so that ranking stays fast for a large topic."""
 _WORD = re.compile(r"\w(?:[\w.-]*\w)?")
 _NUMBER = re.compile(r"([\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}|\b(?=\d*[a-f])[\da-f]{16,}\b)|0*(\d+)")
-"""A random id counts as one number, because the digits within it would match small identifiers by chance."""
+"""Matches a number, or a whole UUID or hexadecimal id.
+
+An id is not split into its runs of digits, because the `7` in `a7f3...` would match the order number 7 by chance.
+"""
 
 
 class TopicRecord(NamedTuple):
@@ -286,7 +289,10 @@ class _Candidate:
     def rank(
         self, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], contents: _Contents
     ) -> tuple[float, ...]:
-        """Return a sort key that prefers a real identifier, such as an order id, to a lookalike such as a counter."""
+        """Return a sort key that prefers a real identifier, such as an order id, to a field that only resembles one.
+
+        For example, a counter in the outputs can have the same values 1, 2, 3 as the order ids of the inputs.
+        """
         source, target = self.input_place, self.output_place
         pairs = self.pairs(inputs, outputs[:: 1 + len(outputs) // _SAMPLE], contents)
         common_words = mean([len(_words(contents[one]) & _words(contents[other])) for one, other in pairs] or [0])
@@ -358,7 +364,11 @@ def _candidates(
 
 
 def _keeps_order(pairs: Sequence[tuple[TopicRecord, ...]]) -> bool:
-    """Return whether later inputs tend to have later outputs, which rules out short values that agree by chance."""
+    """Return whether later inputs tend to have later outputs, if inputs and outputs are paired as in `pairs`.
+
+    Short values, such as quantities, can occur in both topics by chance. Pairing records by such a value gives a random
+    order, while a real identifier mostly preserves the order within a partition.
+    """
     routes: defaultdict[tuple[int, int], list[int]] = defaultdict(list)
     for source, target in sorted(pairs, key=lambda pair: pair[0].offset):
         routes[source.partition, target.partition].append(target.offset)

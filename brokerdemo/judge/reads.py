@@ -76,7 +76,7 @@ class Cursor:
     commits: list[Commit] = field(default_factory=list)
     rewinds_ns: list[int] = field(default_factory=list)
     rewound_by_ns: int = 0
-    """The length of the reader's longest rewind, measured as the time it took to write the repeated records."""
+    """The reader's longest rewind, as the time between the writes of the first and the last record that it repeats."""
     had_no_offset: bool = False
     """True if the reader started without a committed offset, so that `auto.offset.reset` applied."""
 
@@ -204,7 +204,8 @@ class Reads:
         self._about_to_fetch[entry.client_id, partition][group.name] = position.offset
         cursor = group.cursors[partition]
         cursor.had_no_offset |= position.offset < 0
-        # Without a join this may be a consumer that had fetched further before the history began.
+        # The committed offset is the start only if we have seen the group join. Otherwise the consumer may have been
+        # running before the history began, and may already have fetched beyond that offset.
         if cursor.start is None and group.has_joined and position.offset >= 0:
             cursor.start = position.offset
         elif cursor.start is not None and max(cursor.start, cursor.committed) < position.offset <= cursor.end:

@@ -279,7 +279,11 @@ class Writes:
         return batch.sent_ns[-1] < min(now_ns - RETRY_NS, self.last_acked_ns.get(batch.partition, 0))
 
     def _never_accepted(self, batch: SentBatch) -> Counter[int]:
-        """Return the ids of a batch's records that no later batch delivered. Idempotent producers never rebatch."""
+        """Return the ids of a batch's records that no later batch has delivered.
+
+        A producer without idempotence may retry records in a new batch. An idempotent producer always resends the same
+        batch, so its later batches are new writes even if their records are identical.
+        """
         missing = batch.ids
         for later in {later for record_id in missing for later in self._accepted_by_id.get(record_id, ())}:
             is_retry = later.partition == batch.partition and min(later.acked_ns, later.sent_ns[-1]) >= batch.sent_ns[0]
@@ -323,10 +327,11 @@ class Writes:
                 yield replace(batch, indexes=indexes)
 
     def _rewritten(self, failed: SentBatch) -> set[int]:
-        """Return the content hashes of those records of a failed batch that the program itself has written again.
+        """Return the content hashes of the records of a failed batch that the program's own code has sent again.
 
-        A content that the program had also written before the failure, such as a heartbeat, is left out: a later record
-        with that content need not be a retry.
+        Such a record has a new timestamp, so it is recognised by its content alone. A content that the program had also
+        delivered before the failure is left out. For example, if it writes `ping` every second, the next `ping` is not
+        a retry of the failed one.
         """
         before, after = set[int](), set[int]()
         for content in set(failed.fields.contents):

@@ -37,7 +37,7 @@ class Difference:
     is_counted: bool = False
     """True if the records cannot be told apart, so that only the number of missing ones is certain."""
     matches: list[Match] = field(default_factory=list)
-    """The outputs of each input, which is listed once for each output that it must have."""
+    """The outputs of each input. An input that must have two outputs is listed twice in the `inputs` of its match."""
     missing: list[TopicRecord] = field(default_factory=list)
     twice: list[TopicRecord] = field(default_factory=list)
     unexpected: list[TopicRecord] = field(default_factory=list)
@@ -77,11 +77,12 @@ _NO_METHOD = _Method("", lambda _: {})
 
 
 class Reference:
-    """The expected records of one topic. `inputs` are the same in every run, and `samples` are the clean runs' records.
+    """The expected records of one output topic.
 
-    With `has_check`, outputs that cannot be tied to their inputs are left to the user's check. With `may_renumber`,
-    a running number in the outputs is ignored even if the clean runs agree on it. Raises `UnknownFieldError` for a
-    wrong `id_field`.
+    `inputs` are the input records, which are the same in every run. `samples` has the records that each clean run wrote
+    to the topic. With `has_check`, outputs that cannot be matched to their inputs are left to the user's check. With
+    `may_renumber`, a running number in the outputs, such as an invoice number from a database sequence, is ignored even
+    if the clean runs agree on it. Raises `UnknownFieldError` for a wrong `id_field`.
     """
 
     def __init__(
@@ -98,7 +99,7 @@ class Reference:
         self._may_renumber = may_renumber
         self._inputs, self._samples, self._clean = inputs, samples, max(samples, key=len)
         self._is_reduced = len(self._clean) < len(inputs)
-        """True for a filter or an aggregate."""
+        """True if the topic has fewer records than there are inputs, as the output of a filter or an aggregate has."""
         self._id_field = id_field
         self._shapes = Shapes(record for sample in samples for record in sample)
         self._is_exact = id_field is None and _agree(map(_by_content, samples))
@@ -146,7 +147,7 @@ class Reference:
 
     @property
     def _do_samples_contradict(self) -> bool:
-        """True if one clean run has processed inputs that another has not, which no batching explains."""
+        """True if the clean runs disagree on which inputs have an output, in a way that batching cannot explain."""
         if not self._inputs:
             return False
         if self.is_reduced:  # the output of a batch may name only one of its inputs
@@ -168,7 +169,8 @@ class Reference:
             partial(_by_content, content=self._shapes.masked),
             map(_last_of_each_key, self._samples),
         )
-        # A field in which the last values differ may be the result itself, as the sum of a batch is.
+        # Compare by the last value of each key only if the clean runs agree on those values. A field in which they
+        # differ cannot be ignored, because it may be the result itself, such as the sum of the last batch.
         may_be_aggregate = self._has_last_values and _agree(map(by_masked_content, lasts))
         is_filter = self._is_reduced and len(by_masked_content(self._clean)) == len(self._clean)
         if (may_be_aggregate or is_filter) and _agree(map(by_masked_content, self._samples)):
@@ -184,16 +186,16 @@ class Reference:
     def _notices_a_loss(self, sample: Records) -> bool:
         """Return whether the current method notices it if one record and its copies are removed from a clean run."""
         if self._method.name == BY_LAST_VALUE:
-            victims = [_by_content(sample)[exact(last)] for last in _last_of_each_key(sample)]
+            removals = [_by_content(sample)[exact(last)] for last in _last_of_each_key(sample)]
         else:
             groups = [(group, records) for group, records in self._method.groups(sample).items() if records]
-            victims = []
+            removals = []
             for group, records in groups[:1] + groups[-1:]:
                 # The number of copies of an input's output may vary, as long as there is one.
                 with_copies = self._method.is_by_input and group is not None
-                victims.append(records if with_copies else records[:1])
-        differences = (self.compare([one for one in sample if one not in lost]) for lost in victims[:20])
-        return bool(victims) and all(one.missing or one.changed for one in differences)
+                removals.append(records if with_copies else records[:1])
+        differences = (self.compare([one for one in sample if one not in lost]) for lost in removals[:20])
+        return bool(removals) and all(one.missing or one.changed for one in differences)
 
     def compare(self, records: Records) -> Difference:
         """Return how the records of a run differ from those of the clean runs. Each checker states one property."""
@@ -231,7 +233,11 @@ class Reference:
         return self._method.is_by_input and isinstance(key, TopicRecord) and clean_records > 0
 
     def _with_comparable_content(self, groups: Sequence[_Group]) -> Iterator[_Group]:
-        """Yield the complete groups that are not defined by their content, so that the content can still be wrong."""
+        """Yield the groups whose records must still be checked for wrong content.
+
+        A group that was formed by content has the right content by definition, so it is left out. So is a group that
+        lacks records, because it is already reported as missing.
+        """
         for group in groups:
             is_tied = self._method.is_counted or (self._method.is_by_input and group.key is not None)
             if is_tied and self._clean_groups.get(group.key) and len(group.found) >= len(group.required):
@@ -253,7 +259,11 @@ class Reference:
                 difference.changed += [(record, self._clean_groups[key][0]) for record in wrong]
 
     def _check_comparison_is_conclusive(self, difference: Difference) -> None:
-        """Check that no other record can hide a loss, and that no other batching can look like one."""
+        """Set `difference.doubt` if the comparison may have missed a loss, or may have reported a false one.
+
+        If records are only counted, one duplicate or unrelated record makes up for one lost record. If the program
+        aggregates, missing and unexpected records together may only mean that it has batched its input differently.
+        """
         method = self._method
         if method.is_counted and difference.twice and not self._are_distinct:
             difference.doubt = f"{self.topic} is only counted, so its duplicates could hide a loss"
@@ -265,7 +275,7 @@ class Reference:
 
     @property
     def _are_distinct(self) -> bool:
-        """True if the content tells the records of each group apart, so that no copy can stand in for another."""
+        """True if the records of each group all differ in content, so that a duplicate cannot hide a lost record."""
         return all(len(self._needed(group, self._results)) == len(one) for group, one in self._clean_groups.items())
 
     def _needed(self, group: Hashable, content: Content) -> dict[Hashable, TopicRecord]:
@@ -277,13 +287,16 @@ class Reference:
         """Return the records of a group whose content is wrong, each with the record that the clean runs have."""
         content = exact if self._is_exact and not self._may_renumber else self._results
         written, needed = set(map(content, found)), self._needed(group, content)
-        # With an id field, only a copy of one output in place of another is certain to be wrong.
+        # With `--id-field`, the user allows the content to differ from the clean runs. The group is then wrong only if
+        # it has nothing but known contents and lacks one of them, such as line 1 of an order twice and no line 2.
         if self._id_field and not written <= needed.keys():
             return []
         wrong = [one for one in found if content(one) not in needed] or [found[-1]]
         if lacking := [one for key, one in needed.items() if key not in written]:
             return list(zip(cycle(wrong), lacking, strict=False))
-        # A copy may repeat a later result, but a result that no clean run has shows that its input was applied twice.
+        # All needed records are there, so only duplicates are left to check. A duplicate may carry a result that the
+        # clean runs have for another input, such as a later running total. A result that no clean run has at all shows
+        # that an input was applied twice.
         return [(one, self._clean_groups[group][0]) for one in found if not self._results(one) <= self._clean_results]
 
     def _last_content(self, record: TopicRecord) -> Hashable:
@@ -300,9 +313,11 @@ class Reference:
         expected = {record.key: record for record in self._clean}
         if not (self._is_reduced or len(expected) < len(self._clean) or self._method.name == BY_LAST_VALUE):
             return
-        # Where each record is compared as well, an earlier value at the end of a key only means a different order.
+        # If the method also compares the individual records, a key may end with any value that the clean runs wrote for
+        # it, because that only means that the records came in a different order.
         allowed = set(map(self._last_content, expected.values() if self._method.name == BY_LAST_VALUE else self._clean))
-        if self._method.is_counted and not difference.missing:  # but then the final value must have been written
+        # If the records are only counted, the right final value of the key must also occur somewhere in this run.
+        if self._method.is_counted and not difference.missing:
             written = set(map(self._last_content, records))
             done = {key for key, last in expected.items() if self._last_content(last) in written}
             allowed = {self._last_content(one) for one in self._clean if one.key in done}
@@ -322,8 +337,17 @@ class Reference:
         difference.changed = [(last, expected[last.key]) for last in wrong]
 
     def reordered(self, records: Records) -> list[tuple[TopicRecord, TopicRecord]]:
-        """Return the pairs of records of one key whose first copies were written in the wrong order, as written."""
-        return [pair for lane in self._lanes(records) for pair in pairwise(lane) if pair[0].offset > pair[1].offset]
+        """Return the pairs of records with the same key whose outputs were written in the wrong order.
+
+        In each pair, the first record was written first but should have come second. Duplicates are ignored: only the
+        first copy of an output counts.
+        """
+        return [
+            pair
+            for sequence in self._sequences(records)
+            for pair in pairwise(sequence)
+            if pair[0].offset > pair[1].offset
+        ]
 
     @property
     def shows_order(self) -> bool:
@@ -331,26 +355,36 @@ class Reference:
         if self._method.name == BY_LAST_VALUE:
             return True
         is_stable = self._method.is_by_input or not any(map(self.reordered, self._samples))
-        return is_stable and any(len(lane) > 1 for lane in self._lanes(self._clean))
+        return is_stable and any(len(sequence) > 1 for sequence in self._sequences(self._clean))
 
-    def _lanes(self, records: Records) -> Iterable[list[TopicRecord]]:
-        """Return the sequences whose order a program must keep: one for each key and each route between partitions.
+    def _sequences(self, records: Records) -> Iterable[list[TopicRecord]]:
+        """Split the outputs in `records` into the sequences within which a program must preserve the order.
 
-        A sequence lists the inputs, or else the records of a clean run, in the order in which `records` first has them.
+        Kafka orders records only within a partition. So there is one sequence for each combination of key, source
+        partition and output partition. A sequence is in the order of the outputs, but it holds the input that caused
+        each output, or the same record of a clean run if the input is not known. Its offsets therefore ascend if the
+        order was preserved.
+
+        For example, the inputs with the key `a` have the offsets 3, 5 and 8. If the program wrote the output for 8
+        before the output for 5, their sequence has the offsets 3, 8, 5. Only the first copy of each output counts.
         """
         if self._method is _NO_METHOD or self._method.name == BY_LAST_VALUE:
             return ()
-        clean, lanes = self._clean_groups, defaultdict(list)
+        clean, sequences = self._clean_groups, defaultdict(list)
         firsts = [
             (copies[0], group) for group, copies in self._method.groups(records).items() if clean.get(group) and copies
         ]
         for first, group in sorted(firsts, key=lambda pair: pair[0].offset):
             origin = group if self._method.is_by_input and isinstance(group, TopicRecord) else clean[group][0]
-            lanes[origin.topic, origin.key, origin.partition, first.partition].append(origin)
-        return lanes.values()
+            sequences[origin.topic, origin.key, origin.partition, first.partition].append(origin)
+        return sequences.values()
 
     def divert(self, difference: Difference, records: Records) -> list[TopicRecord]:
-        """Let records of another topic, such as dead letters, stand in for missing ones, and return those that do."""
+        """Remove from `difference.missing` the records that the program has written to another topic instead.
+
+        For example, a program may send a record to a dead-letter topic after the broker has rejected it. `records` are
+        the surplus records of that other topic. Return those of them that replace a missing record.
+        """
         matching = match(self._inputs if difference.matches else self._clean, records)
         if matching.only_counted and len(records) >= len(difference.missing):
             difference.doubt = f"the records in {records[0].topic} cannot be tied to those missing from {self.topic}"

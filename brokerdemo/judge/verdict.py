@@ -1,7 +1,7 @@
 """The verdict on one run of a program, as a table. `explore`, its marker, `certify` and `watch()` all decide here.
 
-A run passes only if no row of `RULES` applies. Each piece of evidence must be stated, so that nothing passes by
-default.
+A run passes only if no row of `RULES` applies. The fields of `Evidence` that a pass requires, such as `is_triggered`,
+have no default value, so a caller cannot make a run pass by forgetting one of them.
 """
 
 from collections.abc import Callable
