@@ -184,7 +184,11 @@ class FaultInjector:
         self.inject([target], "exit", None, state, t0_ns=t0_ns, fields={target: fields})
 
     def note_deletion(self, broker: int, znode: str, t0_ns: int, earlier: list[Event], epoch: int | None) -> None:
-        """Record that a client has deleted a broker's registration, or the /master that it held at this `epoch`."""
+        """Record a fault for a znode of `broker` that a client has deleted: `/workers/<id>` or `/master`.
+
+        `t0_ns` is the estimated time of the deletion, and `earlier` are the events since then. For `/master`, `epoch`
+        is the controller epoch that the broker held; otherwise it is None.
+        """
         state = self._from_events.state()
         if epoch is not None:
             state = ClusterState(controller=Leadership(broker, epoch))  # no partition is affected

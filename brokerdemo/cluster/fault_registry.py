@@ -118,7 +118,7 @@ class FaultRegistry:
 
     @property
     def needs_checks(self) -> bool:
-        """True while some fault has not reached the last moment of its recovery."""
+        """True while the partitions must be checked, because not all replicas have been in sync again since a fault."""
         return any(fault.needs_checks for fault in self._open.values())
 
     def may_be_silent(self, broker: int) -> bool:

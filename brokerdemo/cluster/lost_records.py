@@ -23,9 +23,10 @@ from brokerdemo.storage.segment import Segment
 async def reporting_losses(
     brokers: LocalBrokers, damaged: Collection[int], state: ClusterState, cause: str
 ) -> AsyncIterator[list[GivenUp]]:
-    """Report the records that the block deletes from the `damaged` brokers, and that no other replica has.
+    """Report the records that are lost when the body of the `async with` deletes data of the `damaged` brokers.
 
-    The brokers must have exited. The yielded list is filled when the block ends.
+    A record is lost if no other replica has it. The brokers must have exited. The yielded list is empty at first, and
+    is filled when the body has ended.
     """
     here = brokers.by_id
     safe = {b for b in state.workers if b not in damaged and (b not in here or here[b].alive)}
@@ -86,7 +87,10 @@ def _stored_offsets(logs: Mapping[Key, list[Path]]) -> dict[Key, range]:
 
 
 def _end_before_epoch(directory: Path, leader_epoch: int) -> int:
-    """Return the offset at which a leader epoch begins in a log, to which its leader may be appending."""
+    """Return the offset after the last record in a log whose leader epoch is lower than `leader_epoch`.
+
+    This was the log end offset when the leader was elected, even if it has appended more records since.
+    """
     end_offset = 0
     with suppress(OSError, CorruptBatchError):
         for segment in reversed(_segments(directory)):

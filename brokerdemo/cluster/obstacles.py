@@ -62,7 +62,8 @@ def of_catching_up(context: ClusterContext, replicas: Iterable[tuple[tuple[str, 
         partition = partitions[key]
         if broker in replaced:
             continue
-        # A leader that is away is about to be replaced, or else its partition goes offline.
+        # A cut from the leader matters only if the leader is available. Otherwise the partition is about to get a new
+        # leader or to go offline, and the follower will not copy from this broker.
         if are_cut(faults, broker, partition.leader) and not _why_away(context, partition.leader):
             why = f"broker {broker} is cut from broker {partition.leader}, from which it must copy"
             return _obstacle(context, why, [broker, partition.leader])

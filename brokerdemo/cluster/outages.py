@@ -108,7 +108,11 @@ class _Cluster:
         return all(are_cut(self._cuts, broker, server) for server in self._servers)
 
     def _unless_stalled(self, end: _End) -> _End:
-        """Return `end`, which needs a write to a znode, or else the wait for the coordination service."""
+        """Return `end` if the coordination service is available, and otherwise "the coordination service answers".
+
+        Pass an `end` that requires a write to a znode, such as the election of a leader or a change of the ISR. No such
+        write can succeed while the service is down, so the outage then lasts at least until the service is back.
+        """
         return end if self._has_coordination else _End("the coordination service answers", self._servers)
 
     def _election(self, partition: "PartitionStatus") -> _End:
@@ -120,7 +124,10 @@ class _Cluster:
         return self._unless_stalled(end)
 
     def _more_replicas(self, partition: "PartitionStatus", reachable: set[int]) -> _End:
-        """Return what gives a partition as many in-sync replicas as `min.insync.replicas` demands."""
+        """Return the event that will first give a partition `min.insync.replicas` in-sync replicas again.
+
+        A follower may catch up, a cut may be healed, a broker may return, or its replica may move to another broker.
+        """
         if len(reachable) >= partition["min_isr"]:
             return self._unless_stalled(_End("a follower has caught up"))
         leader, missing = partition["leader"], set(partition["replicas"]) - reachable
@@ -134,7 +141,7 @@ class _Cluster:
         return self._unless_stalled(min(ends, key=lambda end: (end.in_ms is None, end.in_ms)))
 
     def _return(self, brokers: set[int]) -> _End:
-        """Return the wait for one of these brokers, which are not live."""
+        """Return the end of an outage that lasts until one of these brokers is live again: "broker 2 or 3 returns"."""
         timers = [self._resumes_in_ms.get(broker) or self._healing(broker, self._servers).in_ms for broker in brokers]
         in_ms = min((ms for ms in timers if ms is not None), default=None)
         if not brokers:
@@ -144,7 +151,7 @@ class _Cluster:
         return _End(f"broker {names} returns", tuple(sorted(brokers)), in_ms)
 
     def _healing(self, broker: int, peers: Iterable[int | str]) -> _End:
-        """Return the wait for the end of the cuts between a broker and its peers."""
+        """Return the end of an outage that lasts until the network cuts between a broker and these peers are healed."""
         cuts = [cut for peer in peers for cut in self._cuts if are_cut([cut], broker, peer)]
         timers = [cut["left_ms"] for cut in cuts if "left_ms" in cut]
         in_ms = max(timers) if cuts and len(timers) == len(cuts) else None

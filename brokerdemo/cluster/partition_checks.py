@@ -1,9 +1,11 @@
 """Checks after a fault whether all partitions take writes and are in sync, and emits the result as an event.
 
-`observe.moments` dates a recovery with these `partitions_checked` events. Checks run only while a fault has not reached
-its last moment, so a healthy cluster pays nothing. A check follows `DELAY_S` after an event that may change its result;
-a shorter outage can go unnoticed. The times in the event are those of the events that brought the state about, and not
-that of the check.
+From these `partitions_checked` events, `observe.moments` derives when clients could write again, and when all replicas
+were in sync again. Checks run only from a fault until both have happened, so a healthy cluster has no overhead.
+
+A check runs `DELAY_S` after each event that may change its result, so a shorter outage can go unnoticed. The delay does
+not distort the reported times, because they are taken from the events that changed the state. For example,
+`writable_ns` is the time of the `leader_started` event that ended the outage.
 """
 
 import math
@@ -23,7 +25,7 @@ from brokerdemo.observe.event_types import Event, PartitionsChecked
 from brokerdemo.observe.events import partition_of
 
 DELAY_S: Final = 0.05
-"""Longer than most failovers, with which a check would compete for the CPU."""
+"""The time from an event to the check. Most failovers are over by then, so the check does not slow them down."""
 POLL_S: Final = 0.25
 """The interval of checks while changes may cause no event, such as those by the brokers of another host."""
 TAKE_OVER_WITHIN_S: Final = 1.0
@@ -31,7 +33,7 @@ TAKE_OVER_WITHIN_S: Final = 1.0
 _OF_FAULTS: Final = {"fault_injected", "fault_healed", "fault_recovered"}
 """The events after which a check is reported even if its result has not changed."""
 _ENABLING: Final = {"fault_healed", "broker_unfenced", "config_applied"}
-"""The events that can end the outage of a partition, although they name none."""
+"""The events that can end the outage of any partition. Unlike `leader_started`, they do not name a partition."""
 _CHANGING: Final = _OF_FAULTS | _ENABLING | {
     "assignment_written", "broker_fenced", "broker_lost", "broker_registered", "broker_removed", "broker_stopping",
     "coordination_resumed", "coordination_suspended", "isr_changed", "leader_started", "process_exited",
@@ -99,7 +101,11 @@ class PartitionChecks:
                 await self._changed.wait()
 
     async def _check(self) -> bool:
-        """Check the partitions if a fault needs it. Return True if an outage ends as soon as a leader takes over."""
+        """Check the partitions, unless no fault needs a check.
+
+        Return True if a partition only waits for its elected leader to start serving, so that another check is about to
+        give a better result.
+        """
         async with self._lock:
             if self._changed.is_set():
                 self._changed = trio.Event()

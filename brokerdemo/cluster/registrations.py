@@ -1,8 +1,9 @@
 """Reports why the registration of a local broker has ended, and records a znode that was deleted by hand as a fault.
 
-The coordination service does not say why an ephemeral znode is gone. A session timeout is named as the cause only if
-the broker was silent. A deletion by hand is certain when the znode's owner reads that the znode is gone, because that
-read proves that its session is alive.
+The coordination service does not say why an ephemeral znode is gone: its session may have expired, or a client may have
+deleted it. We name a session timeout as the cause only if the broker may have missed heartbeats, for example because it
+was paused. We know that a client has deleted the znode when the broker itself reads that it is gone, because a
+successful read proves that the broker's session is still alive.
 """
 
 from brokerdemo import znodes
@@ -14,7 +15,12 @@ from brokerdemo.observe.event_types import ControllerResigned, Event
 
 LOOK_BACK_EVENTS = 200
 LOOK_BACK_MS = 1_000
-"""How long before the owner of a deleted znode the other brokers may have reacted, for that to count as the fault."""
+"""How far back to search the event log for the first effects of a znode that was deleted by hand.
+
+We learn of the deletion only when the znode's owner reports it, and other brokers may react sooner. For example, after
+`/master` is deleted, a new controller may be elected before the old one resigns. Such events count as part of the fault
+if they are at most this much older than the owner's report, and among the last `LOOK_BACK_EVENTS` events.
+"""
 
 
 class Registrations:
@@ -34,7 +40,7 @@ class Registrations:
             self._brokers.log.emit({"event": "registration_ended", "broker": broker_id, "by": broker.lost_by()})
 
     def listen(self, event: Event) -> None:
-        """Withdraw a cause of a broker's loss for which there is no evidence."""
+        """Change an event's cause from `session_timeout` to `unknown` if nothing suggests missed heartbeats."""
         match event["event"]:
             case "broker_lost" | "registration_ended":
                 if event.get("by") == "session_timeout" and not self._was_silent(event["broker"]):

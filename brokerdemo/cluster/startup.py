@@ -303,7 +303,11 @@ class Startup:
                 print(f"the prober was not started: {first_leaf(group)}", file=sys.stderr, flush=True)
 
     async def _reserve_topics(self) -> None:
-        """Keep the brokers from creating the initial topics automatically, for a client of the previous cluster."""
+        """Reserve the names of the initial topics, so that the brokers do not create them automatically.
+
+        A client of a previous cluster on the same ports may still be running. Its Metadata request would otherwise
+        create such a topic with the default number of partitions, before `_create_topics` does.
+        """
         for topic in self._options.initial_topics:
             async with self._context.coordination.client("up") as zk:
                 await zk.ensure_path(znodes.RESERVED_TOPICS)

@@ -31,7 +31,10 @@ SECURE_PORT_DISTANCE = 1000
 LOAD_PER_S_MAX = 100_000
 KAFKA_VERSIONS = (3, 4)
 EXTERNAL = "EXTERNAL"
-"""The listener on the brokers' usual ports if these are published under other numbers (`UpOptions.is_published`)."""
+"""The name of the listener on the brokers' usual ports, if clients reach these through a port mapping.
+
+See `UpOptions.is_published`.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -405,11 +408,13 @@ class UpOptions:
 
     @property
     def is_published(self) -> bool:
-        """True if the brokers' usual ports are advertised under other numbers, as for `docker run -p 32768:19092`.
+        """True if clients reach the brokers through a port mapping, as with `docker run -p 32768:19092`.
 
-        Such an address may not work on this host. So the usual ports become the listener EXTERNAL, and the brokers and
-        our own clients use a PLAINTEXT listener on a free port. With `connect`, brokers of other hosts need the
-        advertised address, and PLAINTEXT stays where it is.
+        `--advertise localhost:32768` then names another port than the first broker listens on. That address may not
+        work where the brokers run, for example inside the container. So the usual ports become the listener EXTERNAL,
+        which advertises it, and the brokers and our own clients use a PLAINTEXT listener on a free port.
+
+        This is always False with `--connect`, because the brokers of other hosts must use the advertised address too.
         """
         port = parse_endpoints(self.advertise or "").get(PLAINTEXT, ("", 0))[1]
         return port not in (0, self.base_port) and self.connect is None
@@ -433,7 +438,10 @@ class UpOptions:
         return ports | {PLAINTEXT: 0, EXTERNAL: usual or ports[EXTERNAL]} if self.is_published else ports
 
     def port_users(self, brokers: Mapping[int, str]) -> dict[int, str]:
-        """Return a description of each fixed port of some brokers. `brokers` has the name of the one at each place."""
+        """Return who would listen on each fixed port of some brokers, as in `{20092: "the secure port of broker 1"}`.
+
+        `brokers` maps the place of each broker to its name, as in `{0: "broker 1"}`.
+        """
         labels = {PLAINTEXT: "", self.secure_listener: "the secure port of "}
         return {
             port: labels.get(listener, f"the listener {listener} of ") + name

@@ -38,10 +38,11 @@ async def wait_for_state(
 
 
 def unless_coordination_hangs(handler: Handler) -> Handler:
-    """Return a handler that fails with UNHEALTHY instead of waiting for a coordination service that stays silent.
+    """Wrap a handler so that it fails with UNHEALTHY instead of hanging if the coordination service does not respond.
 
-    It waits as long as the request's `within_ms`. Without that argument, it gives up at once if the service needs a
-    repair, and waits for the end of a `pause --for`.
+    If the request has `within_ms`, the handler gets that long. Otherwise it fails at once if the service cannot return
+    without a command, as after `pause` without `--for`. If the fault ends by itself, as with `pause --for 5s`, the
+    handler waits for that.
     """
 
     async def watch(context: ClusterContext, request: Request) -> None:
@@ -68,9 +69,12 @@ def unless_coordination_hangs(handler: Handler) -> Handler:
 
 
 def after_timed_outage(handler: Handler) -> Handler:
-    """Return a handler that first waits while a fault with `--for` keeps the coordination service from answering."""
+    """Wrap a handler so that it first waits for the end of a timed fault of the coordination service.
 
-    async def patient(context: ClusterContext, request: Request) -> object:
+    For example, `topics create` during `pause coordination --for 5s` starts its work when the service has resumed.
+    """
+
+    async def delayed(context: ClusterContext, request: Request) -> object:
         async def check() -> str:
             return "" if (await context.coordination.read_or_last_known())[1] else NO_COORDINATION
 
@@ -78,7 +82,7 @@ def after_timed_outage(handler: Handler) -> Handler:
             await wait_until(context.log, check, request.timeout(), partial(obstacles.of_coordination, context))
         return await handler(context, request)
 
-    return patient
+    return delayed
 
 
 async def wait_registered(context: ClusterContext, brokers: Sequence[LocalBroker], timeout: Timeout) -> Unmet | None:

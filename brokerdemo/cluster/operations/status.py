@@ -110,7 +110,11 @@ async def read_status(context: ClusterContext) -> Status:
 
 
 async def _min_insync_replicas(context: ClusterContext, state: ClusterState, fresh: bool) -> dict[str, int]:
-    """Return `min.insync.replicas` of the topics that may lack in-sync replicas; the last known if the read fails."""
+    """Return `min.insync.replicas` of each topic that may have too few in-sync replicas.
+
+    These are all topics while a fault is in effect, and otherwise the topics with an under-replicated partition. If the
+    settings cannot be read from the znodes, return the values from the last successful read.
+    """
     brokers, known = context.brokers.by_id.values(), context.coordination.min_insync_replicas
     has_fault = context.fault_registry.present or any(
         state_of(broker, broker.registered) != "live" for broker in brokers

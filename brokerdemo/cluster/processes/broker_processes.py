@@ -73,7 +73,7 @@ class LocalBroker(Process):
         self.directory = directory
         self.data_dir = data_dir
         self.place = place
-        """The distance of this broker's ports from those of the first broker."""
+        """The offset of this broker's ports from those of the first broker: 2 for port 19094 if the first has 19092."""
         self.port: int = options["port"]
         self.registered = False
         """Whether the broker is registered and not fenced, according to its latest events."""
@@ -216,7 +216,10 @@ class LocalBroker(Process):
         )
 
     def lost_by(self) -> LostBy:
-        """Return what has ended the registration that this broker, or its previous incarnation, had until now."""
+        """Return why this broker's latest registration has ended, such as `session_timeout`.
+
+        If the broker has been restarted and has not registered yet, that registration was its previous incarnation's.
+        """
         run = self._previous if self._previous is not None and self.registered_ns is None else self._run
         return "unknown" if run is None else run.lost_by()
 
