@@ -165,7 +165,8 @@ class FaultRecord:
             "moments": chart.moments,
             "verdict": self._verdict(chart, report),
             "complete": bool(self._acts),
-            # The page announces each new act with the verdict, so the verdict must be known.
+            # The page shows the verdict as soon as this number grows. So report no act until a check of the partitions
+            # has shown whether clients can write.
             "acts": 0 if any(fault.awaits_check for fault in self._faults) else len(self._acts),
             "questions": questions(report, self._before),
             "stages": [

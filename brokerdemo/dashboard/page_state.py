@@ -385,7 +385,11 @@ class PageState:
 
 
 def before_deletion(values: Values, injected: FaultInjected) -> Values:
-    """Return the state before a znode was deleted by hand. In `values`, its owner has noticed the deletion already."""
+    """Return the page's state as it was before a znode was deleted by hand, so that the replay can start there.
+
+    Such a fault is recorded only after the znode's owner has noticed the deletion. `values` therefore already shows its
+    effects, such as a fenced broker or a new controller, and this function undoes them.
+    """
     state = PageState({key: value for key, value in values.items() if key != "controller"})
     broker = values.get(f"broker {injected['target']}", _NEW_BROKER)
     state.apply(cast("Event", {"event": "broker_registered", "broker": injected["target"], "port": broker["port"]}))

@@ -133,7 +133,7 @@ class FailoverCaptions:
         return ""
 
     def _on_partitions_checked(self, event: PartitionsChecked) -> Caption | None:
-        """Say so if clients cannot write although no leader is missing, and when they can again."""
+        """Return a caption when writes fail although no leader is missing, and another when they succeed again."""
         lasting = [outage for outage in event["outages"] if outage["waits_for"]]
         if lasting and self._shown_moments == 0:
             self._shown_moments = 1

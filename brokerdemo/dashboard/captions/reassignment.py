@@ -38,7 +38,11 @@ class ReassignmentCaptions:
         self._old_replicas = set(self._state("replicas"))
         self._new_replica: int | None = None
         self._is_due = False
-        """True once the delay of this fault's brokers is over. That of an earlier fault may end before."""
+        """True once the controller has planned to replace the replicas of the brokers that this fault hit.
+
+        It does so `reassign.delay.ms` after their loss. A replica that moves before that replaces a broker that was
+        lost in an earlier fault, and gets a different caption.
+        """
         self._shown: set[str] = set()
 
     def caption_of(self, event: Event) -> Caption | None:
