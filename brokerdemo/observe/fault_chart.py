@@ -48,7 +48,7 @@ class Stage:
     detail: str
     applies: bool
     awaited_broker: bool = False
-    """True if the stage could not be reached until a broker had returned, or was elected uncleanly."""
+    """True if this stage's election had no candidate until a broker returned, or an unclean election was held."""
 
     @property
     def took_ms(self) -> float:
@@ -68,7 +68,7 @@ class Chart:
     moments: tuple[tuple[str, str], ...]
     """The name of each of the three moments, and when it came. Empty if the partitions were not checked."""
     result: str
-    """The recovery time, or else what is missing and what will bring it."""
+    """The recovery time in words or, if clients cannot write yet, the outage and what will end it."""
     recovered: bool
     """True if clients can write again."""
     outage: str

@@ -79,7 +79,7 @@ def _stage_ms(reports: Sequence[FaultReport], stage: str, t0_ns: int) -> float |
 
 
 def _moments(reports: Sequence[FaultReport], t0_ns: int) -> MomentsReport:
-    """Return the moments at which the last of these faults was overcome, counted from `t0_ns`."""
+    """Return the moments of several faults together: for each moment the latest time, counted from `t0_ns`."""
     offsets_ms = [(report["t_ns"] - t0_ns) / NS_PER_MS for report in reports]
 
     def latest(times: list[float | None]) -> float | None:

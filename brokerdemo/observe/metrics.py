@@ -75,7 +75,10 @@ OF_AWAITED_FAULTS: Final = (
 )  # fmt: skip
 """The metrics that have no value unless the scenario passes a fault to `recovered`."""
 REPLACEABLE: Final = frozenset({"writable_ms", "replicated_ms"})
-"""The metrics that a scenario may record itself instead, because these names were free in earlier releases."""
+"""The built-in metrics whose names a scenario may also use for a custom metric, which then replaces the built-in one.
+
+Scenarios that were written before these metrics existed may already use the names.
+"""
 
 
 def of_fault(report: JSON) -> dict[str, Value]:

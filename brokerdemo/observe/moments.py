@@ -27,7 +27,11 @@ _EFFECTS: Final = {
 
 
 class Moments:
-    """Dates the second and the third moment of one fault. Once a moment is final, later faults do not change it."""
+    """Tracks when clients could write again after one fault, and when all replicas were in sync again.
+
+    A time is provisional until a check after the failover has confirmed it. From then on it is final, and the outage of
+    a later fault does not change it.
+    """
 
     def __init__(self, t0_ns: int) -> None:
         self._t0_ns = t0_ns
@@ -62,7 +66,11 @@ class Moments:
             self.replicated_ns = max(event["replicated_ns"], self.writable_ns)
 
     def failover_began(self) -> None:
-        """Forget the times that earlier checks have suggested: the fault has turned out to cost a failover."""
+        """Discard the provisional times, because the broker's loss has now been detected and a failover follows.
+
+        For example, all partitions still take writes just after a broker is cut from the coordination service. The
+        outage begins only when its session expires.
+        """
         self.writable_ns = self.replicated_ns = None
 
     def outages(self, now_ns: int) -> list["Outage"]:

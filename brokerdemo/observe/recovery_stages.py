@@ -309,9 +309,10 @@ class BrokerRecovery(FaultTimeline):
         if self._at.keys().isdisjoint(("certificate", "ended", "exited", "lost", "returned")):
             return None, None  # an election alone does not show that the target is gone: another fault may cause it
         if self._controller_hit or lost is None or (ended is not None and ended < (elected or 0) < lost):
-            # No controller has reported broker_lost when the broker left, because there was none or it was lost too.
-            witnesses = ("certificate", "ended", "lost", *(["vacant"] if self._controller_hit or not ended else []))
-            detected = min((self._at[what] for what in witnesses if what in self._at), default=None)
+            # There was no live controller to report `broker_lost` when the broker left. So the loss counts as detected
+            # at the earliest event that shows it, such as the death certificate or the end of the registration.
+            signs = ("certificate", "ended", "lost", *(["vacant"] if self._controller_hit or not ended else []))
+            detected = min((self._at[what] for what in signs if what in self._at), default=None)
             if detected is None or elected is None:
                 return detected if ended or self._controller_hit else None, None
             return detected, max(detected, elected)

@@ -7,7 +7,7 @@ of a host share. The same code serves `kill` while it waits and `timeline` on a 
     detected    the active controller reports broker_lost. If the controller itself was   controller, or
                 killed: its session was closed, or its successor saw that /master is gone supervisor
     controller  a new controller was elected; the same as detected if the old one lives   broker
-    reassigned  the last new leader is elected and written; people read it as ELECTED     controller
+    reassigned  the last new leader is elected and written; displayed as ELECTED          controller
     serving     the last of these partitions is led again, at a higher leader epoch       broker
     first_ack   a client's write to the last of them is acknowledged by the new leader    prober
 
@@ -51,7 +51,10 @@ from brokerdemo.observe.moments import Moments
 SCHEMA: Final = "brokerdemo.fault/1"
 STAGES: Final = ("detected", "controller", "reassigned", "serving", "first_ack")
 LABELS: Final = {"reassigned": "elected"}
-"""The stages that people read under another name than their key in JSON. In Kafka, a reassignment moves replicas."""
+"""The name that is displayed for a stage, if it differs from the stage's key in JSON.
+
+`reassigned` is displayed as `elected`, because the stage elects leaders, while a reassignment in Kafka moves replicas.
+"""
 GRACEFUL: Final = ("TERM", "INT")
 
 _E = TypeVar("_E", bound=JSON)
@@ -330,7 +333,8 @@ class FaultTimeline(ABC):
         stages = [t_ns for t_ns in self.stages_ns().values() if t_ns is not None]
         writable_ms = replicated_ms = None
         if moments.writable_ns is not None:
-            # Clients cannot write before the new leaders serve, and the prober shows when a client has found them.
+            # Use the later of the check's time and the last stage. A client can write only once it has found the new
+            # leaders, which the prober's `first_ack` shows.
             was_in_isr = self._led or self._clients.probed or self.injected.get("follows")
             had_outage = moments.had_outage or (stages and was_in_isr)
             writable_ms = self.ms(max([moments.writable_ns, *stages])) if had_outage else 0.0
