@@ -6,7 +6,7 @@ from importlib.machinery import SourceFileLoader
 from importlib.util import decode_source
 from types import CodeType, ModuleType
 
-# These are no identifiers, so they cannot clash with the names in the file.
+# These names are not valid Python identifiers, so they cannot clash with the names in the user's file.
 _CLASS, _VARIABLE = "@Operands", "@operands"
 _short = reprlib.Repr()
 _short.maxstring = _short.maxother = 80
@@ -14,7 +14,10 @@ _short.maxlist = _short.maxtuple = _short.maxset = _short.maxdict = 12
 
 
 class Operands:
-    """The message of an `assert` that has none: the operands that were evaluated, by their source text."""
+    """Records the operands of an `assert` without a message, and serves as its message.
+
+    For example, a failed `assert lost == 0` gets the message `lost is 3`.
+    """
 
     def __init__(self) -> None:
         self._values: dict[str, object] = {}

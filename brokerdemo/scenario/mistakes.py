@@ -75,7 +75,11 @@ def advice_for(error: BaseException) -> str:
 
 
 def of_thresholds(thresholds: Sequence[Threshold], times: Container[str]) -> Iterator[str]:
-    """Yield a warning for each upper limit on the number of samples of a metric that is among the `times`."""
+    """Yield a warning for each threshold that limits the number of samples where a duration was probably meant.
+
+    For example, `count<200` on `recovery_ms` passes however slow the recovery is; the user probably meant `max<200`.
+    `times` are the names of the metrics that measure a duration.
+    """
     for one in thresholds:
         if one.aggregation == "count" and one.op in ("<", "<=") and one.metric in times:
             limit = f"max{one.op}{one.limit:g}"

@@ -204,7 +204,10 @@ async def _call(scenario: Scenario, cluster: Cluster, timeout_ms: float) -> Trou
 
 
 async def _measure_moments(one: Run, scenario: Scenario, cluster: Cluster, since: int) -> None:
-    """Record `writable_ms` and `replicated_ms` before the cluster is healed, which would bring these moments about."""
+    """Record `writable_ms` and `replicated_ms` of each fault that the scenario has waited for.
+
+    Call this before the cluster is healed. Otherwise our own repairs would count as the recovery.
+    """
     injected = [event["fault"] for event in await cluster.events(since=since) if event["event"] == "fault_injected"]
     reports = {fault: await cluster.timeline(fault) for fault in dict.fromkeys([*injected, *cluster.awaited])}
     for fault in cluster.awaited:
