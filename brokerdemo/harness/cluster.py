@@ -376,7 +376,11 @@ class Cluster(ClusterObserver):
         return await self._reach(fault, "replicated_ms", View.not_in_sync, within)
 
     async def _reach(self, fault: Fault, metric: str, unmet: Callable[[View], list[str]], within: str) -> Recovery:
-        """Wait for the moment that `metric` dates. Where that is not measured, wait until `unmet` returns nothing."""
+        """Wait until the fault's report has a value for `metric`, which is `writable_ms` or `replicated_ms`.
+
+        These metrics are not measured for an external cluster or a request fault. In that case, wait until `unmet`
+        returns an empty list for the current view of the cluster.
+        """
         self.awaited[fault.id] = None
         # A broker that is cut from the coordination service takes writes at first, so its outage has yet to begin.
         servers = (await self.refresh()).status.get("coordination", {}).get("members") or [targets.COORDINATION]

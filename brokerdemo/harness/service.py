@@ -86,7 +86,10 @@ class Service:
         self._call(self._program.kill)
 
     def _note_crash(self) -> None:
-        """Record it if the service has failed by itself. SIGKILL, SIGTERM and SIGINT are taken to be the test's."""
+        """Record a crash if the service has exited with an error although it should be running.
+
+        An exit by SIGKILL, SIGTERM or SIGINT is not a crash, because the test has probably sent that signal itself.
+        """
         if self._is_expected_to_run and self.exit_code not in (None, -signal.SIGKILL, *STOPPED):
             self._is_expected_to_run = False
             self._crashes.append("\n".join(self._describe()))
