@@ -86,7 +86,7 @@ def saving_junit(path: str, xml: Callable[[str], str]) -> Iterator[None]:
 
 
 def cluster_options(host: str, advertise: str, tls: bool, sasl: str, kafka_version: str) -> UpOptions:
-    """Return cluster options with only those filled in that the user can choose. Raise ClusterError (usage)."""
+    """Return the default cluster options, changed by these command-line values. Raise ClusterError (usage)."""
     version = opt.whole_if_given(kafka_version, "--kafka-version", 0)
     options = UpOptions(host=host or UpOptions().host, advertise=advertise or None, tls=tls, sasl=sasl)
     return options if version is None else replace(options, kafka_version=version)

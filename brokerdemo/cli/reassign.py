@@ -188,7 +188,10 @@ def apply(
 
 
 def _limit_ms(within_ms: int | None) -> int | None:
-    """Return the limit for all requests of a command. It leaves `_move` the time to say what it is waiting for."""
+    """Return the timeout for the whole command, which is a few seconds longer than `--within`.
+
+    `_move` then times out first. Its error says which replicas are not in sync, which a general timeout could not.
+    """
     return None if within_ms is None else within_ms + round(2 * LAST_CHECK_S * 1000)
 
 
@@ -363,7 +366,11 @@ def _local_status() -> "Status | None":
 
 
 def _report_lost_records(partitions: list[str], before: "Status | None") -> None:
-    """Warn of the records that unclean elections have given up. Only a local supervisor knows their offsets."""
+    """Warn of the records that unclean elections in these partitions have discarded.
+
+    Only the supervisor of a cluster on this host knows their offsets. `before` is its status from before the elections,
+    or None for any other cluster, which gets a warning without offsets.
+    """
     given_up, unknown = [], list(partitions)
     with suppress(ClusterError):
         for name in partitions if before else ():

@@ -224,7 +224,11 @@ def run(
 
 
 def _with_kafka_version(scenarios: "list[Scenario]", flag: str) -> "list[Scenario]":
-    """Apply `--kafka-version` to all scenarios, or the version in the environment or a file to those without one."""
+    """Return the scenarios with the Kafka version that each is to run with.
+
+    `--kafka-version` overrides the version that a scenario declares. A version from the environment or from a config
+    file applies only to the scenarios that declare none.
+    """
     chosen = chosen_kafka_version(flag)
     if not chosen:
         return scenarios

@@ -32,7 +32,10 @@ class EventPrinter:
         self._client = client
         self._charted: set[str] = set()
         self._awaited: dict[str, set[str]] = {}
-        """For the first fault of each command, the moments that had not come when its chart was drawn."""
+        """The moments of a recovery, such as "clients can write again", that a printed chart showed as "not yet".
+
+        They are printed when they are reached. The key is the id of the first fault of the command.
+        """
         self._outcomes: dict[str, object] = {}
         """For the first fault of each command, what the last line about clients has said, apart from its counts."""
 
@@ -71,7 +74,7 @@ class EventPrinter:
                 self._awaited[joint["fault"]] = awaited
 
     def _show_moments(self, event: "Event") -> None:
-        """Print the moments that have come since the charts of their faults were drawn."""
+        """Print a line for each moment of a recovery that has been reached since its fault's chart was printed."""
         from brokerdemo.observe.fault_chart import chart_of
         from brokerdemo.observe.joint_report import joint_report
 

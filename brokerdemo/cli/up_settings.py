@@ -99,10 +99,14 @@ def find_settings(given: Given, defaults: Mapping[str, str] | None = None) -> di
 
 
 def chosen_kafka_version(flag: str) -> str:
-    """Return `--kafka-version` for a command that takes no other option from the environment or a file, or "".
+    """Return the Kafka version that the user has chosen, "3" or "4", or "" if none is set.
 
-    A file that `up` would reject is ignored with a warning. Raise ClusterError (usage) for an unknown version, naming
-    where it was set.
+    This is for `certify`, `explore` and `scenario run`. They ignore the other settings of `up`, but look for the
+    version where `up` does: in `flag` (the value of `--kafka-version`), then in $BROKERDEMO_KAFKA_VERSION, and then in
+    brokerdemo.toml and the user's config file.
+
+    An invalid config file does not stop these commands. It is ignored, with a warning if neither the flag nor the
+    variable is set. Raise ClusterError (usage) for an unknown version; the message says where it was set.
     """
     given = dict.fromkeys((name.replace("-", "_") for name in OPTIONS), "") | {"kafka_version": flag}
     try:
