@@ -448,7 +448,11 @@ class PartitionLog:
         A batch that contains `offset` is removed entirely, so the log may end before it. The next append starts a new
         file, so that an existing slice never reads different records than it was created for. The directory is synced,
         because a power cut could otherwise bring back removed segments behind the new ones.
+
+        A failed truncation leaves the segments in memory inconsistent, so a retry fails until the log is reopened.
         """
+        if self.files.rejection:
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, self.files.rejection)
         if offset >= self.log_end_offset:
             return
         if offset < self.first_offset:

@@ -16,6 +16,7 @@ from brokerdemo.kafka.record_batch import Record, batches, build, check, records
 from brokerdemo.storage.log_directory import read_topic_id, remove_discarded
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
+from coordination.faults import disk
 
 Open = Callable[..., PartitionLog]
 DAY_MS = 24 * 3600 * 1000
@@ -281,6 +282,23 @@ def test_a_torn_batch_that_cannot_be_removed_stops_the_log(open_log: Open, monke
     again = open_log()
     assert again.cut_bytes > 0
     assert (append(again, b"after"), values(again)) == (1, [b"before", b"after"])
+
+
+def test_retrying_a_failed_truncation_deletes_no_earlier_segment(open_log: Open) -> None:
+    """A follower keeps fetching while its broker hands over its leaderships, and is told to truncate again."""
+    log = open_log(segment_bytes=100)  # one batch in each segment
+    for value in (b"first", b"second", b"diverged"):
+        append(log, value)
+    disk.apply({"kind": "full", "delay_ms": 0})
+    try:
+        for _ in range(2):
+            with pytest.raises(KafkaError, match="No space left"):
+                log.truncate_to(2)
+    finally:
+        disk.apply(None)
+    log = open_log()
+    log.truncate_to(2)
+    assert values(log) == [b"first", b"second"]
 
 
 @pytest.mark.parametrize("end", [PartitionLog.delete, PartitionLog.close])
