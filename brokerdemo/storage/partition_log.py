@@ -306,7 +306,10 @@ class PartitionLog:
         """Write the active segment's indexes, the aborted transactions and a producer snapshot.
 
         Disk errors are ignored, since the records are already written. The next start just replays more of the log.
+        A log that rejects appends saves nothing: after a failed truncation, its producer state is ahead of its records.
         """
+        if self.files.rejection:
+            return
         self._unsaved_batches = 0
         self._unsaved_from = self._segments.last.size_bytes
         with suppress(OSError):

@@ -1,12 +1,15 @@
 """A log's open and aborted transactions, across truncations, deletions and restarts."""
 
+import errno
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import Record, TxnMarker, build
 from brokerdemo.storage.partition_log import PartitionLog
+from brokerdemo.storage.segment import Segment
 from tests.brokerdemo.storage.test_partition_log import DAY_MS, Open, append
 
 
@@ -54,6 +57,19 @@ def test_an_abort_between_two_truncations_reaches_the_transaction_index(open_log
     append(log)
     log.close()
     assert [(each.first_offset, each.last_offset) for each in open_log().aborted_transactions(0, 3)] == [(0, 1)]
+
+
+def test_a_failed_truncation_saves_no_snapshot_with_the_removed_marker(open_log: Open) -> None:
+    log = open_log()
+    write_in_transaction(log)
+    end_transaction(log, committed=False)
+    disk_full = OSError(errno.ENOSPC, "No space left on device")
+    with patch.object(Segment, "create", side_effect=disk_full), pytest.raises(KafkaError, match="No space left"):
+        log.truncate_to(1)
+    log.close()
+    log = open_log()
+    end_transaction(log, committed=False)
+    assert [(each.first_offset, each.last_offset) for each in log.aborted_transactions(0, 2)] == [(0, 1)]
 
 
 def test_a_transaction_whose_records_are_all_deleted_holds_back_nothing(open_log: Open) -> None:
