@@ -45,10 +45,17 @@ def current_log_ends(
 def most_complete(state: PartitionState, log_ends: Mapping[int, LogEnd]) -> int:
     """Return the broker with the most complete log. The first broker wins a tie."""
     # A log whose records were all deleted by retention has no epoch, but everything before its end was committed.
-    deleted_before = max((end.offset for end in log_ends.values() if end.leader_epoch < 0), default=0)
+    emptied = (end for broker, end in log_ends.items() if end.leader_epoch < 0 and not _predates_loss(state, broker))
+    deleted_before = max((end.offset for end in emptied), default=0)
     ends = {broker: end for broker, end in log_ends.items() if end.offset >= deleted_before}
     candidates = [b for b in ends if not any(_rules_out(state, ends, other, b) for other in ends)]
     return max(candidates, key=lambda broker: (ends[broker].leader_epoch, ends[broker].offset))
+
+
+def _predates_loss(state: PartitionState, broker: int) -> bool:
+    """Return True if a replica has not been in sync since an election that may have reused its offsets."""
+    left_epoch = state.former_isr.get(broker, NEVER_A_MEMBER).leader_epoch
+    return broker not in state.isr and max(left_epoch, 0) < state.loss_epoch
 
 
 def _rules_out(state: PartitionState, log_ends: Mapping[int, LogEnd], witness: int, broker: int) -> bool:

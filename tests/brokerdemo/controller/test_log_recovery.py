@@ -51,6 +51,12 @@ TABLE = {
     "the longest log leads": (ALL_IN_SYNC, {1: (LOSSY, (5, 7)), 2: (LOSSY, (5, 9)), 3: (LOSSY, (5, 8))}, 2),
     "a later epoch beats a longer log": (ALL_IN_SYNC, {1: (LOSSY, (4, 99)), 2: (LOSSY, EMPTY), 3: (LOSSY, (5, 8))}, 3),
     "a log emptied by retention counts": (ALL_IN_SYNC, {1: (LOSSY, (5, 7)), 2: (LOSSY, (-1, 9)), 3: (LOSSY, EMPTY)}, 2),
+    "not if an election has since given up its offsets": (
+        replace(TWO_STANDING, loss_epoch=4), {1: (LOSSY, (5, 7)), 2: (LOSSY, (5, 6)), 3: (INTACT, (-1, 9))}, 1
+    ),
+    "unless it was in sync after that election": (
+        replace(TWO_STANDING, loss_epoch=3), {1: (LOSSY, (3, 7)), 2: (LOSSY, EMPTY), 3: (INTACT, (-1, 9))}, 3
+    ),
     "an empty last replica waits for former members": (LAST_STANDING, {1: (LOSSY, EMPTY)}, (2, 3)),
     "a record of a later epoch rules one out": (LAST_STANDING, {1: (LOSSY, (4, 5))}, (2,)),
     "or both": (LAST_STANDING, {1: (LOSSY, (5, 9))}, 1),
