@@ -10,6 +10,9 @@ Consumers are declined a session, which every client accepts, so each of their r
 Kafka counterpart: KafkaApis.handleFetchRequest, ReplicaManager.readFromLog, DelayedFetch.
 """
 
+from collections.abc import Callable
+from functools import partial
+
 import trio
 
 from brokerdemo.broker.connection import PendingResponse, handles
@@ -32,10 +35,12 @@ from brokerdemo.kafka.api.fetch import (
 from brokerdemo.kafka.api.metadata import NodeEndpoint
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.message_set import from_batches
+from brokerdemo.kafka.record_batch import batches
 from brokerdemo.kafka.schema import NO_UUID
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.replication.fetch_session import FetchSession, Key, session_of
 from brokerdemo.replication.leader_epochs import EpochEnd, diverging
+from brokerdemo.storage.segment import LogSlice
 
 # The magic byte for each Fetch version that needs legacy message sets. Conversion blocks the event loop, so it is
 # capped.
@@ -48,6 +53,21 @@ HINTED = (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH)
 def fetch(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
     """Respond with records, immediately or as soon as `min_bytes` are available."""
     _Fetch(apis, request, pending).run()
+
+
+def _message_set(found: LogSlice, magic: int, offset: int, read: Callable[[int], LogSlice | None]) -> bytes:
+    """Convert the records from `offset` on to a message set. If `found` has none, `read` the batches after it.
+
+    A message set cannot hold markers or compacted offsets, so after an empty one the consumer asks for the same offset.
+    """
+    while True:
+        stored = found.read_bytes()
+        if converted := from_batches(stored, magic, offset):
+            return converted
+        next_offset = max((header.last_offset + 1 for header, _ in batches(stored)), default=offset)
+        if next_offset <= offset or (following := read(next_offset)) is None:
+            return b""
+        found, offset = following, next_offset
 
 
 class _Fetch:
@@ -260,8 +280,11 @@ class _Fetch:
             if self._follower >= 0 and replica.partition.is_level(self._follower):
                 self._up_to_date.append(replica.key)
             return
-        magic = self._magic
-        data.records = found if magic is None else from_batches(found.read_bytes(), magic, asked.fetch_offset)
+        if self._magic is None:
+            data.records = found
+        else:
+            read = partial(log.read, max_bytes=max_bytes, up_to_offset=end, at_least_one=at_least_one)
+            data.records = _message_set(found, self._magic, asked.fetch_offset, read)
         if self._read_committed:
             data.aborted_transactions = [
                 AbortedTransaction(producer_id=aborted.producer_id, first_offset=aborted.first_offset)

@@ -20,7 +20,8 @@ from brokerdemo.broker.timers import Timers
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchResponse, FetchTopic, ReplicaState
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.kafka.record_batch import Record, build
+from brokerdemo.kafka.message_set import from_batches
+from brokerdemo.kafka.record_batch import Record, TxnMarker, build
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.replication.fetch_session import NEW_SESSION, FetchSessionHandler
 from brokerdemo.storage.log_validator import LogSettings
@@ -218,6 +219,24 @@ async def test_an_old_consumer_gets_no_bytes_of_a_batch_that_cannot_be_converted
     fetch(apis, Request(FETCH, 2, 1, "consumer", request), cast("PendingResponse", pending))
     (data,) = answers[0].responses[0].partitions
     assert (data.error_code, data.records) == (ErrorCode.CORRUPT_MESSAGE, b"")
+
+
+@pytest.mark.parametrize(("segment_bytes", "max_bytes"), [(100, 9999), (9999, 100)])
+async def test_an_old_consumer_gets_past_batches_without_records(apis: Any, segment_bytes: int, max_bytes: int) -> None:
+    """A message set has no markers, so a response with only those would leave the consumer at the same offset."""
+    log = apis.replica_manager.replicas["t", 0].log
+    log.settings = LogSettings(segment_bytes=segment_bytes)
+    for producer_id in (7, 8):
+        log.append_marker(producer_id, 0, TxnMarker(True, 0), 0, 3)
+    append(apis, 0)
+    Follower(apis).news({0: 3})
+    partition = FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=max_bytes)
+    request = FetchRequest(max_wait_ms=0, min_bytes=1, topics=[FetchTopic(topic="t", partitions=[partition])])
+    answers: list[FetchResponse] = []
+    pending = SimpleNamespace(answer=answers.append, frame=None)
+    fetch(apis, Request(FETCH, 3, 1, "consumer", request), cast("PendingResponse", pending))
+    (data,) = answers[0].responses[0].partitions
+    assert data.records == from_batches(build([Record(b"new")], base_offset=2), 1, 2)
 
 
 async def test_a_new_connection_ends_the_session_of_the_last_one(apis: Any) -> None:
