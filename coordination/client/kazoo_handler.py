@@ -235,7 +235,8 @@ class KazooHandler:
 
     def _poll(self, server: BufferedSocket, requests: WakeupSocket | None, wait_s: float) -> list[Any]:
         """Flush buffered writes, wait up to `wait_s`, and return the sockets that are readable."""
-        server.flush(self._bounded(None, False))
+        until_read_timeout_s = self.last_heard_s + self.session_timeout_s * SILENCE - time.monotonic()
+        server.flush(self._bounded(until_read_timeout_s, False))
         poller = select.poll()
         poller.register(server, select.POLLIN)
         if requests is not None:

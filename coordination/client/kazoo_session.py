@@ -245,8 +245,7 @@ class KazooSession:
         """Raise RequestTooLargeError if the size of `request` is the likely cause of a lost connection.
 
         A server gives no reason when it closes a connection. Callers retry after ConnectionLossError, and would
-        otherwise
-        retry an oversized request forever.
+        otherwise retry an oversized request forever.
         """
         timed_out = time.monotonic() - self.last_heard_s >= self._handler.session_timeout_s * SILENCE
         if request.was_sent and request.size_bytes > self._accepted_bytes and not timed_out:

@@ -13,6 +13,7 @@ These sockets need fewer:
 With 2,000 concurrent reads, the client reaches 1.8 to 2.6 times kazoo's own rate; without these buffers, 1.1 times.
 """
 
+import errno
 import select
 import socket
 import ssl
@@ -28,6 +29,8 @@ LENGTH_BYTES = 4  # at the start of each frame
 READ_AHEAD_BYTES = 64 * 1024
 # Flush once this much is buffered, so that the server can start working.
 WRITE_BEHIND_BYTES = 32 * 1024
+# The poll event for a connection that the server has closed. Only Linux needs to be asked for it.
+CLOSED_BY_SERVER: int = getattr(select, "POLLRDHUP", 0)
 
 
 class BufferedSocket(TcpSocket):
@@ -85,9 +88,11 @@ class BufferedSocket(TcpSocket):
                 del self._write_buffer[: super().send(self._write_buffer)]
             except BlockingIOError:
                 full = select.poll()
-                full.register(self, select.POLLOUT)
-                if not full.poll(timeout_s * 1000):
+                full.register(self, select.POLLOUT | CLOSED_BY_SERVER)
+                if not (ready := full.poll(timeout_s * 1000)):
                     raise TimeoutError("the server does not read") from None
+                if ready[0][1] & CLOSED_BY_SERVER:  # as Apache ZooKeeper does in the middle of an oversized request
+                    raise BrokenPipeError(errno.EPIPE, "the server has closed the connection") from None
 
     def _decrypt(self, received: bytes) -> bytes:
         return received

@@ -300,3 +300,22 @@ async def test_reconnect_attempts_stay_frequent_however_long_the_outage(monkeypa
         nursery.cancel_scope.cancel()
     assert pauses_s[0] < 0.02
     assert 0.15 < max(pauses_s) < 0.25  # 200 ms, with 20% jitter
+
+
+@pytest.mark.parametrize(
+    ("closes", "timeout_ms", "error"),
+    [(True, 60_000, coordination.BadArgumentsError), (False, 4500, coordination.ConnectionLossError)],
+)
+async def test_a_blocked_write_ends_before_the_session_expires(closes: bool, timeout_ms: int, error: type) -> None:
+    """The server stops reading in the middle of a request. It either closes its side or stays silent."""
+
+    async def stop_reading(stream: trio.SocketStream) -> None:
+        await grant(stream, timeout_ms)
+        await stream.receive_some()
+        if closes:
+            await stream.send_eof()
+        await trio.sleep_forever()
+
+    async with serving(stop_reading) as address, coordination.connect(address, session_timeout_ms=timeout_ms) as zk:
+        with pytest.raises(error), trio.fail_after(0.95 * timeout_ms / 1000):
+            await zk.set("/large", bytes(50 << 20))

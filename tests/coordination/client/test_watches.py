@@ -246,6 +246,7 @@ async def test_session_expiry_ends_the_tree_watch(zk: coordination.Client, root:
             await anext(changes)
 
 
+@pytest.mark.parametrize("shared", ["ours"], indirect=True)  # Apache ZooKeeper sends no burst, but each event by itself
 async def test_a_burst_of_watch_events_is_read_in_few_passes(
     zk: coordination.Client, root: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

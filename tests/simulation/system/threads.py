@@ -75,7 +75,7 @@ class Poll:
         self._masks: dict[Any, int] = {}
 
     def register(self, socket: Any, mask: int) -> None:
-        self._masks[network.sockets[socket.fileno()]] = mask
+        self._masks[network.sockets[socket.fileno()]] = mask & (select.POLLIN | select.POLLOUT)
 
     def poll(self, timeout_ms: float) -> list[tuple[int, int]]:
         if timeout_ms > 0 and not self._ready():
