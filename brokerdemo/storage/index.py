@@ -135,6 +135,7 @@ def _write_end(path: str, position: int, data: bytes) -> None:
     try:
         disk.before_write()
         if os.pwrite(fd, data, position) < len(data):
+            os.ftruncate(fd, position)  # retention would take the last timestamp that fitted for the highest
             raise OSError(f"{path}: only part of the index entries could be written")
         os.ftruncate(fd, position + len(data))
     finally:

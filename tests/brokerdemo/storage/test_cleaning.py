@@ -31,7 +31,9 @@ from brokerdemo.kafka.record_batch import (
 )
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
+from brokerdemo.storage.segment import CLEANED
 from tests.brokerdemo.histories import examples
+from tests.brokerdemo.storage.test_partition_log import DAY_MS, files_end_at
 
 SETTINGS = LogSettings(segment_bytes=260, compact=True, delete_retention_ms=1000, retention_ms=-1)
 KEYS = st.sampled_from([*(b"%d" % number for number in range(9)), b"longer than its digest"])
@@ -363,3 +365,16 @@ def test_a_copied_tombstone_stays_until_this_log_has_dropped_the_older_values(tm
         list(Cleaner(copy, 11, 2 * SETTINGS.delete_retention_ms).run())
         first_batches = batches(copy.read(0, 1 << 20, 11).read_bytes())
         assert [r.value for _, batch in first_batches for r in records(batch) if r.key == b"key"] == expected
+
+
+def test_retention_never_trusts_the_part_of_a_compacted_time_index_that_fitted_on_the_disk(tmp_path: Path) -> None:
+    settings = LogSettings(segment_bytes=30_000, compact=True)
+    log = PartitionLog.open(tmp_path, "t", 0, bytes(16), settings)
+    for number, timestamp_ms in enumerate([1, 2, 3, 4, 6 * DAY_MS, 6 * DAY_MS]):
+        log.append_as_leader(memoryview(build([Record(b"v" * 5000, b"%d" % number, timestamp_ms=timestamp_ms)])), 0)
+    steps = Cleaner(log, 6, 6 * DAY_MS).run()
+    next(paths for paths in steps if paths and paths[0].endswith(CLEANED))
+    with files_end_at(36), pytest.raises(KafkaError, match=r"timeindex: only part"):  # three of the four entries
+        list(steps)
+    log = PartitionLog.open(tmp_path, "t", 0, bytes(16), settings)
+    assert log.delete_old_segments(8 * DAY_MS, 6) == 0
