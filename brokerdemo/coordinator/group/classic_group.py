@@ -61,6 +61,7 @@ class ClassicGroup(Group[ClassicMember]):
 
     state: State = State.EMPTY
     generation: int = 0
+    last_epoch: int = 0  # the group epoch before a conversion to this protocol; the next generation must exceed it
     protocol: str | None = None
     leader: str | None = None
     pending: dict[str, int] = field(default_factory=dict)  # issued member ids, with their deadlines to join
@@ -76,6 +77,7 @@ class ClassicGroup(Group[ClassicMember]):
         """Restore a group from its stored record. Each member gets a full session timeout to find this coordinator."""
         group = cls(group_id, value.protocol_type, changed_ms=value.changed_ms, generation=value.generation)
         group.protocol, group.leader, group.has_record = value.protocol, value.leader, True
+        group.last_epoch = value.last_epoch
         for member in value.members:
             group.members[member.member_id] = ClassicMember.load(member, value.protocol or "", now_ms)
         if group.members:
@@ -86,13 +88,19 @@ class ClassicGroup(Group[ClassicMember]):
 
     @classmethod
     def take_over(
-        cls, group_id: str, generation: int, members: list[ClassicMember], removed: Changes, now_ms: int
+        cls,
+        group_id: str,
+        generation: int,
+        last_epoch: int,
+        members: list[ClassicMember],
+        removed: Changes,
+        now_ms: int,
     ) -> "ClassicGroup":
         """Create the classic group that replaces a consumer-protocol group, and start a rebalance.
 
         `removed` holds the tombstones of the old group.
         """
-        group = cls(group_id, "consumer", generation=generation, has_record=True)
+        group = cls(group_id, "consumer", generation=generation, last_epoch=last_epoch, has_record=True)
         if members:
             group.members = {member.member_id: member for member in members}
             group.state, group.protocol = State.STABLE, group._vote()
@@ -279,7 +287,7 @@ class ClassicGroup(Group[ClassicMember]):
             # Only static members are left and none has rejoined: wait for them, or for their sessions to expire.
             self.rebalance_deadline_ms = now_ms + max(m.rebalance_timeout_ms for m in self.members.values())
             return
-        self.generation += 1
+        self.generation = max(self.generation, self.last_epoch) + 1
         for member in self.members.values():
             member.former_epoch = None
         self.rebalance_deadline_ms = NEVER_MS
@@ -478,6 +486,7 @@ class ClassicGroup(Group[ClassicMember]):
             protocol=self.protocol,
             leader=self.leader,
             members=[member.value(self.protocol or "", parts.get(member.member_id, b"")) for member in members],
+            last_epoch=self.last_epoch,
         )
         return [(GroupKey(group=self.group_id), value)]
 

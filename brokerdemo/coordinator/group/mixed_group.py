@@ -23,7 +23,7 @@ from brokerdemo.coordinator.group.group import (
     rejected_join,
 )
 from brokerdemo.coordinator.group.members import NO_PARTITIONS, ClassicMember, ConsumerMember, MemberState, Partitions
-from brokerdemo.coordinator.group.records import ClassicMemberMetadata, ClassicProtocol, GroupKey
+from brokerdemo.coordinator.group.records import Changes, ClassicMemberMetadata, ClassicProtocol, GroupKey
 from brokerdemo.kafka.api.group_membership import (
     ConsumerSubscription,
     HeartbeatRequest,
@@ -190,7 +190,7 @@ class MixedGroup(ConsumerGroup):
         not_consumers = KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, f"{classic.group_id} is not a group of consumers")
         if classic.members and classic.protocol_type != "consumer":
             raise not_consumers
-        group = cls(classic.group_id, context=context, epoch=classic.generation)
+        group = cls(classic.group_id, context=context, epoch=max(classic.generation, classic.last_epoch))
         if classic.is_stored:
             group._change(GroupKey(group=classic.group_id), None)
         topics = context.topics
@@ -253,7 +253,8 @@ class MixedGroup(ConsumerGroup):
             if member.classic is not None
         ]
         generation = max((member.epoch for member in self.members.values()), default=self.epoch)
-        return ClassicGroup.take_over(self.group_id, generation, members, [(key, None) for key in self.keys()], now_ms)
+        removed: Changes = [(key, None) for key in self.keys()]
+        return ClassicGroup.take_over(self.group_id, generation, self.epoch, members, removed, now_ms)
 
 
 def _protocols(member: ConsumerMember) -> dict[str, bytes]:

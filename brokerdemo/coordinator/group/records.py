@@ -17,6 +17,8 @@ from brokerdemo.kafka.schema import LATEST, Int8, Int32, Int64, Uuid, message, s
 # A record header that Kafka does not have: the id of the topic whose offset was committed. It keeps an offset from
 # being applied to a recreated topic of the same name.
 TOPIC_ID = "topic.id"
+# Another such header, for `GroupValue.last_epoch`.
+LAST_EPOCH = "last.epoch"
 IN_NO_VERSION = LATEST + 1
 
 
@@ -66,6 +68,7 @@ class GroupValue:
     leader: str | None
     changed_ms: Int64 = since(2, -1)
     members: list[MemberValue]
+    last_epoch: Int32 = since(IN_NO_VERSION, 0)  # see `ClassicGroup.last_epoch`; stored in a record header
 
 
 # --- the consumer protocol (KIP-848)
@@ -235,14 +238,17 @@ _FORMAT = RecordFormat(
 def records_of(changes: Changes, timestamp_ms: int) -> list[Record]:
     """Encode the changes as records for __consumer_offsets."""
     return [
-        Record(
-            None if value is None else _FORMAT.encode(value),
-            _FORMAT.encode(key),
-            timestamp_ms,
-            ((TOPIC_ID, value.topic_id),) if isinstance(value, OffsetValue) else (),
-        )
+        Record(None if value is None else _FORMAT.encode(value), _FORMAT.encode(key), timestamp_ms, _headers_of(value))
         for key, value in changes
     ]
+
+
+def _headers_of(value: Any) -> tuple[tuple[str, bytes], ...]:
+    if isinstance(value, OffsetValue):
+        return ((TOPIC_ID, value.topic_id),)
+    if isinstance(value, GroupValue) and value.last_epoch > value.generation:
+        return ((LAST_EPOCH, value.last_epoch.to_bytes(4)),)
+    return ()
 
 
 def encode_key(key: Key) -> bytes:
@@ -254,4 +260,6 @@ def read(record: Record) -> tuple[Key, Any]:
     key, value = _FORMAT.read(record)
     if isinstance(value, OffsetValue):
         value.topic_id = dict(record.headers).get(TOPIC_ID) or b""
+    elif isinstance(value, GroupValue):
+        value.last_epoch = int.from_bytes(dict(record.headers).get(LAST_EPOCH) or b"")
     return key, value

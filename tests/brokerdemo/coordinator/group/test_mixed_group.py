@@ -195,6 +195,33 @@ def test_a_downgrade_fences_no_member_whatever_its_epoch(coordinator: Coordinato
     assert classic.group.txn_commit_error(classic.member_id, None, former) is ErrorCode.ILLEGAL_GENERATION
 
 
+@pytest.mark.parametrize("fails_over", [False, True])
+@pytest.mark.parametrize("rebalances", [False, True])
+def test_a_downgrade_reuses_no_epoch(
+    coordinator: Coordinator, classic: ClassicConsumer, fails_over: bool, rebalances: bool
+) -> None:
+    """A member rejoins with the same id. In the same epoch, its late commits would overwrite other members' offsets."""
+    new, passing = Consumer(coordinator, "new", "orders"), Consumer(coordinator, "passing", "orders")
+    new.beat()
+    classic.follow()
+    passing.beat()
+    passing.leave()
+    new.beat()
+    epoch, owned = new.epoch, list(new.owned)
+    assert owned
+    new.leave()
+    if fails_over:
+        coordinator.die()
+    if rebalances:
+        classic.join()
+        classic.sync([classic.member_id])
+        assert classic.numbers == [0, 1, 2, 3]
+    rejoined = Consumer(coordinator, "new", "orders")
+    rejoined.beat()
+    assert classic.group.commit_error("new", None, epoch, 0, owned) is ErrorCode.STALE_MEMBER_EPOCH
+    assert rejoined.epoch > epoch
+
+
 def test_a_rebalance_in_progress_ends_with_the_classic_group(
     coordinator: Coordinator, classic: ClassicConsumer
 ) -> None:
