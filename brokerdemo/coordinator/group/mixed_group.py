@@ -132,7 +132,7 @@ class MixedGroup(ConsumerGroup):
         self._due.pop(member.member_id, None)
         self._expect(member, now_ms)
         response = SyncGroupResponse(
-            protocol_type=self.protocol_type, protocol_name=name, assignment=self._encoded(member)
+            protocol_type=self.protocol_type, protocol_name=name, assignment=self._encoded(member.assigned)
         )
         self._answer(respond, response, rejected)
 
@@ -168,11 +168,11 @@ class MixedGroup(ConsumerGroup):
             self._store()
         return error
 
-    def _encoded(self, member: ConsumerMember) -> bytes:
-        """Encode the member's assigned partitions in the classic consumer's assignment format."""
+    def _encoded(self, partitions: Partitions) -> bytes:
+        """Encode partitions in the classic consumer's assignment format."""
         topics: dict[str, list[int]] = {}
         names = {topic_id: name for name, (topic_id, _) in self.topics.items()}
-        for topic_id, number in sorted(member.assigned):
+        for topic_id, number in sorted(partitions):
             if topic_id in names:
                 topics.setdefault(names[topic_id], []).append(number)
         return encode_assignment(topics)
@@ -246,7 +246,7 @@ class MixedGroup(ConsumerGroup):
                 member.rebalance_timeout_ms,
                 _protocols(member),
                 now_ms + member.classic.session_timeout_ms,
-                self._encoded(member),
+                self._encoded(member.owned),  # it may commit those that it is revoking until its epoch ends
                 former_epoch=member.epoch,
             )
             for member in self.members.values()

@@ -222,6 +222,24 @@ def test_a_downgrade_reuses_no_epoch(
     assert rejoined.epoch > epoch
 
 
+def test_two_conversions_give_away_no_partition_that_its_owner_may_still_commit(coordinator: Coordinator) -> None:
+    first = CooperativeConsumer(coordinator, "first")
+    first.join()
+    first.sync([first.member_id])
+    new = Consumer(coordinator, "new", "orders")
+    new.beat()
+    first.join()
+    first.sync()
+    assert coordinator.group.members[first.member_id].revoking
+    new.leave()
+    first.group.pending["second-id"] = SESSION_MS  # keeps the rebalance from completing
+    first.join()
+    rejoined = Consumer(coordinator, "new", "orders")
+    rejoined.beat()
+    assert first.group.commit_error(first.member_id, None, first.generation, 0) is ErrorCode.NONE
+    assert rejoined.numbers == []
+
+
 def test_a_rebalance_in_progress_ends_with_the_classic_group(
     coordinator: Coordinator, classic: ClassicConsumer
 ) -> None:
