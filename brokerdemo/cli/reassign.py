@@ -181,7 +181,7 @@ def apply(
     within_ms = opt.duration_ms(within, "--within")
 
     async def work(admin: AdminClient) -> None:
-        await _move(admin, wanted, "cannot move", within_ms)
+        await _move(admin, wanted, "cannot move", within_ms, is_local=not bootstrap)
 
     kafka_admin.ask(bootstrap, client_config, "the replicas cannot be moved", STATUS, work, _limit_ms(within_ms))
     _done("brokerdemo.reassigned/1", wanted.keys(), "in place", as_json=as_json)
@@ -196,12 +196,17 @@ def _limit_ms(within_ms: int | None) -> int | None:
 
 
 async def _move(
-    admin: AdminClient, wanted: Mapping[TopicPartition, list[int] | None], cannot: str, within_ms: int | None
+    admin: AdminClient,
+    wanted: Mapping[TopicPartition, list[int] | None],
+    cannot: str,
+    within_ms: int | None,
+    *,
+    is_local: bool,
 ) -> None:
     """Reassign partitions and wait until that is complete. A replica list of None cancels a reassignment."""
     if wanted and (rejected := await admin.move(wanted)):
         raise _rejection(rejected, cannot, STATUS)
-    progress = _Progress(admin, wanted.keys())
+    progress = _Progress(admin, wanted.keys(), is_local=is_local)
     if unmet := await wait_until(None, progress.check, Timeout(within_ms, WITHIN_MS), progress.obstacle):
         raise unmet.error("the replicas have not all moved", STATUS, "the move continues")
 
@@ -209,8 +214,10 @@ async def _move(
 class _Progress:
     """Follows the reassignment of some partitions, and reports what it is waiting for."""
 
-    def __init__(self, admin: AdminClient, partitions: Collection[TopicPartition]) -> None:
+    def __init__(self, admin: AdminClient, partitions: Collection[TopicPartition], *, is_local: bool) -> None:
         self._admin = admin
+        self._is_local = is_local
+        """True for the selected cluster of this host, whose status says which brokers will return by themselves."""
         self._partitions = set(partitions)
         self._reported = ""
         self._seen_live: set[int] = set()
@@ -236,7 +243,7 @@ class _Progress:
     def obstacle(self) -> Obstacle | None:
         """Return the needed brokers that have been down all along. One that has just left may be restarting."""
         down = self._absent - self._seen_live
-        if down and (status := _local_status()):
+        if down and self._is_local and (status := _local_status()):
             down -= returning_brokers(status)
         if down:
             return Obstacle(f"{brokers_are(down)} needed, but not live", "brokerdemo status")
@@ -304,7 +311,7 @@ def cancel(
 
     async def work(admin: AdminClient) -> list[TopicPartition]:
         chosen = _chosen(partitions, await admin.moving())
-        await _move(admin, dict.fromkeys(chosen), "cannot be cancelled", within_ms)
+        await _move(admin, dict.fromkeys(chosen), "cannot be cancelled", within_ms, is_local=not bootstrap)
         return chosen
 
     found = kafka_admin.ask(

@@ -181,6 +181,19 @@ def test_a_restart_does_not_wait_for_a_dead_broker_that_has_the_records(up):
     assert "broker 2 is still dead: brokerdemo restart dead" in brokerdemo("heal").stderr
 
 
+def test_a_move_to_a_paused_broker_can_be_cancelled(up):
+    cluster = up(topics=(TopicSpec(name="t", partitions=1, rf=1),), session_timeout_ms=1500)
+    assert move("t", [1]).returncode == 0
+    port = next(broker["port"] for broker in cluster.call("status")["brokers"] if broker["id"] == 1)
+    assert brokerdemo("config set cluster reassign.delay.ms=600000").returncode == 0
+    cluster.call("pause", targets=3, for_ms=90_000, wait=True)
+    # The end of the pause is known only for the local cluster, and `--bootstrap` may name another one.
+    assert "broker 3 is needed, but not live" in move("t", [2, 3], f"-b 127.0.0.1:{port}").stderr
+    assert json.loads(brokerdemo("reassign cancel --json").stdout)["partitions"] == ["t/0"]
+    (topic,) = cluster.call("status")["topics"]
+    assert topic["partitions"][0]["replicas"] == [1]
+
+
 @pytest.mark.long
 def test_cancel_names_the_dead_brokers_that_it_would_need(up):
     cluster = up(topics=(TopicSpec(name="t", partitions=1, rf=1),), session_timeout_ms=LONG_TIMEOUT_MS)
