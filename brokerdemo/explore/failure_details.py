@@ -27,9 +27,6 @@ from brokerdemo.plurals import plural
 RECORDS_NAMED = 3
 VALUE_WIDTH = 60
 ZOOKEEPER_STEPS_SHOWN = 22
-TRANSACTIONS_V2 = {"Java": (4, 0), "franz-go": (1, 19)}
-"""The libraries that use version 2 of the transaction protocol (KIP-890) on Kafka 4, and since which version."""
-
 DESTINATION_ROWS_BEFORE = 6
 """How many messages before a fault of the destination are shown: enough for a fetch, a commit and a request."""
 _OWN_COMMANDS = ("setup", "feed", "check")
@@ -174,8 +171,7 @@ def _on_cause(outcome: Outcome[Run]) -> Lines:
             yield "advice", str(one)
     yield "cause", outcome.cause
     history = outcome.run.kafka.history
-    libraries = (client.library for client in history.clients.values())
-    has_v2 = any(name in TRANSACTIONS_V2 and version >= TRANSACTIONS_V2[name] for name, version in libraries)
+    has_v2 = any(client.would_use_transactions_v2 for client in history.clients.values())
     if history.strike and outcome.point.action is Action.EXPIRE and has_v2:
         yield "note", "this is version 1 of the transaction protocol; on Kafka 4 the client uses version 2"
 
