@@ -131,6 +131,14 @@ BREAKAGES = {
     "expires-active-producers": Breakage(
         "brokerdemo.replication.producer_state_manager", {"if is_idle and producer": "if producer"}
     ),
+    "opens-logs-before-settings": Breakage("brokerdemo.broker.settings_watch", {"await self._complete.wait()": "pass"}),
+    "retries-failed-truncation": Breakage(
+        "brokerdemo.storage.partition_log",
+        {'reopened.\n        """\n        if self.files.rejection:': 'reopened."""\n        if False:'},
+    ),
+    "blocks-old-consumers": Breakage(
+        "brokerdemo.broker.request_handlers.fetch", {"if next_offset <= offset": "if True"}
+    ),
     "compacts-latest-record": Breakage(
         "brokerdemo.broker.log_cleaner", {"-1) > record.offset:": "-1) >= record.offset:"}
     ),

@@ -122,6 +122,17 @@ class Faults(Impairments):
         await self._wait()
         disk.is_full = False
 
+    async def fill_disk_between_file_operations(self, _broker_id: int) -> None:
+        """Fill the disk of the first broker that gets to some point in a series of file operations."""
+        disks = {each: self._cluster.disks[each] for each in self._cluster.brokers}
+
+        def fill(broker_id: int) -> None:
+            disks[broker_id].is_full = True
+
+        if filled := await self._crash_first(disks, self._random.choice(CRASH_TRIGGERS), fill):
+            await self._wait()
+            disks[filled].is_full = False
+
     async def crash_between_file_operations(self, _broker_id: int) -> None:
         """Kill the first broker that gets to some point in a series of file operations, or cut its power there."""
         cluster = self._cluster

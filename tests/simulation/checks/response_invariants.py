@@ -8,7 +8,7 @@ from brokerdemo.kafka.api.fetch import FETCH, READ_COMMITTED, PartitionData
 from brokerdemo.kafka.api.list_offsets import EARLIEST, LATEST, LIST_OFFSETS, OFFSET_FOR_LEADER_EPOCH
 from brokerdemo.kafka.api.topics import DELETE_RECORDS
 from brokerdemo.kafka.server_connection import Request
-from tests.simulation.clients.reading import committed_batches
+from tests.simulation.clients.reading import LAST_MESSAGE_SET_VERSION, committed_batches
 from tests.simulation.cluster import BrokerProcess, Cluster, Observer
 from tests.simulation.system.file_seams import unobserved
 from tests.simulation.system.kernel import kernel
@@ -26,7 +26,8 @@ class ResponseInvariants(Observer):
 
     def responded(self, broker: BrokerProcess, request: Request, response: Any) -> None:
         if request.api is FETCH and request.body.replica.replica_id < 0:
-            check, topics = _problems_of_fetch, response.responses
+            check = _problems_of_fetch if request.version > LAST_MESSAGE_SET_VERSION else _problems_of_message_set
+            topics = response.responses
         elif request.api is LIST_OFFSETS:
             check, topics = _problems_of_listed_offset, response.topics
         elif request.api is OFFSET_FOR_LEADER_EPOCH:
@@ -76,6 +77,17 @@ def _problems_of_fetch(
             if outcomes.get(offset) is not (batch in delivered):
                 verb = "delivers" if batch in delivered else "skips"
                 yield f"{verb} offset {offset} of {model}, whose transaction has the outcome {outcomes.get(offset)}"
+
+
+def _problems_of_message_set(
+    replica: Replica, model: CommittedLog, _body: Any, asked: Any, data: PartitionData
+) -> Iterator[str]:
+    """Check that an old consumer gets the next record. It cannot skip markers and compacted offsets by itself."""
+    batches = read_log(replica.log, asked.fetch_offset, replica.partition.high_watermark)
+    offsets = (record.offset for batch in batches for record in batch.records if record.offset >= asked.fetch_offset)
+    first = int.from_bytes(data.records[:8]) if data.records else None
+    if first != (expected := min(offsets, default=None)):
+        yield f"begins at offset {first} of {model}, instead of {expected}"
 
 
 def _problems_of_listed_offset(

@@ -11,6 +11,8 @@ from tests.simulation.system.kernel import kernel
 from .client import Client, Leader
 
 READ_UNCOMMITTED = 0
+LAST_MESSAGE_SET_VERSION = 3
+"""The last version of Fetch whose response has message sets instead of record batches."""
 
 
 async def fetch(
@@ -76,7 +78,7 @@ def list_request(where: Leader, *timestamps: int) -> offsets.ListOffsetsRequest:
 
 
 async def look_up_offsets(client: Client, where: Leader) -> None:
-    """Ask once for the offsets of some timestamps and for the ends of all epochs. `ResponseInvariants` checks them."""
+    """Ask once for some timestamps, the ends of all epochs and a message set. `ResponseInvariants` checks them."""
     timestamps = [wall_ms() - kernel.random.randrange(limit_ms) for limit_ms in (2000, 10_000, 30_000)]
     request = list_request(where, offsets.EARLIEST, offsets.LATEST, *timestamps)
     for response in await client.attempt(where, offsets.LIST_OFFSETS, request):
@@ -86,3 +88,14 @@ async def look_up_offsets(client: Client, where: Leader) -> None:
         await client.attempt(
             where, offsets.OFFSET_FOR_LEADER_EPOCH, offsets.OffsetForLeaderEpochRequest(topics=[topic])
         )
+        start, end = sorted(each.offset for each in response.topics[0].partitions[:2])
+        await _fetch_message_set(client, where, kernel.random.randint(start, end))
+
+
+async def _fetch_message_set(client: Client, where: Leader, position: int) -> None:
+    """Fetch once, as a consumer older than Kafka 0.11 does."""
+    wanted = FetchPartition(partition=where.partition, fetch_offset=position, partition_max_bytes=1)
+    request = FetchRequest(max_wait_ms=0, min_bytes=1, topics=[FetchTopic(topic=where.topic, partitions=[wanted])])
+    usual, client.versions = client.versions, {FETCH.name: LAST_MESSAGE_SET_VERSION}
+    await client.attempt(where, FETCH, request)
+    client.versions = usual

@@ -39,7 +39,8 @@ _Change = dict[tuple[_Directory, str], _File | _Directory | None]
 class Crash:
     """A crash within a turn of the event loop. It happens `skipped` changes after the first that `is_trigger` accepts.
 
-    `is_trigger` gets the name of a call and its path, which is empty for a descriptor. `action` must kill the process.
+    `is_trigger` gets the name of a call and its path, which is empty for a descriptor. `action` kills the process, or
+    impairs its disk.
     """
 
     is_trigger: Callable[[str, str], bool]
@@ -83,7 +84,7 @@ class Disk:
         raise OSError(code, INJECTED)
 
     def before_change(self, call: str, path: str = "") -> None:
-        """Crash the current process if that is due. In that case, this function never returns."""
+        """Carry out the crash if it is due. If that kills the current process, this function never returns."""
         if (crash := self.crash) is None:
             return
         crash.is_triggered = crash.is_triggered or crash.is_trigger(call, path)
@@ -93,7 +94,9 @@ class Disk:
             kernel.note(process.name, f"is about to {call} {path}")
             kernel.current = None  # the file operations of the action are not those of the process
             crash.action()
-            process.abandon_turn()
+            if not process.is_alive:
+                process.abandon_turn()
+            kernel.current = process
 
     # --- changes
 

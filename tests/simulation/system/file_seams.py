@@ -28,8 +28,8 @@ def install() -> None:
     os.rename, os.replace = _on_disk(_rename, os.rename), _on_disk(_rename, os.replace)
     os.unlink, os.remove, os.rmdir = (_on_disk(_delete, function) for function in (os.unlink, os.remove, os.rmdir))
     os.writev, os.write = _on_disk(_write_parts, os.writev), _on_disk(_write, os.write)
-    os.pwrite, os.ftruncate, os.truncate = (_on_disk(_change, each) for each in (os.pwrite, os.ftruncate, os.truncate))
-    os.pread = _on_disk(_failing("read"), os.pread)
+    os.ftruncate, os.truncate = _on_disk(_truncate, os.ftruncate), _on_disk(_truncate, os.truncate)
+    os.pwrite, os.pread = _on_disk(_write_at, os.pwrite), _on_disk(_failing("read"), os.pread)
     os.scandir = _on_disk(_scan, os.scandir)
     os.listdir = _on_disk(lambda _disk, list_directory, path: sorted(list_directory(path)), os.listdir)
     disk.before_write = _on_disk(_failing("write"), disk.before_write)
@@ -107,9 +107,19 @@ def _delete(disk: Disk, real: Callable[..., None], path: Any) -> None:
     disk.deleted(os.fspath(path))
 
 
-def _change(disk: Disk, real: Callable[..., Any], *arguments: Any) -> Any:
-    disk.before_change("truncate" if "truncate" in real.__name__ else "write")
-    return real(*arguments)
+def _truncate(disk: Disk, real: Callable[..., None], *arguments: Any) -> None:
+    disk.before_change("truncate")
+    real(*arguments)
+
+
+def _write_at(disk: Disk, real: Callable[..., int], fd: int, data: bytes, position: int) -> int:
+    disk.before_change("write")
+    overwritten = max(0, os.fstat(fd).st_size - position)
+    if disk.is_full and overwritten < len(data):
+        kernel.current.had_disk_error = True
+        if not (data := data[: kernel.random.randrange(overwritten, len(data))]):
+            disk.fail("write", errno.ENOSPC)
+    return real(fd, data, position)
 
 
 def _write_parts(disk: Disk, real: Callable[..., int], fd: int, parts: list[bytes]) -> int:
