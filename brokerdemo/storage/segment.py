@@ -282,10 +282,18 @@ class Segment:
         return end_offset
 
     def rebuild_indexes(self) -> None:
-        """Rebuild and write the indexes of an inactive segment from its batch headers."""
+        """Rebuild and write the indexes of an inactive segment from its batch headers.
+
+        If a read fails, the segment keeps its size, so that no reader skips the batches that were not indexed.
+        """
+        size_bytes = self.size_bytes
         self._indexes_loaded = True
         self._offset_index.clear()
-        self._end_at(self.size_bytes)
+        try:
+            self._end_at(size_bytes)
+        except OSError:
+            self.size_bytes, self.max_timestamp_ms, self._indexes_loaded = size_bytes, -1, False
+            raise
         self.write_indexes()
 
     def cut_behind_end(self) -> int:
@@ -387,9 +395,9 @@ class Segment:
             return
         self._offset_index.read(self.size_bytes)
         self._time_index.read()
-        self._indexes_loaded = True
         if not self._index_is_whole():
             self.rebuild_indexes()
+        self._indexes_loaded = True
 
     def _index_is_whole(self) -> bool:
         """Return True if the offset index's last entry points to its batch and no later entry is missing."""

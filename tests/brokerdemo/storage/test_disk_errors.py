@@ -1,0 +1,34 @@
+"""A log that stays in use after a disk error, as it does until its broker has handed over its partitions."""
+
+import errno
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+
+from brokerdemo.kafka.errors import KafkaError
+from brokerdemo.storage.segment import LogFile
+from tests.brokerdemo.storage.test_partition_log import Open, append, values
+
+IO_ERROR = OSError(errno.EIO, "Input/output error")
+
+
+@pytest.mark.parametrize("good_reads", range(4))
+def test_a_read_error_during_an_index_rebuild_hides_no_record(open_log: Open, good_reads: int) -> None:
+    log = open_log(segment_bytes=50_000)
+    written = [b"%05d" % number * 1000 for number in range(12)]
+    for value in written:
+        append(log, value)
+    log.close()
+    min(Path(log.directory).glob("*.index")).unlink()
+    log = open_log(segment_bytes=50_000)
+    read, reads = LogFile.read, iter(range(good_reads))
+
+    def failing_read(file: LogFile, length: int, position: int) -> bytes:
+        if next(reads, None) is None:
+            raise IO_ERROR
+        return read(file, length, position)
+
+    with patch.object(LogFile, "read", failing_read), pytest.raises(KafkaError):
+        values(log)
+    assert values(log) == written
