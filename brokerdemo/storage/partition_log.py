@@ -497,7 +497,6 @@ class PartitionLog:
         self._producers.drop_behind(NO_OFFSET)
         if self._segments.last.size_bytes:
             self._segments.append(Segment(self.directory, self.log_end_offset))
-        self._segments.last.create()
         self._advance_start(self.log_end_offset)
         sync_files([self.files.start_path, self.directory])  # the next records may not follow from the deleted ones
         self.leader_epochs, self._producers = LeaderEpochs(), StoredProducers(self.directory)
@@ -524,7 +523,7 @@ class PartitionLog:
                     break
                 old, start_offset = old + 1, end_offset
                 if segment is self._segments.last:
-                    self._roll().create()  # the new file's name preserves the log end offset
+                    self._roll()
                     break
             if old:
                 self._advance_start(start_offset)
@@ -558,6 +557,8 @@ class PartitionLog:
         Their files are removed only after the next sync. A power cut may bring back any subset of removed files, and
         only the stored offset then keeps the log from starting again with a hole.
         """
+        if not self._segments.last.size_bytes:
+            self._segments.last.create()  # its name may be all that preserves the log end offset
         offset = max(offset, self._deleted_before)
         write_offset(self.files.start_path, offset)
         self._deleted_before = offset

@@ -7,8 +7,8 @@ from unittest.mock import patch
 import pytest
 
 from brokerdemo.kafka.errors import KafkaError
-from brokerdemo.storage.segment import LogFile
-from tests.brokerdemo.storage.test_partition_log import Open, append, values
+from brokerdemo.storage.segment import LogFile, Segment
+from tests.brokerdemo.storage.test_partition_log import DAY_MS, Open, append, values
 
 IO_ERROR = OSError(errno.EIO, "Input/output error")
 
@@ -32,3 +32,14 @@ def test_a_read_error_during_an_index_rebuild_hides_no_record(open_log: Open, go
     with patch.object(LogFile, "read", failing_read), pytest.raises(KafkaError):
         values(log)
     assert values(log) == written
+
+
+def test_a_log_keeps_its_end_offset_if_retention_failed_to_create_a_segment(open_log: Open) -> None:
+    log = open_log(retention_ms=1000)
+    append(log)
+    with patch.object(Segment, "create", side_effect=IO_ERROR), pytest.raises(KafkaError):
+        log.delete_old_segments(DAY_MS, high_watermark=1)
+    assert log.delete_old_segments(DAY_MS, high_watermark=1) == 1
+    log.finish_flush(log.begin_flush())
+    log.close()
+    assert append(open_log()) == 1
