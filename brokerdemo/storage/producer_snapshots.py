@@ -89,16 +89,22 @@ class StoredProducers:
         offset = segments.end_offset
         disk.before_write()
         with open(self._path(offset), "wb") as file:
+            if offset not in self.offsets:
+                self.offsets.append(offset)
             file.write(encode_snapshot(self.state))
-        if offset not in self.offsets:
-            self.offsets.append(offset)
         while len(self.offsets) > _KEPT:
-            os.unlink(self._path(self.offsets.pop(0)))
+            self._delete(self.offsets[0])
 
     def drop_behind(self, offset: int) -> None:
         """Delete the snapshots after `offset`, to which the log has been truncated."""
         while self.offsets and self.offsets[-1] > offset:
-            os.unlink(self._path(self.offsets.pop()))
+            self._delete(self.offsets[-1])
+
+    def _delete(self, offset: int) -> None:
+        """Delete a snapshot. After an `OSError` it stays in `offsets`, so that a truncation still finds it."""
+        with suppress(FileNotFoundError):
+            os.unlink(self._path(offset))
+        self.offsets.remove(offset)
 
     def _read(self, offset: int) -> ProducerStateManager | None:
         with open(self._path(offset), "rb") as file, suppress(ValueError):

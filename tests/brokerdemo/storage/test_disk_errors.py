@@ -9,6 +9,7 @@ import pytest
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.storage.segment import LogFile, Segment
 from tests.brokerdemo.storage.test_partition_log import DAY_MS, Open, append, values
+from tests.brokerdemo.storage.test_transactions import end_transaction, write_in_transaction
 
 IO_ERROR = OSError(errno.EIO, "Input/output error")
 
@@ -43,3 +44,16 @@ def test_a_log_keeps_its_end_offset_if_retention_failed_to_create_a_segment(open
     log.finish_flush(log.begin_flush())
     log.close()
     assert append(open_log()) == 1
+
+
+def test_a_snapshot_that_could_not_be_deleted_does_not_outlive_a_truncation(open_log: Open) -> None:
+    log = open_log()
+    write_in_transaction(log)
+    for _ in range(3):
+        log = open_log()
+        append(log)
+        with patch("os.unlink", side_effect=IO_ERROR):
+            log._save()
+    log.truncate_to(1)
+    end_transaction(log, committed=True)
+    assert open_log().last_stable_offset(2) == 2
