@@ -296,10 +296,14 @@ class PartitionLog:
             sync_files([self.directory])
 
     def _roll(self) -> Segment:
-        self._save()
+        """Begin a new segment. This requires a producer snapshot, which outlives the batches of the old segments."""
+        if self.files.rejection:
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, self.files.rejection)
+        self._segments.last.write_indexes()
+        self._producers.save(self._segments)
         segment = Segment(self.directory, self.log_end_offset)
         self._segments.append(segment)
-        self._unsaved_from = 0
+        self._unsaved_batches = self._unsaved_from = 0
         return segment
 
     def _save(self) -> None:

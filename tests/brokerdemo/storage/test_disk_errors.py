@@ -1,12 +1,15 @@
 """A log that stays in use after a disk error, as it does until its broker has handed over its partitions."""
 
 import errno
+from contextlib import suppress
 from pathlib import Path
 from unittest.mock import patch
 
 import pytest
 
 from brokerdemo.kafka.errors import KafkaError
+from brokerdemo.kafka.record_batch import Record, build
+from brokerdemo.storage.producer_snapshots import StoredProducers
 from brokerdemo.storage.segment import LogFile, Segment
 from tests.brokerdemo.storage.test_partition_log import DAY_MS, Open, append, values
 from tests.brokerdemo.storage.test_transactions import end_transaction, write_in_transaction
@@ -57,3 +60,13 @@ def test_a_snapshot_that_could_not_be_deleted_does_not_outlive_a_truncation(open
     log.truncate_to(1)
     end_transaction(log, committed=True)
     assert open_log().last_stable_offset(2) == 2
+
+
+def test_retention_deletes_no_batch_whose_producer_is_in_no_snapshot(open_log: Open) -> None:
+    batch = memoryview(build([Record(b"v", timestamp_ms=1)], producer_id=7, producer_epoch=0, base_sequence=0))
+    log = open_log(retention_ms=1000)
+    log.append_as_leader(batch, 0)
+    with patch.object(StoredProducers, "save", side_effect=IO_ERROR), suppress(KafkaError):
+        log.delete_old_segments(DAY_MS, high_watermark=1)
+    log.close()
+    assert open_log().append_as_leader(batch, 0).duplicate
