@@ -4,7 +4,7 @@ Without that proof, the controller does not elect a restarted broker right away 
 proof has three parts:
 
 * The previous process synced its logs and stopped cleanly, or the machine has not rebooted since, so the page cache
-  still holds its writes. `last-run.json` records which.
+  still holds its writes. `last-run.json` records which. After a failed sync, neither holds.
 * That process was the last one to run under this broker id, according to /data_directories/<id>. This rules out an
   empty directory, an old backup, and the directory of another broker.
 * No log ends before its checkpointed high watermark. This detects a log that was deleted or truncated by hand.
@@ -16,7 +16,9 @@ Kafka counterparts: CleanShutdownFileHandler and the previous broker epoch of KI
 
 import ctypes
 import json
-from contextlib import suppress
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -112,7 +114,7 @@ class DataDirectory:
         last = LastRun.read(self._path)
         page_cache = self._page_cache()
         if last is not None and not last.stopped_cleanly and not (page_cache and page_cache == last.page_cache):
-            self.possible_loss = "the machine lost power or the files were copied, after a stop that was not clean"
+            self.possible_loss = "a sync failed, or after an unclean stop the machine lost power or files were copied"
             for directory in power_cuts.log_directories(self._path):
                 power_cuts.repair_log(directory)
         checkpoint, short_logs = self._check_high_watermarks()
@@ -178,8 +180,24 @@ class DataDirectory:
     def close(self) -> None:
         """Sync all logs and record a clean shutdown. The logs must be closed. This call blocks."""
         if self._run is not None and LastRun.read(self._path) == self._run:  # unless the directory was wiped meanwhile
-            power_cuts.sync_logs(self._path)
+            with syncing(self._path):
+                power_cuts.sync_logs(self._path)
             replace(self._run, stopped_cleanly=True).write(self._path)
+
+
+@contextmanager
+def syncing(path: Path) -> Iterator[None]:
+    """Guard a sync of logs in the data directory `path`: if it fails, the next start repairs them as after a power cut.
+
+    The kernel may have dropped the pages that it could not write, and reports that only once. `last-run.json` is
+    emptied rather than replaced, which needs no free space.
+    """
+    try:
+        yield
+    except OSError:
+        with suppress(OSError):
+            os.truncate(path / LAST_RUN_FILE, 0)
+        raise
 
 
 def holds_records(path: Path) -> bool:

@@ -13,6 +13,7 @@ from pathlib import Path
 import trio
 
 import coordination
+from brokerdemo.broker.data_directory import syncing
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.metadata_cache import read_state
 from brokerdemo.broker.replica import Replica
@@ -99,7 +100,7 @@ class LogCleaner:
             began_s = time.perf_counter()
             for paths in cleaner.run():
                 if paths is not None:
-                    with replica.log.files.storage_errors():
+                    with replica.log.files.no_way_back(), syncing(Path(replica.log.directory).parent):
                         await trio.to_thread.run_sync(sync_files, paths)
                     began_s = time.perf_counter()
                 elif time.perf_counter() - began_s > STEPS_S:

@@ -8,9 +8,11 @@ Kafka counterparts: UnifiedLog.flush, which runs in the request thread, and LogM
 
 import math
 from collections.abc import Callable
+from pathlib import Path
 
 import trio
 
+from brokerdemo.broker.data_directory import syncing
 from brokerdemo.broker.replica import Replica
 from brokerdemo.storage.log_validator import NO_LIMIT_MS
 from brokerdemo.storage.power_cuts import sync_files
@@ -19,7 +21,8 @@ from brokerdemo.storage.power_cuts import sync_files
 class LogFlusher:
     """The broker's background task that syncs logs. It calls `on_flushed` with each replica after its sync."""
 
-    def __init__(self, on_flushed: Callable[[Replica], None]) -> None:
+    def __init__(self, data_dir: Path, on_flushed: Callable[[Replica], None]) -> None:
+        self._data_dir = data_dir
         self._on_flushed = on_flushed
         self._due_s: dict[Replica, float] = {}
         self._sleep = trio.CancelScope()
@@ -52,7 +55,8 @@ class LogFlusher:
             for replica in flushes:
                 del self._due_s[replica]
             try:
-                await trio.to_thread.run_sync(sync_files, [path for one in flushes.values() for path in one.paths])
+                with syncing(self._data_dir):
+                    await trio.to_thread.run_sync(sync_files, [path for one in flushes.values() for path in one.paths])
                 for replica, flush in flushes.items():
                     replica.log.finish_flush(flush)
                     self._on_flushed(replica)

@@ -8,6 +8,7 @@ Kafka counterpart: ReplicaManager.
 
 import os
 from collections.abc import Callable
+from pathlib import Path
 
 import trio
 
@@ -71,7 +72,7 @@ class ReplicaManager:
         self.channel = channel
         self.isr_writer = IsrWriter(self)
         self.cleaner = LogCleaner(self.replicas, channel)
-        self._flusher = LogFlusher(self._on_flushed)
+        self._flusher = LogFlusher(Path(data_dir), self._on_flushed)
         self._checkpoint_is_due = trio.Event()
         self.role_listeners: list[Callable[[Replica], None]] = []
         """Callbacks for when a replica changes its role or is removed. The coordinators register here."""

@@ -1,8 +1,10 @@
 """When a broker can prove that it has lost no data, and which cluster may use its data directory."""
 
+import errno
 import shutil
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import patch
 from uuid import uuid4
 
 import pytest
@@ -83,6 +85,17 @@ async def test_a_reboot_needs_a_clean_stop(cluster: Cluster, tmp_path: Path, mon
     assert (await start(cluster.zk, tmp_path))[1]
     monkeypatch.setattr(data_directory, "boot_id", lambda: "third boot")
     assert not (await start(cluster.zk, tmp_path))[1]
+
+
+async def test_records_that_a_failed_sync_dropped_are_noticed(cluster: Cluster, tmp_path: Path) -> None:
+    directory, _ = await start(cluster.zk, tmp_path)
+    commit_record(tmp_path)
+    with patch("os.fsync", side_effect=OSError(errno.EIO, "I/O error")), pytest.raises(OSError, match="I/O error"):
+        directory.close()
+    segment = tmp_path / "t-0" / f"{0:020d}.log"
+    segment.write_bytes(segment.read_bytes()[:-5] + bytes(5))  # the kernel has dropped the page with the value
+    assert not (await start(cluster.zk, tmp_path))[1]
+    assert PartitionLog.open(tmp_path, "t", 0, TOPIC_ID, LogSettings()).log_end_offset == 0
 
 
 async def test_a_backup_and_the_directory_of_another_broker_prove_nothing(cluster: Cluster, tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from brokerdemo import znodes
 from brokerdemo.broker import log_flusher
+from brokerdemo.broker.data_directory import LastRun
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.live_settings import LiveSettings
 from brokerdemo.broker.metadata_cache import MetadataCache
@@ -104,6 +105,14 @@ async def test_a_failed_sync_stops_the_broker_and_is_not_repeated(broker: Broker
     assert (broker.acknowledged, len(broker.failures)) == ([], 1)
     with pytest.raises(trio.WouldBlock):
         await broker.finish_sync()
+
+
+async def test_a_failed_sync_ends_the_proof_that_no_data_was_lost(broker: Broker, tmp_path: Path) -> None:
+    LastRun(["this process"], "this boot").write(tmp_path)
+    await broker.hold(1, {"flush.messages": 1})
+    await broker.append()
+    await broker.finish_sync(OSError(errno.EIO, "Input/output error"))
+    assert LastRun.read(tmp_path) == LastRun([], "")
 
 
 async def test_a_follower_fetches_past_an_offset_only_after_its_sync(broker: Broker) -> None:
