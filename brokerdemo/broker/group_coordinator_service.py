@@ -232,7 +232,7 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
                     # Offsets can outlive a topic that was deleted during a transaction or without a coordinator.
                     lost = {key.topic for key in shard.keys_of_offsets(self.is_lost)}
                     if lost and await self.topics.learn(lost):
-                        self._forget(shard, shard.keys_of_offsets(self.is_lost))
+                        self._forget(shard, [key for key in shard.keys_of_offsets(self.is_lost) if key.topic in lost])
 
     def _topic_removed(self, topic: str, topic_id: bytes) -> None:
         for shard in [log.state for log in self._logs.values()]:

@@ -221,12 +221,24 @@ async def offset_fetch(apis: KafkaApis, request: Request, pending: PendingRespon
         _fetch(
             apis,
             group,
-            apis.groups.now(group.group_id) if known else ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+            _shard_after_lookup(apis, group.group_id, names) if known else ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
             request,
         )
         for group in groups
     ]
     pending.answer(OffsetFetchResponse.of(found))
+
+
+def _shard_after_lookup(apis: KafkaApis, group_id: str, looked_up: set[str]) -> GroupMetadataManager | ErrorCode:
+    """Return the group's shard, or a retriable error if the group has an offset whose topic still needs a lookup.
+
+    Such an offset was loaded or committed while the request waited. Its topic may be new to this broker, not deleted.
+    """
+    shard = apis.groups.now(group_id)
+    offsets = {} if isinstance(shard, ErrorCode) else shard.offsets.get(group_id, {})
+    if any(topic not in looked_up and apis.groups.is_lost(topic, offset) for (topic, _), offset in offsets.items()):
+        return ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    return shard
 
 
 def _fetch(

@@ -490,3 +490,41 @@ async def test_a_write_during_an_acknowledgement_does_not_reorder_offsets(leader
     leader.set_isr(1, epoch=leader.epoch)
     assert outcomes == [ErrorCode.NONE]
     assert offsets_of(shard) == offsets_of(await leader.take_over()) == {"g": 7, "other": 1}
+
+
+def commit_during_lookup(leader: Replicated, shard: GroupMetadataManager, monkeypatch, topic: str) -> None:
+    """Let a transaction's offset of "orders", which the broker has not heard of, commit during a lookup of `topic`."""
+
+    async def learn(names: set[str]) -> bool:
+        if "orders" in names:
+            leader.metadata.put_topic("orders", ORDERS_ID, {0: ReplicaAssignment((1,))})
+        leader.end_transaction(shard)
+        return True
+
+    leader.metadata.remove_topic("orders")
+    value = OffsetValue(offset=1, metadata="", commit_timestamp_ms=wall_ms())
+    leader.groups.commit(shard, [(OffsetKey(group="g", topic=topic, partition=0), value)], lambda _error: None)
+    leader.commit(shard, 5, producer=PRODUCER)
+    leader.replicate()
+    monkeypatch.setattr(leader.groups.topics, "learn", learn)
+
+
+async def test_offset_fetch_omits_no_offset_whose_topic_was_not_looked_up(leader: Replicated, monkeypatch) -> None:
+    commit_during_lookup(leader, await leader.take_over(), monkeypatch, "payments")
+    responses: list[OffsetFetchResponse] = []
+    topics = [OffsetFetchRequestTopic(name="orders", partition_indexes=[0])]
+    request = Request(OFFSET_FETCH, 7, 1, "c", OffsetFetchRequest(group_id="g", topics=topics, require_stable=True))
+    for _ in range(2):
+        await offset_fetch(cast("Any", leader), request, cast("Any", SimpleNamespace(answer=responses.append)))
+    found = [(r.error_code, r.topics[0].partitions[0].committed_offset) for r in responses]
+    assert found == [(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, -1), (ErrorCode.NONE, 5)]
+
+
+async def test_the_periodic_cleanup_deletes_no_offset_whose_topic_was_not_looked_up(
+    leader: Replicated, autojump_clock, monkeypatch
+) -> None:
+    shard = await leader.take_over()
+    commit_during_lookup(leader, shard, monkeypatch, "deleted")
+    await trio.sleep(DEAD_GROUPS_INTERVAL_S + 1)
+    leader.replicate()
+    assert list(shard.offsets.get("g", ())) == [("orders", 0)]
