@@ -193,6 +193,8 @@ class MixedGroup(ConsumerGroup):
         group = cls(classic.group_id, context=context, epoch=max(classic.generation, classic.last_epoch))
         if classic.is_stored:
             group._change(GroupKey(group=classic.group_id), None)
+            # Even if the join is rejected, a record must keep the epoch, and the time from which the offsets expire.
+            group.store_again()
         topics = context.topics
         if topics is None:
             raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)  # the members' topic ids are not known yet

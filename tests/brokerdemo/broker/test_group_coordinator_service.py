@@ -29,6 +29,7 @@ from brokerdemo.kafka.api.group_membership import (
     JoinGroupRequest,
     JoinGroupRequestProtocol,
     JoinGroupResponse,
+    MemberIdentity,
     TopicPartitions,
     encode_subscription,
 )
@@ -528,3 +529,34 @@ async def test_the_periodic_cleanup_deletes_no_offset_whose_topic_was_not_looked
     await trio.sleep(DEAD_GROUPS_INTERVAL_S + 1)
     leader.replicate()
     assert list(shard.offsets.get("g", ())) == [("orders", 0)]
+
+
+async def test_a_rejected_first_heartbeat_does_not_shorten_the_retention_of_offsets(
+    leader: Replicated, autojump_clock
+) -> None:
+    """The offset is old, but the classic group has only just become empty. The heartbeat converts the group."""
+    shard = await leader.take_over()
+    leader.commit(shard, 5)
+    leader.replicate()
+    leader.join(shard, "m")
+    shard.groups["g"].leave(MemberIdentity(member_id="m"), monotonic_ms())
+    leader.groups.process_outputs(shard, shard.groups["g"])
+    leader.replicate()
+    request = ConsumerGroupHeartbeatRequest(
+        group_id="g",
+        member_id="n",
+        member_epoch=0,
+        rebalance_timeout_ms=1000,
+        subscribed_topic_regex="(",
+        topic_partitions=[],
+    )
+    responses: list[ConsumerGroupHeartbeatResponse] = []
+    group = shard.consumer_group("g", monotonic_ms(), joins=True)
+    group.consumer_heartbeat(ConsumerHeartbeat(request, "client", "/127.0.0.1", responses.append), monotonic_ms())
+    leader.groups.process_outputs(shard, group)
+    leader.replicate()
+    assert responses[0].error_code is ErrorCode.INVALID_REGULAR_EXPRESSION
+    successor = await leader.take_over()
+    await trio.sleep(DEAD_GROUPS_INTERVAL_S + 1)
+    leader.replicate()
+    assert offsets_of(successor) == {"g": 5}
