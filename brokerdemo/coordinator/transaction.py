@@ -183,25 +183,28 @@ class Transaction:
         respond: Reply,
         now_ms: int,
         loss: DataLoss = NO_DATA_LOSS,
+        version: int = V1,
     ) -> None:
         """Handle InitProducerId: abort any open transaction, then assign the next producer epoch.
 
         A producer that is recovering from an error passes its current id and epoch as `asked` (KIP-360). It gets
-        `unused_id` if its epochs are used up, or if a data loss may have erased some.
+        `unused_id` if its epochs are used up, or if a data loss may have erased some. If the cluster's
+        `transaction.version` is 2, it can repeat the request even after that has aborted its transaction.
         """
         stored = self.stored
+        again = partial(self.init_producer, asked, timeout_ms, unused_id, respond, loss=loss, version=version)
         if timeout_ms <= 0:
             self._answer(respond, ErrorCode.INVALID_TRANSACTION_TIMEOUT)
         elif self._is_busy:
-            self._wait(partial(self.init_producer, asked, timeout_ms, unused_id, respond, loss=loss), respond, now_ms)
+            self._wait(again, respond, now_ms)
         elif stored is None:
             self._begin(Stored(Producer(unused_id, 0), timeout_ms, issued_in=loss.current_epoch), respond, now_ms)
         elif asked not in (NO_PRODUCER, stored.producer, stored.previous):
             self._answer(respond, ErrorCode.PRODUCER_FENCED)
         elif stored.state is State.ONGOING:
             fenced = stored.producer.successor
-            asked = NO_PRODUCER if asked == NO_PRODUCER else fenced
-            again = partial(self.init_producer, asked, timeout_ms, unused_id, respond, loss=loss)
+            if asked != NO_PRODUCER and version != V2:
+                again = partial(self.init_producer, fenced, timeout_ms, unused_id, respond, loss=loss)
 
             def aborted(error: ErrorCode) -> None:
                 if error is ErrorCode.NONE:
@@ -209,7 +212,7 @@ class Transaction:
                 else:
                     self._answer(respond, error)
 
-            self._decide(False, fenced, now_ms, aborted)
+            self._decide(False, fenced, now_ms, aborted, asked if version == V2 else NO_PRODUCER)
         elif asked != NO_PRODUCER and asked == stored.previous:
             self._continue(unused_id, respond, now_ms, loss)  # a retry after a lost response, or a timeout
         else:

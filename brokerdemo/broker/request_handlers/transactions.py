@@ -83,7 +83,8 @@ async def init_producer_id(apis: KafkaApis, request: Request, pending: PendingRe
     elif body.transaction_timeout_ms > apis.live.present.get(TRANSACTION_MAX_TIMEOUT_MS):
         answer(ErrorCode.INVALID_TRANSACTION_TIMEOUT)
     else:
-        await _ask_with_new_id(apis, request, answer, Transaction.init_producer, body.transaction_timeout_ms)
+        init_producer = partial(Transaction.init_producer, version=apis.transactions.version)
+        await _ask_with_new_id(apis, request, answer, init_producer, body.transaction_timeout_ms)
 
 
 @handles(ADD_PARTITIONS_TO_TXN)

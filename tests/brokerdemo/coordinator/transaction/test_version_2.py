@@ -2,7 +2,7 @@
 
 import pytest
 
-from brokerdemo.coordinator.transaction import EPOCH_MAX, NO_PRODUCER, Producer, State, Stored, Transaction
+from brokerdemo.coordinator.transaction import EPOCH_MAX, NO_PRODUCER, WAIT_MS, Producer, State, Stored, Transaction
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.transaction_versions import V1, V2
 from tests.brokerdemo.coordinator.transaction.test_transaction import P0, TIMEOUT_MS, Coordinator
@@ -58,3 +58,24 @@ def test_a_producer_whose_epochs_are_used_up_gets_a_new_id():
     coordinator = with_open_transaction(last := Producer(7, EPOCH_MAX - 1))
     assert end(coordinator, last, True) == end(coordinator, last, True) == (ErrorCode.NONE, Producer(UNUSED_ID, 0))
     assert coordinator.add(Producer(UNUSED_ID, 0), P0) is ErrorCode.NONE
+
+
+@pytest.mark.parametrize(
+    ("asked", "continues_as"),
+    [(Producer(7, 0), Producer(7, 1)), (Producer(7, EPOCH_MAX - 1), Producer(UNUSED_ID, 0))],
+)
+def test_a_recovering_producer_is_not_fenced_by_the_slow_abort_of_its_own_transaction(asked, continues_as):
+    coordinator = with_open_transaction(asked)
+
+    def init():
+        coordinator.transaction.init_producer(asked, TIMEOUT_MS, UNUSED_ID, "init", coordinator.now_ms, version=V2)
+        coordinator.process_outputs()
+        coordinator.pass_ms(WAIT_MS)
+        return coordinator.answers.pop("init")
+
+    assert init() == (ErrorCode.CONCURRENT_TRANSACTIONS, NO_PRODUCER)
+    coordinator.mark()
+    assert init() == init() == (ErrorCode.NONE, continues_as)
+    assert coordinator.stored.state is State.COMPLETE_ABORT
+    coordinator.init("new instance")
+    assert init() == (ErrorCode.PRODUCER_FENCED, NO_PRODUCER)
