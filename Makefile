@@ -35,20 +35,32 @@ test-long: $(STAMP)  ## run the checks that are too slow for every commit
 	@$(MAKE) --no-print-directory --keep-going -j1 $(LONG_PARTS:%=test-long-%)
 
 # The parts of `make test-long`. Each runs alone as `make test-long-NAME`, and `rest` has all other long tests.
-LONG_PARTS := scenarios explore explore-corpus certify-corpus commands cluster exercises upgrade seeds breakages rest
+LONG_PARTS := scenarios explore explore-bugs explore-healthy certify-corpus commands sequences-1 sequences-2 cluster \
+  exercises upgrade last-release older-releases broker-seeds server-seeds broker-breakages server-breakages rest
 LONG.explore := tests/brokerdemo/explore/
-LONG.explore-corpus := tests/brokerdemo/test_corpora.py::test_explore_finds_each_bug_and_passes_each_healthy_program
-LONG.certify-corpus := tests/brokerdemo/test_corpora.py::test_certify_finds_each_bug_and_passes_each_healthy_service
-LONG.commands := tests/brokerdemo/cli/
+LONG.explore-bugs := tests/brokerdemo/test_corpora.py -k explore_finds
+LONG.explore-healthy := tests/brokerdemo/test_corpora.py -k explore_passes
+LONG.certify-corpus := tests/brokerdemo/test_corpora.py -k certify_finds
+LONG.commands := tests/brokerdemo/cli/ -k 'not random_sequence'
+LONG.sequences-1 := tests/brokerdemo/cli/test_witness.py -k random_sequence
+LONG.sequences-2 := $(LONG.sequences-1)
 LONG.cluster := tests/brokerdemo/cluster/
 LONG.exercises := tests/brokerdemo/exercise/
-LONG.upgrade := tests/upgrade/
-LONG.seeds := tests/simulation/test_simulation.py::test_a_thousand_seeds_pass_and_reach_every_rare_situation
-LONG.breakages := tests/simulation/test_simulation.py::test_the_breakage_is_found_within_200_seeds
-LONG.rest = tests/ $(foreach part,$(filter-out rest,$(LONG_PARTS)),$(LONG.$(part):%=--deselect=%))
+LONG.upgrade := tests/upgrade/ -k 'not test_releases'
+LONG.last-release := tests/upgrade/test_releases.py -k 9cb20d55
+LONG.older-releases := tests/upgrade/test_releases.py -k 'not 9cb20d55'
+LONG.broker-seeds := tests/simulation/test_simulation.py -k 'not 200_seeds and not servers'
+LONG.server-seeds := tests/simulation/test_simulation.py -k 'not 200_seeds and servers'
+LONG.broker-breakages := tests/simulation/test_simulation.py -k '200_seeds and not servers'
+LONG.server-breakages := tests/simulation/test_simulation.py -k '200_seeds and servers'
+LONG.rest = tests/ $(patsubst %,--deselect=%,$(sort $(filter tests/%,$(foreach part,$(LONG_PARTS:rest=),$(LONG.$(part))))))
 LONG_WORKERS = $(shell $(PYTHON) -c 'import os; print(os.cpu_count() or 1)')
-# The simulation uses all cores by itself.
-test-long-seeds test-long-breakages: LONG_WORKERS = 0
+test-long-sequences-1: export SEQUENCES = 0:100
+test-long-sequences-2: export SEQUENCES = 100:200
+# A sequence mostly waits, and the simulation uses all cores by itself.
+test-long-sequences-%: LONG_WORKERS = $(WORKERS)
+test-long-%-seeds: LONG_WORKERS = 0
+test-long-%-breakages: LONG_WORKERS = 0
 
 test-long-scenarios: $(STAMP)
 	@$(COMPILE)

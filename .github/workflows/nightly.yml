@@ -10,9 +10,27 @@ jobs:
     strategy:
       fail-fast: false
       matrix: # LONG_PARTS in the Makefile
-        part: [scenarios, explore, explore-corpus, certify-corpus, commands, cluster, exercises, upgrade, seeds, breakages, rest]
+        part:
+          - scenarios
+          - explore
+          - explore-bugs
+          - explore-healthy
+          - certify-corpus
+          - commands
+          - sequences-1
+          - sequences-2
+          - cluster
+          - exercises
+          - upgrade
+          - last-release
+          - older-releases
+          - broker-seeds
+          - server-seeds
+          - broker-breakages
+          - server-breakages
+          - rest
     runs-on: ubuntu-latest
-    timeout-minutes: 360
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
         with:

@@ -48,15 +48,17 @@ def test_the_breakage_still_applies_to_the_source(name: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(4 * 3600)
-def test_a_thousand_seeds_pass_and_reach_every_rare_situation() -> None:
-    run = simulate("1-1000")
+@pytest.mark.parametrize("kind", [BROKERS, SERVERS])
+def test_a_thousand_seeds_pass_and_reach_every_rare_situation(kind: str) -> None:
+    run = simulate("1-1000", "--only", kind)
     assert run.returncode == 0, run.stdout + run.stderr
     assert [line for line in run.stderr.splitlines() if line.split()[0] == "0"] == []
 
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("name", BREAKAGES)
-def test_the_breakage_is_found_within_200_seeds(name: str) -> None:
-    kind = SERVERS if name in server_breakages.BREAKAGES else BROKERS
+@pytest.mark.parametrize(
+    ("kind", "name"), [(SERVERS if name in server_breakages.BREAKAGES else BROKERS, name) for name in BREAKAGES]
+)
+def test_the_breakage_is_found_within_200_seeds(kind: str, name: str) -> None:
     assert " FAILED " in simulate("1-200", "--first", "--only", kind, "--breakage", name).stdout
