@@ -189,12 +189,12 @@ class DataDirectory:
 def syncing(path: Path) -> Iterator[None]:
     """Guard a sync of logs in the data directory `path`: if it fails, the next start repairs them as after a power cut.
 
-    The kernel may have dropped the pages that it could not write, and reports that only once. `last-run.json` is
-    emptied rather than replaced, which needs no free space.
+    An error before the fsync, such as an injected disk fault, loses nothing. `last-run.json` is emptied rather than
+    replaced, which needs no free space.
     """
     try:
         yield
-    except OSError:
+    except power_cuts.SyncError:
         with suppress(OSError):
             os.truncate(path / LAST_RUN_FILE, 0)
         raise

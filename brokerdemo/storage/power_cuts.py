@@ -8,7 +8,7 @@ Kafka counterpart: LogManager.flushDirtyLogs and LogLoader.recoverLog.
 """
 
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -28,6 +28,10 @@ from coordination.faults import disk
 _REBUILT = (".index", ".timeindex", ".txnindex", ".snapshot")
 
 
+class SyncError(OSError):
+    """An fsync has failed. The kernel may have dropped the pages that it could not write, and reports that once."""
+
+
 def sync_files(paths: Iterable[str]) -> None:
     """Fsync files and directories, skipping those that were deleted. This blocks, and may raise `OSError`."""
     disk.before_write()
@@ -36,9 +40,16 @@ def sync_files(paths: Iterable[str]) -> None:
         with suppress(FileNotFoundError):
             previous, last = last, LogFile(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
             if previous is not None:
-                os.fsync(previous.fd)
+                _sync(os.fsync, previous)
     if last is not None:
-        durable_file.fsync(last.fd)  # on macOS this also empties the drive's cache, once for all files
+        _sync(durable_file.fsync, last)  # on macOS this also empties the drive's cache, once for all files
+
+
+def _sync(fsync: Callable[[int], None], file: LogFile) -> None:
+    try:
+        fsync(file.fd)
+    except OSError as error:
+        raise SyncError(*error.args) from error
 
 
 def log_directories(data_dir: Path) -> list[Path]:

@@ -18,6 +18,7 @@ from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.storage.log_directory import HIGH_WATERMARKS, write_offsets
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
+from coordination.faults import disk
 from tests.brokerdemo.broker.conftest import Cluster
 
 TOPIC_ID = b"x" * 16
@@ -96,6 +97,14 @@ async def test_records_that_a_failed_sync_dropped_are_noticed(cluster: Cluster, 
     segment.write_bytes(segment.read_bytes()[:-5] + bytes(5))  # the kernel has dropped the page with the value
     assert not (await start(cluster.zk, tmp_path))[1]
     assert PartitionLog.open(tmp_path, "t", 0, TOPIC_ID, LogSettings()).log_end_offset == 0
+
+
+async def test_a_disk_error_before_the_sync_loses_nothing(cluster: Cluster, tmp_path: Path) -> None:
+    directory, _ = await start(cluster.zk, tmp_path)
+    commit_record(tmp_path)
+    with patch.object(disk, "_current_fault", {"kind": "full"}), pytest.raises(OSError, match="No space left"):
+        directory.close()
+    assert (await start(cluster.zk, tmp_path))[1]
 
 
 async def test_a_backup_and_the_directory_of_another_broker_prove_nothing(cluster: Cluster, tmp_path: Path) -> None:

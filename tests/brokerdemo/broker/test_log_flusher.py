@@ -16,6 +16,7 @@ from brokerdemo.broker.metadata_cache import MetadataCache
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, build
+from brokerdemo.storage.power_cuts import SyncError
 from brokerdemo.znodes import PartitionState, ReplicaAssignment
 
 TOPIC_ID = b"x" * 16
@@ -111,7 +112,7 @@ async def test_a_failed_sync_ends_the_proof_that_no_data_was_lost(broker: Broker
     LastRun(["this process"], "this boot").write(tmp_path)
     await broker.hold(1, {"flush.messages": 1})
     await broker.append()
-    await broker.finish_sync(OSError(errno.EIO, "Input/output error"))
+    await broker.finish_sync(SyncError(errno.EIO, "Input/output error"))
     assert LastRun.read(tmp_path) == LastRun([], "")
 
 
