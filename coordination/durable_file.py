@@ -31,6 +31,13 @@ datasync = getattr(os, "fdatasync", fsync)
 """Like `fsync`, but may skip metadata such as timestamps. The file's length is still flushed."""
 
 
+def write_at(fd: int, data: bytes, position: int) -> None:
+    """Write all of `data` at `position`. A full disk first causes a short write, and the error only on the next one."""
+    written = os.pwrite(fd, data, position)
+    while written < len(data):
+        written += os.pwrite(fd, data[written:], position + written)
+
+
 def sync_directory(directory: Path) -> None:
     """Fsync a directory. Creating, renaming or deleting a file is durable only after this."""
     fd = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)

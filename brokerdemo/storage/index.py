@@ -15,6 +15,7 @@ from array import array
 from bisect import bisect_left, bisect_right
 from typing import ClassVar
 
+from coordination.durable_file import write_at
 from coordination.faults import disk
 
 NO_LIMIT = 2**31
@@ -134,9 +135,11 @@ def _write_end(path: str, position: int, data: bytes) -> None:
     fd = os.open(path, os.O_WRONLY | os.O_CREAT, 0o644)
     try:
         disk.before_write()
-        if os.pwrite(fd, data, position) < len(data):
+        try:
+            write_at(fd, data, position)
+        except OSError:
             os.ftruncate(fd, position)  # retention would take the last timestamp that fitted for the highest
-            raise OSError(f"{path}: only part of the index entries could be written")
+            raise
         os.ftruncate(fd, position + len(data))
     finally:
         os.close(fd)

@@ -28,7 +28,7 @@ from pathlib import Path
 
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.replication.leader_epochs import EpochStart
-from coordination.durable_file import replace_file, sync_directory
+from coordination.durable_file import replace_file, sync_directory, write_at
 from coordination.faults import disk
 from coordination.storage.errors import check_version
 
@@ -197,7 +197,7 @@ def write_offset(path: str, offset: int) -> None:
     disk.before_write()
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
     try:
-        os.pwrite(fd, b"%d\n1\n%020d\n" % (_VERSION, offset), 0)
+        write_at(fd, b"%d\n1\n%020d\n" % (_VERSION, offset), 0)
     finally:
         os.close(fd)
 

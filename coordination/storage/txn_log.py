@@ -26,7 +26,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from zlib import adler32
 
-from coordination.durable_file import datasync, fsync, rename, sync_directory
+from coordination.durable_file import datasync, fsync, rename, sync_directory, write_at
 from coordination.faults import disk
 from coordination.storage.errors import LogWriteError, StorageError
 from coordination.storage.link_count import link_count
@@ -190,10 +190,7 @@ class TxnLog:
             if self._position + len(batch) + _PADDING_RESERVE_BYTES >= self._allocated:
                 self._grow(len(batch))
             self._dirty = True
-            written = os.pwrite(self._fd, batch, self._position)
-            while written < len(batch):
-                # A short write means a nearly full disk or a signal. In the first case the next write fails.
-                written += os.pwrite(self._fd, batch[written:], self._position + written)
+            write_at(self._fd, batch, self._position)
         except OSError as error:
             raise self._fail("write to", error) from error
         self._position += len(batch)
@@ -250,7 +247,7 @@ class TxnLog:
         except OSError:
             return
         try:
-            os.pwrite(fd, HEADER_BYTES, 0)
+            write_at(fd, HEADER_BYTES, 0)
             allocated = HEADER.size
             if self._prealloc_bytes and hasattr(os, "posix_fallocate"):
                 os.posix_fallocate(fd, 0, self._prealloc_bytes)
@@ -332,7 +329,7 @@ class TxnLog:
             return
         # O_EXCL: an existing file would already contain this zxid, which could only be a bug.
         self._fd = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o644)
-        os.pwrite(self._fd, HEADER_BYTES, 0)
+        write_at(self._fd, HEADER_BYTES, 0)
         self._position = self._allocated = HEADER.size
         self._grow(0)
         fsync(self._fd)

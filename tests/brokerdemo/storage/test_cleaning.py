@@ -374,7 +374,7 @@ def test_retention_never_trusts_the_part_of_a_compacted_time_index_that_fitted_o
         log.append_as_leader(memoryview(build([Record(b"v" * 5000, b"%d" % number, timestamp_ms=timestamp_ms)])), 0)
     steps = Cleaner(log, 6, 6 * DAY_MS).run()
     next(paths for paths in steps if paths and paths[0].endswith(CLEANED))
-    with files_end_at(36), pytest.raises(KafkaError, match=r"timeindex: only part"):  # three of the four entries
+    with files_end_at(36), pytest.raises(KafkaError, match="File too large"):  # three of the four entries
         list(steps)
     log = PartitionLog.open(tmp_path, "t", 0, bytes(16), settings)
     assert log.delete_old_segments(8 * DAY_MS, 6) == 0
