@@ -116,12 +116,15 @@ class DataDirectory:
         if last is not None and not last.stopped_cleanly and not (page_cache and page_cache == last.page_cache):
             self.possible_loss = "a sync failed, or after an unclean stop the machine lost power or files were copied"
             for directory in power_cuts.log_directories(self._path):
+                if not last.incarnations:  # `syncing` has emptied the file
+                    power_cuts.rewrite_unsynced(directory)
                 power_cuts.repair_log(directory)
         checkpoint, short_logs = self._check_high_watermarks()
         if short_logs:
             self.possible_loss = self.possible_loss or f"committed records of {short_logs[0]} are missing"
         if last is None or self.possible_loss:
-            power_cuts.sync_logs(self._path)
+            with syncing(self._path):
+                power_cuts.sync_logs(self._path)
         earlier = [] if last is None or self.possible_loss else last.incarnations[-INCARNATIONS_KEPT:]
         migrations.store_cluster_id(self._path, cluster_id)
         run = LastRun([*earlier, self._incarnation], self._page_cache())

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from brokerdemo.kafka.record_batch import CorruptBatchError
 from brokerdemo.storage.log_directory import (
     LogDirectory,
     holds_only_log_files,
@@ -26,6 +27,7 @@ from coordination import durable_file
 from coordination.faults import disk
 
 _REBUILT = (".index", ".timeindex", ".txnindex", ".snapshot")
+_REWRITE_BYTES = 1 << 20
 
 
 class SyncError(OSError):
@@ -69,6 +71,36 @@ def sync_logs(data_dir: Path) -> None:
     sync_files(map(str, [*(path for log in directories for path in (*log.iterdir(), log)), data_dir]))
     for directory in directories:
         write_offset(LogDirectory(str(directory), b"").recovery_point_path, stored_end_offset(directory))
+
+
+def rewrite_unsynced(directory: Path) -> None:
+    """Write a log's start offset and the bytes after its recovery point again, so that the next sync covers them.
+
+    After a failed fsync, Linux may keep the unwritten pages in its cache and mark them clean. They then look intact,
+    but no later sync writes them, and a power cut leaves a hole before records that were synced.
+    """
+    files = LogDirectory(str(directory), b"")
+    recovery_point = read_offset(files.recovery_point_path)
+    with suppress(FileNotFoundError):
+        _rewrite(files.start_path, 0)
+    for segment, later in _with_later(_segments(directory)):
+        if _ends_by(recovery_point, later):
+            continue
+        synced_bytes = 0
+        with suppress(CorruptBatchError):
+            for position, header in segment.headers(0, segment.size_bytes):
+                if not segment.base_offset <= header.last_offset < recovery_point:
+                    break
+                synced_bytes = position + header.size_bytes
+        _rewrite(segment.path, synced_bytes)
+
+
+def _rewrite(path: str, position: int) -> None:
+    """Overwrite a file with its own content, from `position` to its end."""
+    file = LogFile(os.open(path, os.O_RDWR | os.O_CLOEXEC))
+    while data := file.read(_REWRITE_BYTES, position):
+        durable_file.write_at(file.fd, data, position)
+        position += len(data)
 
 
 def repair_log(directory: Path) -> None:

@@ -1,6 +1,7 @@
 """When a broker can prove that it has lost no data, and which cluster may use its data directory."""
 
 import errno
+import os
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -18,8 +19,10 @@ from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.storage.log_directory import HIGH_WATERMARKS, write_offsets
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
+from brokerdemo.storage.power_cuts import sync_files
 from coordination.faults import disk
 from tests.brokerdemo.broker.conftest import Cluster
+from tests.brokerdemo.storage.test_partition_log import append, values
 
 TOPIC_ID = b"x" * 16
 FIRST_EPOCH = 7
@@ -97,6 +100,41 @@ async def test_records_that_a_failed_sync_dropped_are_noticed(cluster: Cluster, 
     segment.write_bytes(segment.read_bytes()[:-5] + bytes(5))  # the kernel has dropped the page with the value
     assert not (await start(cluster.zk, tmp_path))[1]
     assert PartitionLog.open(tmp_path, "t", 0, TOPIC_ID, LogSettings()).log_end_offset == 0
+
+
+@pytest.mark.parametrize("segment_bytes", [15_000, 100_000])
+async def test_a_failed_sync_leaves_no_hole_before_later_synced_records(
+    segment_bytes: int, cluster: Cluster, tmp_path: Path
+) -> None:
+    """Linux keeps the pages that it failed to write in its cache, but marks them clean, so later syncs skip them."""
+    first, unwritten, last = b"a" * 10_000, b"b" * 10_000, b"c" * 10_000
+
+    def open_log() -> PartitionLog:
+        return PartitionLog.open(tmp_path, "t", 0, TOPIC_ID, LogSettings(segment_bytes=segment_bytes))
+
+    def append_and_sync(value: bytes) -> None:
+        log = open_log()
+        append(log, value)
+        flush = log.begin_flush()
+        with data_directory.syncing(tmp_path):
+            sync_files(flush.paths)
+        log.finish_flush(flush)
+
+    await start(cluster.zk, tmp_path)
+    append_and_sync(first)
+    with patch("os.fsync", side_effect=OSError(errno.EIO, "I/O error")), pytest.raises(OSError, match="I/O error"):
+        append_and_sync(unwritten)
+    with patch("os.pwrite", wraps=os.pwrite) as pwrite:
+        await start(cluster.zk, tmp_path)
+    written_again = b"".join(call.args[1] for call in pwrite.call_args_list)
+    append_and_sync(last)
+    simulate_power_cut(tmp_path)
+    if unwritten not in written_again:
+        for segment in (tmp_path / "t-0").glob("*.log"):
+            segment.write_bytes(segment.read_bytes().replace(unwritten, bytes(len(unwritten))))
+    await start(cluster.zk, tmp_path)
+    assert values(open_log()) == [first, unwritten, last]
+    assert first not in written_again
 
 
 async def test_a_disk_error_before_the_sync_loses_nothing(cluster: Cluster, tmp_path: Path) -> None:
