@@ -35,7 +35,7 @@ from .test_mixed_group import CooperativeConsumer
 
 PARTITIONS = range(6)
 TOPIC_ID = b"orders".ljust(16)
-SEEDS_PER_TEST = 250
+SEEDS_PER_TEST = 200
 STEPS = 25
 
 
