@@ -27,7 +27,6 @@ Kafka counterpart: UnifiedLog, LocalLog.
 import os
 from contextlib import suppress
 from itertools import islice
-from math import inf
 from typing import NamedTuple
 
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
@@ -515,14 +514,15 @@ class PartitionLog:
         self.producers.expire(now_ms - PRODUCER_ID_EXPIRATION_MS, now_ms)
         self.producers.first_unstable_offset(high_watermark)  # forgets transactions that have ended
         excess_bytes = self.size_bytes - settings.retention_bytes if settings.retention_bytes >= 0 else -1
+        oldest_ms = now_ms - settings.retention_ms
         old = start_offset = 0
         with self.files.storage_errors():
             for segment, end_offset in self._segments:
                 if end_offset > high_watermark or (segment is self._segments.last and not segment.size_bytes):
                     break
                 excess_bytes -= segment.size_bytes
-                age_ms = now_ms - segment.last_timestamp_ms() if segment.size_bytes else inf  # emptied by compaction
-                expired = 0 <= settings.retention_ms < age_ms
+                is_empty = not segment.size_bytes  # after compaction
+                expired = settings.retention_ms >= 0 and (is_empty or segment.is_older_than(oldest_ms))
                 if not expired and excess_bytes < 0:
                     break
                 old, start_offset = old + 1, end_offset

@@ -19,6 +19,7 @@ from brokerdemo.kafka.record_batch import (
     LENGTH_OVERHEAD_BYTES,
     MAGIC,
     MAGIC_AT,
+    NO_TIMESTAMP_MS,
     BatchHeader,
     CorruptBatchError,
     TxnMarker,
@@ -386,8 +387,26 @@ class Segment:
         if self.max_timestamp_ms < 0:
             self.max_timestamp_ms = self._time_index.last_written_ms()
         if self.max_timestamp_ms < 0:
-            return int(os.stat(self.path).st_mtime * 1000)
+            return self._modified_ms()
         return self.max_timestamp_ms
+
+    def is_older_than(self, timestamp_ms: int) -> bool:
+        """Return True if all records are older than `timestamp_ms`.
+
+        Producers before Kafka 0.10 send no timestamps. If the last batch has none, the file must be that old too.
+        """
+        if self.last_timestamp_ms() >= timestamp_ms:
+            return False
+        if self._modified_ms() < timestamp_ms:
+            return True
+        with suppress(CorruptBatchError):  # a damaged segment must still expire
+            self._load_indexes()
+            tail = [header for _, header in self.headers(self._offset_index.last[1], self.size_bytes)]
+            return not tail or tail[-1].max_timestamp_ms != NO_TIMESTAMP_MS
+        return True
+
+    def _modified_ms(self) -> int:
+        return int(os.stat(self.path).st_mtime * 1000)
 
     def _load_indexes(self) -> None:
         """Load the indexes of an inactive segment, rebuilding them if they are missing or inconsistent."""

@@ -5,6 +5,7 @@ import resource
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -403,3 +404,19 @@ def test_acknowledged_records_survive_kill_9(tmp_path: Path) -> None:
                 offset += 1
         assert offset == log.log_end_offset
         log.close()
+
+
+@pytest.mark.parametrize("is_reopened", [False, True])
+def test_retention_keeps_new_records_without_a_timestamp_that_follow_an_old_one(
+    tmp_path: Path, is_reopened: bool
+) -> None:
+    """Producers older than Kafka 0.10 send no timestamps."""
+    settings, now_ms = LogSettings(), int(time.time() * 1000)
+    log = PartitionLog.open(tmp_path, "t", 0, bytes(16), settings)
+    for record in [Record(b"old", timestamp_ms=now_ms - settings.retention_ms - 1), *[Record(b"new")] * 100]:
+        log.append_as_leader(memoryview(build([record])), 0)
+    if is_reopened:
+        log.truncate_to(100)  # also makes the segment inactive
+        log = PartitionLog.open(tmp_path, "t", 0, bytes(16), settings)
+    assert log.delete_old_segments(now_ms, log.log_end_offset) == 0
+    assert log.delete_old_segments(now_ms + 2 * settings.retention_ms, log.log_end_offset) == 1
