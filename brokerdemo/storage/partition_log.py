@@ -8,7 +8,7 @@
         00000000000000000000.txnindex     aborted transactions
         leader-epoch-checkpoint           written before the first record of an epoch
         log-start-offset-checkpoint       the offset set by DeleteRecords or by retention
-        cleaner-offset-checkpoint         how far the log is compacted
+        cleaner-offset-checkpoint         how far the log is compacted; 0 in a fresh copy of a compacted log
         recovery-point-offset-checkpoint  how far the log is synced to disk
         partition.metadata                the topic id
 
@@ -116,6 +116,8 @@ class PartitionLog:
         self._deleted_segments: list[Segment] = []  # their files stay until the log start offset is synced
         self.clean_offset = 0
         """The offset up to which the log has been compacted."""
+        self.was_compacted = False
+        """True if compaction may have removed records, here or in a log that this one was copied from."""
         self.flushed_offset = 0
         """The recovery point: the records before this offset are synced to disk."""
         self._named_segment: Segment | None = None  # the last segment whose directory entry has been synced
@@ -164,6 +166,7 @@ class PartitionLog:
                 log._deleted_before, log._deleted_segments = loaded.start_offset, loaded.deleted
                 log.cut_bytes, log._unsaved_batches = loaded.cut_bytes, loaded.unsaved_batches
                 log.clean_offset = read_offset(log.files.clean_path)
+                log.was_compacted = os.path.exists(log.files.clean_path)
                 log.flushed_offset = read_offset(log.files.recovery_point_path)
                 log._lower_checkpoints(log.log_end_offset)
                 log.files.written_epochs, log.leader_epochs = load_epochs(log.files.epochs_path, log._segments)
@@ -234,6 +237,8 @@ class PartitionLog:
                     f"{self.name} ends at offset {offset} in leader epoch {epoch}, and the leader sent a batch "
                     f"at offset {header.base_offset} of epoch {header.partition_leader_epoch}"
                 )
+            if not self.was_compacted and header.record_count <= header.last_offset - offset:
+                self._note_compacted_copy()
             new_epoch = header.partition_leader_epoch > epoch
             if new_epoch or self._segments.last.size_bytes + end - begin + len(batch) > self.settings.segment_bytes:
                 self._write([fetched[begin:end]], end - begin, headers)
@@ -244,6 +249,15 @@ class PartitionLog:
             end += len(batch)
             offset = header.last_offset + 1
         self._write([fetched[begin:end]], end - begin, headers)
+
+    def _note_compacted_copy(self) -> None:
+        """Create the cleaner's checkpoint, whose existence shows that offsets are missing from this log."""
+        if not self.files.rejection:
+            with self.files.storage_errors():
+                if not os.path.exists(self.files.metadata_path):
+                    self.files.make()
+            self.note_cleaned(self.clean_offset)
+            self._named_segment = None  # the next sync includes the directory, and so the file's name
 
     def _write(
         self,
@@ -604,7 +618,7 @@ class PartitionLog:
         if not self.files.rejection:
             with self.files.storage_errors():
                 write_offset(self.files.clean_path, offset)
-            self.clean_offset = offset
+            self.clean_offset, self.was_compacted = offset, True
 
     def delete(self) -> None:
         """Delete the log's directory. Existing slices stay readable."""

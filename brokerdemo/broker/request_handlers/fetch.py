@@ -178,7 +178,7 @@ class _Fetch:
         partition, log, broker_epoch = replica.partition, replica.log, self._body.replica.replica_epoch
         if asked.fetch_offset <= log.log_start_offset:
             return ErrorCode.NONE
-        is_compacted = log.settings.compact or log.clean_offset > 0
+        is_compacted = log.settings.compact or log.was_compacted
         is_unproven = asked.last_fetched_epoch < 0 or (is_compacted and partition.is_new_follower(self._follower))
         if is_unproven and self._follower not in partition.maximal_isr:
             return ErrorCode.OFFSET_OUT_OF_RANGE

@@ -316,9 +316,10 @@ async def test_a_follower_starts_over_if_it_may_have_lost_a_tombstone_that_is_co
     assert (error_at(0, -1), error_at(1, 3)) == (ErrorCode.NONE, ErrorCode.NONE)
 
 
+@pytest.mark.parametrize("is_still_compacted", [True, False])
 @pytest.mark.parametrize("is_tombstone_removed", [False, True])
 async def test_a_follower_starts_over_if_the_leader_has_copied_a_log_without_the_tombstone(
-    apis: Any, tmp_path: Path, nursery: trio.Nursery, is_tombstone_removed: bool
+    apis: Any, tmp_path: Path, nursery: trio.Nursery, is_tombstone_removed: bool, is_still_compacted: bool
 ) -> None:
     """The follower has lost everything but the deleted value. The leader has never compacted its own log."""
     settings = LogSettings(segment_bytes=260, compact=True, delete_retention_ms=0)
@@ -331,10 +332,12 @@ async def test_a_follower_starts_over_if_the_leader_has_copied_a_log_without_the
     nursery.start_soon(manager._flusher.run)
     replica = manager.replicas["t", 0]
     log = replica.log
-    log.settings = LogSettings(compact=True)
+    log.settings = LogSettings(compact=is_still_compacted)
     manager.become_leader_or_follower("t", TOPIC_ID, 0, assignment, PartitionState(-1, 4, (1,), 1, {1: 10}), 1)
     while found := source.read(log.log_end_offset, 9999, source.log_end_offset):
         log.append_as_follower(memoryview(found.read_bytes()))
+    reopened = PartitionLog.open(manager.data_dir, "t", 0, TOPIC_ID, log.settings)
+    assert reopened.was_compacted == is_tombstone_removed
     manager.copied(replica, log.log_end_offset)
     manager.become_leader_or_follower("t", TOPIC_ID, 0, assignment, PartitionState(1, 5, (1,), 1, {1: 10}), 2)
     apis.metadata.put_broker(2, LiveBroker(FOLLOWER_EPOCH, Worker("", 0, "", "o", "i", intact_since=FOLLOWER_EPOCH)))
