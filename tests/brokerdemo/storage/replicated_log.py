@@ -65,6 +65,8 @@ def simulated_disks() -> Iterator[None]:
 class Broker:
     """One broker across its restarts. It is the current process while `call` runs."""
 
+    is_alive = False  # the disk reads this only after a crash, which always kills the broker here
+
     def __init__(self, broker_id: int, path: Path, settings: dict[str, object]) -> None:
         self.id, self.name, self.disk = broker_id, f"broker {broker_id}", Disk(path)
         self.live = LiveSettings({}, broker_id)
