@@ -227,6 +227,10 @@ class MixedGroup(ConsumerGroup):
             )
             group._put(member)
             group._set_target(member.member_id, member.assigned)
+        # If the join is rejected, `to_classic` needs the names of the assigned topics at once.
+        assigned_ids = {topic_id for topic_id, _ in group.owners}
+        if assigned_ids:
+            group._set_topics({name: topic for name, topic in known.items() if topic[0] in assigned_ids})
         group.load(now_ms)
         classic.stand_down(ErrorCode.REBALANCE_IN_PROGRESS)
         classic.members = {}

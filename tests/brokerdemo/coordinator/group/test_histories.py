@@ -73,7 +73,7 @@ class ClassicClient(CooperativeConsumer):
             group.sync(sync, asked, now_ms)
         elif self.must_join or self.check(self.heartbeat()):
             self.asked = asked = Asked(self)  # type: ignore[arg-type]
-            # Known bug: a mixed group readmits an expired member, which never learns that it lost its partitions.
+            # As in Kafka, a mixed group readmits an expired member, so only the member can notice its expiry.
             if self.eager or self.member_id not in group.members:
                 self.numbers = []
             join = JoinGroupRequest(
@@ -195,7 +195,7 @@ class History:
             member_id, owned = client.member_id, set(client.numbers)
             epoch = client.epoch if isinstance(client, Consumer) else client.generation
             self.late |= {commit for commit in self.sent if commit[0] != member_id and commit[2] in owned - before}
-            # A member also commits what it revokes. Known bug: a classic group's conversion accepts that commit late.
+            # A member also commits what it revokes. As in Kafka, a converted classic group accepts that late.
             revoked = set() if self.coordinator.shard.group(GROUP).type_name == "classic" else before - owned
             self.sent |= {(member_id, epoch, number) for number in owned | revoked}
 
@@ -228,8 +228,7 @@ class History:
                 self.restart(random.choice(self.names), leaves=random.random() < 0.8, keeps_id=False)
             case 6 if client.numbers:
                 self.commit_offset(random.choice(client.numbers))
-            # Known bug: a rejected heartbeat erases the assignments of a classic group's members.
-            case action if (action == 5 and group.type_name != "classic") or (action < 15 and group.is_idle):
+            case action if action == 5 or (action < 15 and group.is_idle):
                 Consumer(coordinator, "rejected", regex="(").send()
                 coordinator.commit()
             case action if action < 25 and name == self.names[-1] and client.member_id in group.members:
