@@ -5,6 +5,7 @@ from typing import NamedTuple, Protocol
 
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.metadata_cache import MetadataCache
+from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.replication.fetch_session import Key, WaitingFetch
 from brokerdemo.replication.partition import Acknowledge, IsrChange, Partition
 from brokerdemo.storage.partition_log import PartitionLog
@@ -47,6 +48,13 @@ class Replica:
         self.flush_waiters: deque[FlushWaiter] = deque()
         self.is_acknowledging = False
         """True while the replica manager is calling this replica's acknowledgements."""
+
+    def has_log_start(self, follower: int) -> bool:
+        """Return True if a follower has deleted the records that this leader has deleted.
+
+        A coordinator's log is exempt: its deleted records have copies, so they do no harm if they return.
+        """
+        return self.topic in INTERNAL_TOPICS or self.follower_starts.get(follower, 0) >= self.log.log_start_offset
 
     def answer_waiting_consumers(self) -> None:
         for fetch in tuple(self.consumers):

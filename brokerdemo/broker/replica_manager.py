@@ -371,7 +371,7 @@ class ReplicaManager:
             self._mark(replica)
             replica.answer_waiting_consumers()
         if partition.role is Role.LEADER:
-            change = partition.isr_change(monotonic_ms())
+            change = partition.isr_change(monotonic_ms(), replica.has_log_start)
         else:
             change = partition.log_end_report(replica.log.leader_epochs)
         if change is not None:

@@ -387,11 +387,14 @@ class Partition:
                 remote.caught_up_ms = now_ms
         self._ticked_ms = now_ms
 
-    def isr_change(self, now_ms: int) -> IsrChange | None:
+    def isr_change(self, now_ms: int, has_log_start: Callable[[int], bool] = lambda _: True) -> IsrChange | None:
         """Return the ISR write to start, or None. It stays in flight until it is confirmed or a newer state is read.
 
         A write that got no reply may still be executed. A second write on the same version resolves this, because at
         most one of the two can succeed.
+
+        `has_log_start` tells whether a follower has reached the leader's log start offset. Until then it may not join,
+        because it would serve deleted records if it were elected.
         """
         if self.role is not Role.LEADER or self.state is None or not self._may_write:
             return None
@@ -400,7 +403,7 @@ class Partition:
         members = {self.broker_id}
         for replica, remote in self._remotes.items():
             if self._caught_up_ms(replica, remote) >= oldest_ms and (
-                replica in before or self._may_join(replica, remote)
+                replica in before or (self._may_join(replica, remote) and has_log_start(replica))
             ):
                 members.add(replica)
         if members == set(before) and self._pending is None:

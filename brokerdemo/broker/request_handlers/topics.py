@@ -466,6 +466,7 @@ async def _delete_from(
 
 
 def _low_watermark(replica: Replica) -> int:
-    """Return the lowest log start offset among the in-sync replicas."""
-    starts = [replica.follower_starts.get(b, 0) for b in replica.partition.isr if b != replica.partition.broker_id]
+    """Return the lowest log start offset among the in-sync replicas, including those that are joining the ISR."""
+    partition = replica.partition
+    starts = [replica.follower_starts.get(b, 0) for b in partition.maximal_isr if b != partition.broker_id]
     return min([replica.log.log_start_offset, *starts])

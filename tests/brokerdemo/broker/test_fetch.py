@@ -16,9 +16,11 @@ from brokerdemo.broker.log_cleaner import Cleaner
 from brokerdemo.broker.metadata_cache import LiveBroker, MetadataCache
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.request_handlers.fetch import fetch
+from brokerdemo.broker.request_handlers.topics import _delete_from
 from brokerdemo.broker.timers import Timers
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchResponse, FetchTopic, ReplicaState
+from brokerdemo.kafka.api.topics import DeleteRecordsPartitionResult
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.message_set import from_batches
 from brokerdemo.kafka.record_batch import Record, TxnMarker, build
@@ -56,7 +58,9 @@ class Follower:
         fetch(self._apis, Request(FETCH, 16, 1, "follower", request), cast("PendingResponse", reply))
         return reply
 
-    def asks(self, offsets: dict[int, int], max_wait_ms: int = 0, leader_epoch: int = 3, **fields: int) -> Any:
+    def asks(
+        self, offsets: dict[int, int], max_wait_ms: int = 0, leader_epoch: int = 3, start_offset: int = 0, **fields: int
+    ) -> Any:
         """Send an incremental fetch that lists these partitions and offsets."""
         request = self._request(max_wait_ms=max_wait_ms)
         named = {
@@ -64,7 +68,7 @@ class Follower:
                 partition=number,
                 current_leader_epoch=leader_epoch,
                 fetch_offset=offset,
-                log_start_offset=0,
+                log_start_offset=start_offset,
                 partition_max_bytes=9999,
                 **fields,
             )
@@ -381,3 +385,40 @@ async def test_the_size_limit_does_not_hide_the_copies_in_a_coordinators_log(api
     ]
     data = follower._send(request).answers[0].responses[1].partitions[0]
     assert (data.error_code, data.log_start_offset, bool(data.records)) == (ErrorCode.NONE, 1, True)
+
+
+def lead_alone_with_one_record(apis: Any) -> Any:
+    """Return the replica of partition 0, whose follower is alive but not in the ISR."""
+    manager = apis.replica_manager
+    manager.become_leader_or_follower("t", TOPIC_ID, 0, ReplicaAssignment((1, 2)), state(isr=(1,)), 1)
+    replica = manager.replicas["t", 0]
+    replica.partition.settings.min_insync_replicas = 1
+    append(apis, 0)
+    apis.metadata.put_broker(2, LiveBroker(FOLLOWER_EPOCH, Worker("", 0, "", "o", "i")))
+    apis.led_replica, apis.live = lambda *_: replica, LiveSettings({}, 1)
+    return replica
+
+
+async def delete_first_record(apis: Any) -> int:
+    result = DeleteRecordsPartitionResult(partition_index=0, low_watermark=-1)
+    await _delete_from(apis, "t", 1, 0.01, result)
+    return result.error_code
+
+
+async def test_a_follower_joins_the_isr_only_after_it_has_applied_delete_records(apis: Any) -> None:
+    """It could otherwise be elected, and serve the deleted records."""
+    partition, follower = lead_alone_with_one_record(apis).partition, Follower(apis)
+    assert await delete_first_record(apis) == ErrorCode.NONE
+    follower.asks({0: 1}, last_fetched_epoch=3)
+    assert partition.maximal_isr == (1,)
+    follower.asks({0: 1}, start_offset=1, last_fetched_epoch=3)
+    assert partition.maximal_isr == (1, 2)
+
+
+async def test_delete_records_waits_for_a_follower_that_is_joining_the_isr(apis: Any) -> None:
+    partition, follower = lead_alone_with_one_record(apis).partition, Follower(apis)
+    follower.asks({0: 1}, last_fetched_epoch=3)
+    assert (partition.isr, partition.maximal_isr) == ((1,), (1, 2))
+    assert await delete_first_record(apis) == ErrorCode.REQUEST_TIMED_OUT
+    follower.asks({0: 1}, start_offset=1, last_fetched_epoch=3)
+    assert await delete_first_record(apis) == ErrorCode.NONE
