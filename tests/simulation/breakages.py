@@ -101,7 +101,10 @@ BREAKAGES = {
         {"segments.start_offset <= ": ""},
         also=Breakage(
             "brokerdemo.storage.partition_log",
-            {"(self.log_start_offset)\n        self._save()": "(self.log_start_offset)"},
+            {
+                "(self.log_start_offset)\n        self._save()": "(self.log_start_offset)",
+                "log.producers.forget_transactions_before(log.log_start_offset)": "pass",
+            },
         ),
     ),
     "stable-offset-above-high-watermark": Breakage(

@@ -4,6 +4,8 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
+from brokerdemo.kafka.api.topics import DELETE_RECORDS
+
 from .cluster import Cluster
 from .faults import Faults
 from .impairments import public_methods
@@ -45,6 +47,8 @@ class Burst:
             # A later report makes up for a lost one, so the last broker that is asked must be hit too.
             during_log_recovery = [faults.pause_until_expiry] * 3 + [faults.cut_power]
             aiming.start_soon(self._aim, LOG_END_REQUEST, during_log_recovery, len(self._cluster.brokers))
+            if self._random.random() < 0.5:  # the new log start offset may be on disk before the log's end is
+                aiming.start_soon(self._aim, DELETE_RECORDS.name, [faults.cut_power], 1)
             for moment in self._random.sample(MOMENTS, 3):
                 aimed = self._random.choice((actions, interruptions))
                 aiming.start_soon(self._aim, moment, aimed, self._random.randint(1, 3))

@@ -8,6 +8,7 @@ import trio
 from brokerdemo.kafka.api.group_membership import CONSUMER_GROUP_HEARTBEAT, SYNC_GROUP
 from brokerdemo.kafka.api.group_offsets import OFFSET_COMMIT, TXN_OFFSET_COMMIT
 from brokerdemo.kafka.api.produce import PRODUCE
+from brokerdemo.kafka.api.topics import DELETE_RECORDS
 from brokerdemo.kafka.api.transactions import ADD_PARTITIONS_TO_TXN, END_TXN, INIT_PRODUCER_ID, WRITE_TXN_MARKERS
 
 from . import coordination_server
@@ -27,7 +28,7 @@ ZNODE_WRITES = {
 REQUESTS = {
     api.key.to_bytes(2): api.name
     for api in (
-        *(PRODUCE, INIT_PRODUCER_ID, ADD_PARTITIONS_TO_TXN, END_TXN, WRITE_TXN_MARKERS),
+        *(PRODUCE, DELETE_RECORDS, INIT_PRODUCER_ID, ADD_PARTITIONS_TO_TXN, END_TXN, WRITE_TXN_MARKERS),
         *(OFFSET_COMMIT, TXN_OFFSET_COMMIT, SYNC_GROUP, CONSUMER_GROUP_HEARTBEAT),
     )
 }

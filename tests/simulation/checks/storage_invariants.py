@@ -100,13 +100,15 @@ def problems_of_replica(replica: Replica, model: CommittedLog) -> Iterator[str]:
     The replica may be behind, or end with records that were never committed.
     """
     log = replica.log
-    if log.files.rejection or not log.log_end_offset:
+    if log.files.rejection:
+        return
+    if read_offset(log.files.start_path) > log.log_end_offset:
+        yield f"has stored a start offset beyond the end of {model}, which is going to hide new records"
+    if not log.log_end_offset:
         return
     batches = read_log(log, log.first_offset, log.log_end_offset)
     if log.log_start_offset > model.deletable:
         yield f"starts {model} at offset {log.log_start_offset}, but only {model.deletable} is allowed"
-    if read_offset(log.files.start_path) > log.log_end_offset:
-        yield f"has stored a start offset beyond the end of {model}, which is going to hide new records"
     committed = {(batch.end, batch.header.partition_leader_epoch) for batch in model.batches}
     matching = [batch.end for batch in batches if (batch.end, batch.header.partition_leader_epoch) in committed]
     matching_end = max(matching, default=0)
