@@ -124,7 +124,7 @@ def _write_at(disk: Disk, real: Callable[..., int], fd: int, data: bytes, positi
 
 def _write_parts(disk: Disk, real: Callable[..., int], fd: int, parts: list[bytes]) -> int:
     disk.before_change("write")
-    if disk.is_full:
+    if disk.is_full or (disk.crash is not None and disk.crash.is_triggered):  # a kill can also tear a write
         data = b"".join(parts)
         parts = [data[: kernel.random.randrange(len(data))]]
     return real(fd, parts)
