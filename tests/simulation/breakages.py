@@ -149,3 +149,6 @@ BREAKAGES = {
         "brokerdemo.storage.producer_snapshots", {"self.aborted.write(segments.ends)": "pass"}
     ),
 }
+
+FOUND_BY_LOG_MODEL = ("ends-before-its-start", "acknowledges-after-starting-over", "keeps-unverified-records")
+"""These need so many steps in one partition that few histories of a cluster reach them. test_log_model.py does."""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulation.__main__ import BREAKAGES, BROKERS, SERVERS, kind_of, server_breakages
+from tests.simulation.__main__ import BREAKAGES, BROKERS, SERVERS, breakages, kind_of, server_breakages
 
 ROOT = Path(__file__).parents[2]
 
@@ -58,7 +58,22 @@ def test_a_thousand_seeds_pass_and_reach_every_rare_situation(kind: str) -> None
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize(
-    ("kind", "name"), [(SERVERS if name in server_breakages.BREAKAGES else BROKERS, name) for name in BREAKAGES]
+    ("kind", "name"),
+    [(BROKERS, name) for name in breakages.BREAKAGES if name not in breakages.FOUND_BY_LOG_MODEL]
+    + [(SERVERS, name) for name in server_breakages.BREAKAGES],
 )
 def test_the_breakage_is_found_within_200_seeds(kind: str, name: str) -> None:
     assert " FAILED " in simulate("1-200", "--first", "--only", kind, "--breakage", name).stdout
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", breakages.FOUND_BY_LOG_MODEL)
+def test_the_breakage_is_found_by_the_model_of_the_log(name: str) -> None:
+    program = f"""
+import pytest
+from tests.simulation.breakages import BREAKAGES
+BREAKAGES[{name!r}].install()
+pytest.main(["-x", "tests/brokerdemo/storage/test_log_model.py", "-k", "three_replicas"])
+"""
+    run = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True)
+    assert " 1 failed" in run.stdout, run.stdout + run.stderr
