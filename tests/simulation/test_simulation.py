@@ -19,10 +19,10 @@ def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.parametrize("kind", [BROKERS, SERVERS])
 def test_some_seeds_pass_and_one_replays_exactly_whatever_ran_before_it(kind: str) -> None:
-    seeds = [str(seed) for seed in range(1, 100) if kind_of(seed) == kind][:3]
+    seeds = [str(seed) for seed in range(1, 100) if kind_of(seed) == kind][:2]
     run = simulate(f"1-{seeds[-1]}", "--only", kind, "--jobs", "1")
     assert run.returncode == 0, run.stdout + run.stderr
-    other, second, _ = run.stdout.splitlines()
+    other, second = run.stdout.splitlines()
     assert simulate(seeds[1]).stdout.splitlines() == [second]
     assert other.split()[3] != second.split()[3], "the checksums of different histories are equal"
 

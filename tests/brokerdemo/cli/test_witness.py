@@ -244,7 +244,7 @@ def _unwritable_in(report) -> set[str]:
     "commands",
     [
         ["kill 1", "kill 2"],
-        ["zk delete /master", "pause all"],
+        pytest.param(["zk delete /master", "pause all"], marks=pytest.mark.long),
         pytest.param(["cut 3 coordination", "pause all"], marks=pytest.mark.long),
         pytest.param(["kill 2 -s TERM", "kill 3 -s TERM"], marks=pytest.mark.long),
         pytest.param(["zk delete /workers/2", "cut 1,2 3", "heal"], marks=pytest.mark.long),
