@@ -81,6 +81,7 @@ class CommittedLog:
         end: The highest high watermark, or the offset from which records have since been lost.
         lost: The batches whose last in-sync copy was destroyed. Only their loss is excused.
         deletable: The offset before which retention or a client has allowed the deletion of records.
+        deleted: The highest log start offset that a replica has had. A power cut can undo that deletion.
         is_compacted: True if the topic has ever had that cleanup policy.
         compacted: The offsets that were missing from a replica or a response. `problems_of_copy` has judged each.
         names: The offset and the name of each record that was ever committed.
@@ -92,7 +93,7 @@ class CommittedLog:
         self.batches: list[Batch] = []
         self.end = 0
         self.lost: list[Batch] = []
-        self.deletable = 0
+        self.deletable = self.deleted = 0
         self.is_compacted = False
         self.compacted: set[int] = set()
         self.names: set[tuple[int, bytes]] = set()

@@ -44,8 +44,10 @@ def _problems_of_clients(
             yield from _check_transactions(model, ledger)
         # After a loss, a consumer's position may be beyond new records.
         reused_end = max((batch.end for batch in model.lost), default=0)
+        # Consumers rightly skip deleted records, even if a power cut makes them readable again later.
+        first = max(reused_end, model.deleted)
         # Replicas compact independently, so this leader may have a record that an earlier one had rightly removed.
-        required = [one for one in records if one.offset >= reused_end and one.offset not in model.compacted]
+        required = [one for one in records if one.offset >= first and one.offset not in model.compacted]
         names = map(name_of, required)
         if workload.groups.get(AUDIT) == where.topic and (missed := set(names) - ledger.consumed[where]):
             yield f"the consumers of {model} have missed {sorted(missed)}"

@@ -73,7 +73,7 @@ class StorageInvariants(Observer):
                     kernel.fail(f"{broker.name} deletes offset {record.offset} of {model} without a synced copy")
         elif offset > model.deletable and not _has_expired(log, offset):
             kernel.fail(f"{broker.name} deletes {model} up to {offset}, but only {model.deletable} is allowed")
-        model.deletable = max(model.deletable, offset)
+        model.deletable, model.deleted = max(model.deletable, offset), max(model.deleted, offset)
 
     def _note_transactions(self, model: CommittedLog, batches: list[Batch]) -> None:
         if model.topic == TRANSACTIONS_TOPIC:
