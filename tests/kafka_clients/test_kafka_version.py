@@ -6,6 +6,8 @@ import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, ConfigResource
 
+from brokerdemo.cluster.control_socket.client import ControlClient
+
 pytestmark = pytest.mark.brokers(n=1, session_timeout="8s", topics={"orders": (1, 1)}, kafka_version=4)
 PATIENCE_S = 30
 
@@ -33,3 +35,10 @@ def test_a_single_broker_reports_replica_counts_that_it_can_meet(brokers):
     for resource in (ConfigResource("broker", "1"), ConfigResource("topic", "orders")):
         assert admin.describe_configs([resource])[resource].result(PATIENCE_S)["min.insync.replicas"].value == "1"
     assert admin.describe_user_scram_credentials().result(PATIENCE_S) == {}
+
+
+def test_the_built_in_load_creates_its_topic_within_the_limits(brokers):
+    cluster = ControlClient.find(brokers.name)
+    cluster.call("load", rate_per_s=20)
+    assert cluster.call("status")["prober"] is not None
+    cluster.call("load", rate_per_s=0)
