@@ -347,10 +347,15 @@ async def _delete(apis: KafkaApis, name: str, timeout_s: float, result: Deletabl
         zk = apis.session_for_writes()
         if not await topic_exists(apis, name):
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
+        before = await zk.exists(znodes.topic_path(name))
         with suppress(*OUTCOME_UNKNOWN):
             await request_deletion(zk, name)
         if not await apis.metadata.until(lambda: name not in apis.metadata.topics, timeout_s):
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"topic {name} has not been deleted after {timeout_s:g} s")
+        # A cache that is catching up may only have dropped an earlier topic of the same name.
+        after = await zk.exists(znodes.topic_path(name))
+        if before is not None and after is not None and before.czxid == after.czxid:
+            raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"topic {name} has not been deleted yet")
 
 
 @handles(CREATE_PARTITIONS)

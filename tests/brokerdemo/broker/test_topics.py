@@ -11,7 +11,7 @@ from brokerdemo import znodes
 from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.metadata_cache import MetadataCache
 from brokerdemo.broker.request_handlers.configs import topic_exists
-from brokerdemo.broker.request_handlers.topics import check_topic, request_deletion
+from brokerdemo.broker.request_handlers.topics import _delete, check_topic, request_deletion
 from brokerdemo.client.connection import Connections
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from tests.brokerdemo.broker.conftest import Cluster
@@ -78,3 +78,19 @@ async def test_a_late_deletion_leaves_no_marker_for_the_next_topic_of_that_name(
     for name in ("gone", "present", "present"):
         await request_deletion(cluster.zk, name)
     assert await cluster.zk.children(znodes.DELETE_TOPICS) == ["present"]
+
+
+async def test_a_deletion_is_not_confirmed_by_that_of_an_earlier_topic(cluster: Cluster) -> None:
+    """The broker's cache still has the earlier topic of that name, and drops it while the request waits."""
+    await cluster.zk.ensure_path(znodes.DELETE_TOPICS)
+    await cluster.zk.ensure_path(znodes.topic_path("recreated"))
+    metadata, result = MetadataCache(), SimpleNamespace(error_code=ErrorCode.NONE)
+    metadata.put_topic("recreated", b"earlier".ljust(16), {})
+
+    async def drop_earlier_topic(reached, _timeout_s) -> bool:
+        del metadata.topics["recreated"]
+        return reached()
+
+    cache = SimpleNamespace(topics=metadata.topics, until=drop_earlier_topic)
+    await _delete(SimpleNamespace(metadata=cache, session_for_writes=lambda: cluster.zk), "recreated", 1, result)
+    assert result.error_code is ErrorCode.REQUEST_TIMED_OUT
