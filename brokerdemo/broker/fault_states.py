@@ -105,7 +105,7 @@ def expire(apis: KafkaApis, transactional_id: str) -> None:
     shard = apis.transactions.now(transactional_id)
     assert not isinstance(shard, ErrorCode)
     transaction = shard.transactions[transactional_id]
-    transaction.time_out(wall_ms(), apis.transactions.version)
+    transaction.time_out(wall_ms(), apis.transactions.version, apis.transactions.data_loss(transactional_id))
     apis.transactions.process_outputs(shard, transaction)
 
 

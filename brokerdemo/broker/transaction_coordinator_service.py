@@ -129,7 +129,7 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
     def _time_passed(self, state: TransactionStateManager, name: str) -> None:
         transaction = state.transactions.get(name)
         if transaction is not None:
-            transaction.tick(wall_ms(), self.version)
+            transaction.tick(wall_ms(), self.version, self.data_loss(name))
             self.process_outputs(state, transaction)
 
     def process_outputs(self, shard: TransactionStateManager, transaction: Transaction) -> None:

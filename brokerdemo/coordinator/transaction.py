@@ -82,7 +82,7 @@ class Stored(NamedTuple):
     `previous` is the id and epoch that the producer may still hold, because it has not learned of `producer` yet: those
     of the InitProducerId or EndTxn that changed the epoch, or of a transaction that timed out in version 2. It lets the
     coordinator tell that producer from a fenced one. `issued_in` is the coordinator epoch in which the producer id was
-    last confirmed, or 0.
+    last confirmed, or 0. `needs_new_id` is set if the latest decision took an epoch that `previous` must not be given.
     """
 
     producer: Producer
@@ -93,6 +93,7 @@ class Stored(NamedTuple):
     started_ms: int = -1
     previous: Producer = NO_PRODUCER
     issued_in: int = 0
+    needs_new_id: bool = False
 
     @property
     def marker_version(self) -> int:
@@ -212,7 +213,7 @@ class Transaction:
                 else:
                     self._answer(respond, error)
 
-            self._decide(False, fenced, now_ms, aborted, asked if version == V2 else NO_PRODUCER)
+            self._decide(False, fenced, now_ms, aborted, asked if version == V2 else NO_PRODUCER, loss)
         elif asked != NO_PRODUCER and asked == stored.previous:
             self._continue(unused_id, respond, now_ms, loss)  # a retry after a lost response, or a timeout
         else:
@@ -225,13 +226,18 @@ class Transaction:
         self._store(value, now_ms, lambda error: self._answer(respond, error, value.producer))
 
     def _continue(self, unused_id: int, respond: Reply, now_ms: int, loss: DataLoss) -> None:
-        """Tell the producer that holds `previous` with which id and epoch it continues."""
+        """Tell the producer that holds `previous` with which id and epoch it continues.
+
+        A data loss after the decision does not change the response. The request may be a delayed duplicate, whose
+        producer already uses the stored id.
+        """
         stored = self.stored
         assert stored is not None
-        if stored.can_issue(stored.producer, loss):
-            self._answer(respond, ErrorCode.NONE, stored.producer)
+        if stored.needs_new_id:
+            value = stored._replace(producer=Producer(unused_id, 0), issued_in=loss.current_epoch, needs_new_id=False)
+            self._begin(value, respond, now_ms)
         else:
-            self._begin(stored._replace(producer=Producer(unused_id, 0), issued_in=loss.current_epoch), respond, now_ms)
+            self._answer(respond, ErrorCode.NONE, stored.producer)
 
     def add_partitions(
         self, producer: Producer, partitions: frozenset[tuple[str, int]], respond: Reply, now_ms: int
@@ -298,7 +304,7 @@ class Transaction:
                 else:
                     self._wait(again, respond, now_ms)
 
-            self._decide(committed, producer.successor, now_ms, decided, previous=producer)
+            self._decide(committed, producer.successor, now_ms, decided, producer, loss)
 
     def _stored_for(self, producer: Producer, respond: Reply) -> Stored | None:
         """Return the stored state if `producer` is current. Otherwise queue an error response and return None."""
@@ -320,6 +326,7 @@ class Transaction:
         now_ms: int,
         done: Callable[[ErrorCode], None],
         previous: Producer = NO_PRODUCER,
+        loss: DataLoss = NO_DATA_LOSS,
     ) -> None:
         """Store the decision to commit or abort. A `producer` with a higher epoch fences all but `previous`."""
         assert self.stored is not None
@@ -329,7 +336,9 @@ class Transaction:
             done(error)
 
         state = State.PREPARE_COMMIT if committed else State.PREPARE_ABORT
-        self._store(self.stored._replace(producer=producer, state=state, previous=previous), now_ms, stored)
+        needs_new_id = previous != NO_PRODUCER and not self.stored.can_issue(producer, loss)
+        value = self.stored._replace(producer=producer, state=state, previous=previous, needs_new_id=needs_new_id)
+        self._store(value, now_ms, stored)
 
     def marked(self, now_ms: int) -> None:
         """Complete the transaction, now that every partition has its marker."""
@@ -388,7 +397,7 @@ class Transaction:
 
     # --- time
 
-    def tick(self, now_ms: int, version: int = V1) -> None:
+    def tick(self, now_ms: int, version: int = V1, loss: DataLoss = NO_DATA_LOSS) -> None:
         """Handle expired deadlines: reject held requests, abort a timed-out transaction, or retry a failed write."""
         late = [wait for wait in self._waiting if wait.deadline_ms <= now_ms]
         self._waiting = [wait for wait in self._waiting if wait.deadline_ms > now_ms]
@@ -397,21 +406,22 @@ class Transaction:
             if self._marked:
                 self.marked(now_ms)
             else:
-                self.time_out(now_ms, version)
+                self.time_out(now_ms, version, loss)
 
     @property
     def can_time_out(self) -> bool:
         """True if a transaction is open and no write for it is in flight."""
         return not self._storing and self.stored is not None and self.stored.state is State.ONGOING
 
-    def time_out(self, now_ms: int, version: int = V1) -> None:
+    def time_out(self, now_ms: int, version: int = V1, loss: DataLoss = NO_DATA_LOSS) -> None:
         """Abort the open transaction, as at the end of `transaction.timeout.ms`.
 
         If the cluster's `transaction.version` is 1, this fences the producer. With 2, it can abort and continue.
         """
         assert self.stored is not None
         producer = self.stored.producer
-        self._decide(False, producer.successor, now_ms, lambda error: None, producer if version == V2 else NO_PRODUCER)
+        previous = producer if version == V2 else NO_PRODUCER
+        self._decide(False, producer.successor, now_ms, lambda error: None, previous, loss)
 
     def next_deadline_ms(self) -> int:
         """Return when `tick` must be called next, or `NEVER_MS`."""
@@ -486,8 +496,9 @@ _FORMAT = RecordFormat(TRANSACTIONS_TOPIC, {0: RecordType(_Key, _Value, 0)})
 # a producer that retries InitProducerId.
 _PREVIOUS = "previous.producer"
 _PRODUCER = struct.Struct(">qh")
-# Another such header, for `Stored.issued_in`.
+# Two more such headers, for `Stored.issued_in` and `Stored.needs_new_id`.
 _ISSUED = "issued.in"
+_NEEDS_NEW_ID = "needs.new.id"
 
 
 def by_topic(partitions: Iterable[tuple[str, int]]) -> dict[str, list[int]]:
@@ -512,6 +523,8 @@ def transaction_record(transactional_id: str, stored: Stored) -> Record:
     headers = [] if stored.previous == NO_PRODUCER else [(_PREVIOUS, _PRODUCER.pack(*stored.previous))]
     if stored.issued_in:
         headers.append((_ISSUED, stored.issued_in.to_bytes(4)))
+    if stored.needs_new_id:
+        headers.append((_NEEDS_NEW_ID, b""))
     key = _FORMAT.encode(_Key(transactional_id=transactional_id))
     return Record(_FORMAT.encode(value), key, stored.changed_ms, tuple(headers))
 
@@ -532,4 +545,5 @@ def read(record: Record) -> tuple[str, Stored]:
         value.started_ms,
         NO_PRODUCER if previous is None else Producer(*_PRODUCER.unpack(previous)),
         int.from_bytes(headers.get(_ISSUED) or b""),
+        _NEEDS_NEW_ID in headers,
     )

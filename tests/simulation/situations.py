@@ -56,7 +56,9 @@ CALLS: dict[str, tuple[Any, str, Callable[..., object]]] = {
     "a producer's epochs are used up": (
         transaction.Transaction, "end_and_bump_epoch", lambda _, old, *__, **___: old.epoch + 1 == transaction.EPOCH_MAX
     ),
-    "a transaction of version 2 times out": (transaction.Transaction, "time_out", lambda _, __, version: version == V2),
+    "a transaction of version 2 times out": (
+        transaction.Transaction, "time_out", lambda _, _now_ms, version, _loss: version == V2
+    ),
     "a disk is full": (Disk, "fail", lambda disk, *_: disk.is_full),
 }  # fmt: skip
 """The situations that a call reveals: its class or module, its name, and a condition on its arguments."""

@@ -2,17 +2,30 @@
 
 import pytest
 
-from brokerdemo.coordinator.transaction import EPOCH_MAX, NO_PRODUCER, WAIT_MS, Producer, State, Stored, Transaction
+from brokerdemo.coordinator.transaction import (
+    EPOCH_MAX,
+    NO_DATA_LOSS,
+    NO_PRODUCER,
+    WAIT_MS,
+    DataLoss,
+    Producer,
+    State,
+    Stored,
+    Transaction,
+    read,
+    transaction_record,
+)
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.transaction_versions import V1, V2
 from tests.brokerdemo.coordinator.transaction.test_transaction import P0, TIMEOUT_MS, Coordinator
 
 UNUSED_ID = 900
+LOSS = DataLoss(last_epoch=3, current_epoch=3)
 
 
-def end(coordinator, producer, committed):
+def end(coordinator, producer, committed, loss=NO_DATA_LOSS):
     """Send EndTxn, write the markers if there is a decision, and return the response."""
-    coordinator.transaction.end_and_bump_epoch(producer, committed, UNUSED_ID, "end", coordinator.now_ms)
+    coordinator.transaction.end_and_bump_epoch(producer, committed, UNUSED_ID, "end", coordinator.now_ms, loss)
     coordinator.process_outputs()
     if coordinator.transaction.decided:
         coordinator.mark()
@@ -23,6 +36,10 @@ def with_open_transaction(producer):
     coordinator = Coordinator(Transaction.load("id", Stored(producer, TIMEOUT_MS)))
     coordinator.add(producer, P0)
     return coordinator
+
+
+def after_failover(coordinator):
+    return Coordinator(Transaction.load(*read(transaction_record("id", coordinator.stored))))
 
 
 @pytest.mark.parametrize("committed", [True, False])
@@ -52,6 +69,25 @@ def test_a_timeout_fences_the_producer_only_in_version_1(version, response):
     coordinator.process_outputs()
     coordinator.mark()
     assert end(coordinator, Producer(7, 0), False) == response
+
+
+def test_a_delayed_duplicate_after_a_data_loss_does_not_replace_the_id_of_a_live_producer():
+    coordinator = with_open_transaction(first := Producer(7, 0))
+    response = end(coordinator, first, True)
+    coordinator = after_failover(coordinator)
+    assert end(coordinator, first, True, LOSS) == response
+    assert coordinator.add(first.successor, P0) is ErrorCode.NONE
+    assert end(coordinator, first.successor, True, LOSS) == (ErrorCode.NONE, Producer(UNUSED_ID, 0))
+
+
+def test_a_producer_that_times_out_after_a_data_loss_gets_a_new_id():
+    coordinator = with_open_transaction(first := Producer(7, 0))
+    coordinator.transaction.tick(TIMEOUT_MS, V2, LOSS)
+    coordinator.process_outputs()
+    coordinator.mark()
+    coordinator = after_failover(coordinator)
+    for _ in range(2):
+        assert end(coordinator, first, False, LOSS) == (ErrorCode.NONE, Producer(UNUSED_ID, 0))
 
 
 def test_a_producer_whose_epochs_are_used_up_gets_a_new_id():
