@@ -43,6 +43,7 @@ class Member:
         self.partitions: list[int] = []
         self.positions: dict[int, int] = {}
         self.timeout_ms = int(2000 * client.cluster.parameters.session_s)
+        self._has_read = False
 
     async def poll(self) -> None:
         """Send a heartbeat, and join the group if necessary. Afterwards, `partitions` is the current assignment."""
@@ -62,12 +63,18 @@ class Member:
         where = Leader(self.topic, number)
         if number not in self.positions:
             self.positions[number] = max(0, await fetch_and_check_offset(self.client, self.ledger, self.group, where))
-        return await fetch(self.client, where, self.positions[number], max_bytes=max_bytes)
+        start = self.positions[number]
+        records, position = await fetch(self.client, where, start, max_bytes=max_bytes)
+        self._has_read |= position != start
+        return records, position
 
     async def think(self) -> None:
+        """Pause between two polls, unless the producers have finished and the member is still catching up."""
+        has_read, self._has_read = self._has_read, False
         if self.ledger.is_writing and kernel.random.random() < 0.03:
             await self.leave()
-        await self.client.think()
+        if self.ledger.is_writing or not has_read:
+            await self.client.think()
 
 
 class ClassicMember(Member):
