@@ -150,5 +150,12 @@ BREAKAGES = {
     ),
 }
 
-FOUND_BY_LOG_MODEL = ("ends-before-its-start", "acknowledges-after-starting-over", "keeps-unverified-records")
-"""These need so many steps in one partition that few histories of a cluster reach them. test_log_model.py does."""
+_LOG_MODEL = ("tests/brokerdemo/storage/test_log_model.py", "three_replicas")
+FOUND_BY_TEST = {
+    "ends-before-its-start": _LOG_MODEL,
+    "acknowledges-after-starting-over": _LOG_MODEL,
+    "keeps-unverified-records": _LOG_MODEL,
+    "retries-failed-truncation": ("tests/brokerdemo/storage/test_partition_log.py", "failed_truncation"),
+    "opens-logs-before-settings": ("tests/brokerdemo/broker/test_settings.py", "no_default_retention"),
+}
+"""The breakages that few histories of a cluster reach, each with the file and a keyword of the test that finds it."""

@@ -14,6 +14,7 @@ from . import coordination_server, operations
 from .burst import Burst
 from .checks import recovery
 from .checks.fence_invariants import FenceInvariants
+from .checks.marker_invariants import MarkerInvariants
 from .checks.records import check_records
 from .checks.replication_invariants import ReplicationInvariants
 from .checks.response_invariants import ResponseInvariants
@@ -59,7 +60,8 @@ class History:
         self._moments = Moments()
         replication = ReplicationInvariants(cluster)
         cluster.observers += [replication, StorageInvariants(replication), ResponseInvariants(cluster, replication)]
-        cluster.observers += [ZnodeInvariants(cluster), FenceInvariants(cluster), Situations(), self._moments]
+        cluster.observers += [MarkerInvariants(cluster, replication), ZnodeInvariants(cluster)]
+        cluster.observers += [FenceInvariants(cluster), Situations(), self._moments]
         self._ledger = Ledger(cluster, replication)
         self._workload = Workload(cluster, self._ledger)
         self._faults = Faults(cluster, self._workload)

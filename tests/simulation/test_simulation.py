@@ -59,7 +59,7 @@ def test_a_thousand_seeds_pass_and_reach_every_rare_situation(kind: str) -> None
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize(
     ("kind", "name"),
-    [(BROKERS, name) for name in breakages.BREAKAGES if name not in breakages.FOUND_BY_LOG_MODEL]
+    [(BROKERS, name) for name in breakages.BREAKAGES if name not in breakages.FOUND_BY_TEST]
     + [(SERVERS, name) for name in server_breakages.BREAKAGES],
 )
 def test_the_breakage_is_found_within_200_seeds(kind: str, name: str) -> None:
@@ -67,13 +67,14 @@ def test_the_breakage_is_found_within_200_seeds(kind: str, name: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", breakages.FOUND_BY_LOG_MODEL)
-def test_the_breakage_is_found_by_the_model_of_the_log(name: str) -> None:
+@pytest.mark.parametrize("name", breakages.FOUND_BY_TEST)
+def test_the_breakage_is_found_by_its_test(name: str) -> None:
+    path, keyword = breakages.FOUND_BY_TEST[name]
     program = f"""
 import pytest
 from tests.simulation.breakages import BREAKAGES
 BREAKAGES[{name!r}].install()
-pytest.main(["-x", "tests/brokerdemo/storage/test_log_model.py", "-k", "three_replicas"])
+pytest.main(["-x", {path!r}, "-k", {keyword!r}])
 """
     run = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True)
     assert " 1 failed" in run.stdout, run.stdout + run.stderr
