@@ -82,7 +82,7 @@ class Stored(NamedTuple):
     `previous` is the id and epoch that the producer may still hold, because it has not learned of `producer` yet: those
     of the InitProducerId or EndTxn that changed the epoch, or of a transaction that timed out in version 2. It lets the
     coordinator tell that producer from a fenced one. `issued_in` is the coordinator epoch in which the producer id was
-    last confirmed, or 0. `needs_new_id` is set if the latest decision took an epoch that `previous` must not be given.
+    last confirmed, or 0. `needs_new_id` is set if the latest decision took an epoch that no producer may use.
     """
 
     producer: Producer
@@ -311,7 +311,7 @@ class Transaction:
         stored = self.stored
         if stored is None or stored.producer.id != producer.id:
             self._answer(respond, ErrorCode.INVALID_PRODUCER_ID_MAPPING)
-        elif stored.producer.epoch != producer.epoch or producer.epoch == EPOCH_MAX:
+        elif stored.producer.epoch != producer.epoch or producer.epoch == EPOCH_MAX or stored.needs_new_id:
             self._answer(respond, ErrorCode.PRODUCER_FENCED)
         else:
             return stored
@@ -336,7 +336,7 @@ class Transaction:
             done(error)
 
         state = State.PREPARE_COMMIT if committed else State.PREPARE_ABORT
-        needs_new_id = previous != NO_PRODUCER and not self.stored.can_issue(producer, loss)
+        needs_new_id = producer != self.stored.producer and not self.stored.can_issue(producer, loss)
         value = self.stored._replace(producer=producer, state=state, previous=previous, needs_new_id=needs_new_id)
         self._store(value, now_ms, stored)
 

@@ -90,6 +90,17 @@ def test_a_producer_that_times_out_after_a_data_loss_gets_a_new_id():
         assert end(coordinator, first, False, LOSS) == (ErrorCode.NONE, Producer(UNUSED_ID, 0))
 
 
+@pytest.mark.parametrize("version", [V1, V2])
+def test_a_timeout_after_a_data_loss_does_not_revive_a_lost_epoch(version):
+    """The lost records issued the next epoch, whose producer is in the middle of a transaction of its own."""
+    coordinator = with_open_transaction(first := Producer(7, 0))
+    coordinator.transaction.tick(TIMEOUT_MS, version, LOSS)
+    coordinator.process_outputs()
+    coordinator.mark()
+    coordinator = after_failover(coordinator)
+    assert coordinator.add(first.successor, P0) is ErrorCode.PRODUCER_FENCED
+
+
 def test_a_producer_whose_epochs_are_used_up_gets_a_new_id():
     coordinator = with_open_transaction(last := Producer(7, EPOCH_MAX - 1))
     assert end(coordinator, last, True) == end(coordinator, last, True) == (ErrorCode.NONE, Producer(UNUSED_ID, 0))
