@@ -19,6 +19,7 @@ from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchResponse, PartitionData, ReplicaState
 from brokerdemo.kafka.client_connection import ClientConnection
 from brokerdemo.kafka.errors import ErrorCode, KafkaError, ProtocolError
+from brokerdemo.kafka.record_batch import batches
 from brokerdemo.replication.fetch_session import NEW_SESSION, FetchSessionHandler, Key
 from brokerdemo.replication.leader_epochs import EpochEnd, truncation_offset
 from brokerdemo.replication.partition import Role
@@ -368,7 +369,7 @@ class ReplicaFetcher:
             self._start_over(replica, log.log_end_offset)
         try:
             if data.records:
-                log.append_as_follower(data.records)  # type: ignore[arg-type]
+                self._append(replica, data.records)  # type: ignore[arg-type]
         finally:
             # The batches before a corrupt one may have been appended, and this replica may lead next.
             self._manager.copied(replica, data.high_watermark)
@@ -376,6 +377,18 @@ class ReplicaFetcher:
         if data.log_start_offset > log.log_start_offset and not lacks_copies:
             self._manager.delete_records(replica, min(data.log_start_offset, partition.high_watermark))
         return ErrorCode.NONE
+
+    def _append(self, replica: Replica, fetched: memoryview) -> None:
+        """Append fetched batches to a follower's log.
+
+        After DeleteRecords and a power cut, an empty log can start inside a batch. It then restarts at that batch.
+        """
+        log = replica.log
+        if not log.size_bytes:
+            for header, _ in islice(batches(fetched), 1):
+                if header.base_offset < log.log_end_offset <= header.last_offset:
+                    self._start_over(replica, header.base_offset)
+        log.append_as_follower(fetched)
 
     def _start_over(self, replica: Replica, offset: int) -> None:
         """Discard the replica's records, and continue at `offset`, before which everything is committed and deleted."""

@@ -119,6 +119,7 @@ BREAKAGES = {
     "keeps-unverified-records": Breakage(
         "brokerdemo.broker.replica_fetcher", {"if _is_unverifiable(replica, data.log_start_offset):": "if False:"}
     ),
+    "stays-inside-a-batch": Breakage("brokerdemo.broker.replica_fetcher", {"if not log.size_bytes:": "if False:"}),
     "keeps-stray-logs": Breakage("brokerdemo.broker.stray_logs", {"    if is_stray:": "    if False:"}),
     "dates-epoch-from-gap": Breakage(
         "brokerdemo.broker.log_cleaner",
@@ -155,6 +156,7 @@ FOUND_BY_TEST = {
     "ends-before-its-start": _LOG_MODEL,
     "acknowledges-after-starting-over": _LOG_MODEL,
     "keeps-unverified-records": _LOG_MODEL,
+    "stays-inside-a-batch": _LOG_MODEL,
     "retries-failed-truncation": ("tests/brokerdemo/storage/test_partition_log.py", "failed_truncation"),
     "opens-logs-before-settings": ("tests/brokerdemo/broker/test_settings.py", "no_default_retention"),
 }

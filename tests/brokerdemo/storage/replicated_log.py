@@ -146,6 +146,7 @@ class History:
     def run(self) -> None:
         rng = self.random
         weights = {self.append: 25, self.append_marker: 8, self.delete_records: 5}
+        weights |= {self.leave_behind: 1, self.cut_power_after_deletion: 3}
         at_leader = set(weights)
         weights |= {self.replicate: 50, self.clean: 12, self.apply_retention: 4, self.flush: 5, self.tidy_up: 2}
         weights |= {self.isolate: 3, self.elect: 4, self.kill: 3, self.cut_power: 2, self.cut_power_to_all: 0.7}
@@ -224,9 +225,10 @@ class History:
 
         self._attempt(leader, write)
 
-    def delete_records(self, leader: Broker) -> None:
+    def delete_records(self, leader: Broker, offset: int | None = None) -> None:
         high_watermark = leader.partition.high_watermark
-        offset = self.random.choice((high_watermark, self.random.randint(0, high_watermark)))
+        if offset is None:
+            offset = self.random.choice((high_watermark, self.random.randint(0, high_watermark)))
         self.model.deletable = max(self.model.deletable, offset)
         self._attempt(leader, lambda: leader.manager.delete_records(leader.replica, offset))
 
@@ -315,6 +317,22 @@ class History:
             broker.isolated_until = len(self.trace) + self.random.choice((0, 15, 30))
             self._set_state(leader=self.random.choice(others), isr=others)
 
+    def leave_behind(self, former: Broker) -> None:
+        """Replace the leader, and let it return only after its successor has deleted about as far as it had written."""
+        self.isolate(former)
+        end_offset = former.log.log_end_offset + self.random.choice((0, 0, 1, 4))
+        for _ in range(15):
+            if self.leader is former or self.leader.partition.high_watermark >= end_offset:
+                break
+            self.random.choice((self.append, self.append, self.append_marker))(self.leader)
+            for member in 2 * self.state.isr:
+                if member != self.state.leader:
+                    self._fetch(self.brokers[member], self.leader)
+            self._note_commits()
+        self.delete_records(self.leader, self.leader.partition.high_watermark)
+        former.isolated_until = 0
+        self.replicate(former)
+
     def elect(self, broker: Broker) -> None:
         if broker.id in self.state.isr:
             self._set_state(leader=broker.id)
@@ -332,6 +350,16 @@ class History:
         else:
             self.random.choice((broker.disk.lose_power, broker.disk.lose_power, broker.disk.wipe))()
             self.kill(broker, has_lost_power=True)
+
+    def cut_power_after_deletion(self, leader: Broker) -> None:
+        """Let a log start offset inside a batch reach the disk before the records, and then cut the power."""
+        files = leader.log.files
+        paths = [files.start_path, files.metadata_path, files.path, str(leader.disk.path)]
+        inside = [batch.end - 1 for batch in self.model.batches if batch.header.last_offset_delta]
+        if inside and leader.log.log_start_offset < inside[-1] < leader.partition.high_watermark:
+            self.delete_records(leader, inside[-1])
+            leader.call(lambda: power_cuts.sync_files(paths))
+            self.cut_power(leader)
 
     def cut_power_to_all(self, _broker: Broker) -> None:
         brokers, model = tuple(self.brokers.values()), self.model
