@@ -29,6 +29,7 @@ from brokerdemo.kafka.record_batch import (
     with_records,
     with_timestamp_delta,
 )
+from brokerdemo.kafka.schema import INT64_MAX
 from brokerdemo.replication.fetch_session import Key
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.storage.power_cuts import sync_files
@@ -184,7 +185,7 @@ class Cleaner:
         dirty = (segment for segment, end_offset in self._segments if end_offset > self._clean_offset)
         headers = (header for segment in dirty for _, header in segment.headers(0, segment.size_bytes))
         first = next(headers, None)
-        return first is not None and first.base_timestamp_ms < since_ms
+        return first is not None and first.max_timestamp_ms < since_ms
 
     def run(self) -> Iterator[list[str] | None]:
         """Run the pass step by step. When a step yields paths, the caller must sync those files before resuming.
@@ -306,7 +307,7 @@ class Cleaner:
         if not kept:
             return with_records(header, b"", kept) if header.base_offset in self._kept_batches else b""
         if header.delete_horizon_ms is None and any(record.is_tombstone for record in kept):
-            horizon_ms = self._now_ms + self._log.settings.delete_retention_ms
+            horizon_ms = min(self._now_ms + self._log.settings.delete_retention_ms, INT64_MAX)
             plain = bytearray()
             for number, record in enumerate(kept):
                 plain += with_timestamp_delta(record, body, record.timestamp_ms - horizon_ms)

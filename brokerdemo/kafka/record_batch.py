@@ -19,6 +19,7 @@ from crc32c import crc32c
 from brokerdemo.kafka.compression import compress, decompress
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.frames import put_varint, read_varint
+from brokerdemo.kafka.schema import INT64_MAX
 
 Buffer = bytes | bytearray | memoryview
 
@@ -104,6 +105,12 @@ class BatchHeader(NamedTuple):
         The horizon is stored in place of the base timestamp, so the records' timestamp deltas are relative to it.
         """
         return self.base_timestamp_ms if self.attributes & _DELETE_HORIZON else None
+
+    def timestamp_of(self, delta_ms: int) -> int:
+        """Return the timestamp that consumers see for a record with this timestamp delta."""
+        if self.attributes & LOG_APPEND_TIME:
+            return self.max_timestamp_ms
+        return _as_int64(self.base_timestamp_ms + delta_ms)
 
 
 class Record(NamedTuple):
@@ -212,7 +219,7 @@ def build(
     body = bytearray()
     for delta, record in enumerate(records):
         one = bytearray(b"\x00")  # attributes, which no record uses
-        put_varint(one, record.timestamp_ms - base_timestamp_ms)
+        put_varint(one, _as_int64(record.timestamp_ms - base_timestamp_ms))
         put_varint(one, delta)
         _put_bytes(one, record.key)
         _put_bytes(one, record.value)
@@ -262,9 +269,7 @@ def records(batch: Buffer) -> Iterator[Record]:
                 name, at = _bytes(body, at)
                 content, at = _bytes(body, at)
                 headers.append(((name or b"").decode(errors="replace"), content))
-            timestamp_ms = (
-                header.max_timestamp_ms if header.has_log_append_time else header.base_timestamp_ms + timestamp_delta
-            )
+            timestamp_ms = header.timestamp_of(timestamp_delta)
             yield Record(value, key, timestamp_ms, tuple(headers), header.base_offset + offset_delta)
             at = end
     except IndexError:
@@ -280,7 +285,7 @@ def timestamps(header: BatchHeader, batch: Buffer) -> Iterator[int]:
             if size < 0:
                 raise IndexError
             delta_ms, _ = read_varint(body, at + 1)
-            yield header.max_timestamp_ms if header.has_log_append_time else header.base_timestamp_ms + delta_ms
+            yield header.timestamp_of(delta_ms)
             at += size
     except IndexError:
         raise CorruptBatchError(f"record batch at offset {header.base_offset} ends within a record") from None
@@ -325,7 +330,7 @@ def keyed_records(header: BatchHeader, body: bytes) -> Iterator[KeyedRecord]:
             value_size, at = read_varint(body, at)
             yield KeyedRecord(
                 header.base_offset + offset_delta,
-                header.base_timestamp_ms + timestamp_delta,
+                _as_int64(header.base_timestamp_ms + timestamp_delta),
                 key,
                 value_size < 0,
                 begin,
@@ -340,7 +345,7 @@ def keyed_records(header: BatchHeader, body: bytes) -> Iterator[KeyedRecord]:
 def with_timestamp_delta(record: KeyedRecord, body: bytes, delta_ms: int) -> bytes:
     """Return the encoded record with its timestamp delta replaced by `delta_ms`."""
     one = bytearray(b"\x00")
-    put_varint(one, delta_ms)
+    put_varint(one, _as_int64(delta_ms))
     one += body[record.after_timestamp : record.end]
     size = bytearray()
     put_varint(size, len(one))
@@ -367,6 +372,11 @@ def with_records(
         attributes=attributes, base_timestamp_ms=base_timestamp_ms, max_timestamp_ms=highest_ms, record_count=len(kept)
     )
     return _sealed(changed, packed)
+
+
+def _as_int64(number: int) -> int:
+    """Wrap around as a client's arithmetic does. The delta between two valid timestamps can overflow."""
+    return number if -INT64_MAX <= number <= INT64_MAX else (number + 2**63) % 2**64 - 2**63
 
 
 # --- bytes of variable length

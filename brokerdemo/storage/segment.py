@@ -155,7 +155,7 @@ class Segment:
             self.max_timestamp_ms = header.max_timestamp_ms
             self._max_timestamp_offset = last
         if position == 0:
-            self.first_timestamp_ms = header.base_timestamp_ms
+            self.first_timestamp_ms = header.max_timestamp_ms
         elif position - self._indexed_to > INDEX_INTERVAL_BYTES:
             self._offset_index.add(last - self.base_offset, position)
             self._add_time_entry()
@@ -237,7 +237,7 @@ class Segment:
         self.max_timestamp_ms, relative = self._time_index.last
         self._max_timestamp_offset = self.base_offset + relative
         if begin:
-            self.first_timestamp_ms = next(self.headers(0, position))[1].base_timestamp_ms
+            self.first_timestamp_ms = next(self.headers(0, position))[1].max_timestamp_ms
         self._recent.clear()
         self._indexed_to = self.size_bytes = begin
         self.end_offset = self.base_offset

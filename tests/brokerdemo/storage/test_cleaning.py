@@ -26,9 +26,11 @@ from brokerdemo.kafka.record_batch import (
     keyed_records,
     read_header,
     records,
+    timestamps,
     with_records,
     with_timestamp_delta,
 )
+from brokerdemo.kafka.schema import INT64_MAX
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.storage.segment import CLEANED
@@ -378,3 +380,29 @@ def test_retention_never_trusts_the_part_of_a_compacted_time_index_that_fitted_o
         list(steps)
     log = PartitionLog.open(tmp_path, "t", 0, bytes(16), settings)
     assert log.delete_old_segments(8 * DAY_MS, 6) == 0
+
+
+@pytest.mark.parametrize("delete_retention_ms", [0, INT64_MAX])
+@pytest.mark.parametrize("extreme_ms", [-INT64_MAX - 1, INT64_MAX])
+def test_extreme_times_survive_a_compaction(tmp_path: Path, extreme_ms: int, delete_retention_ms: int) -> None:
+    """Clients compute a record's timestamp delta in 64 bits, so it can overflow."""
+    log = log_of(tmp_path, segment_bytes=120, delete_retention_ms=delete_retention_ms)
+    base_ms = 5000 if extreme_ms < 0 else -5000
+    batch = build([Record(b"old", b"k", base_ms), Record(None, b"deleted", extreme_ms), Record(b"new", b"k", 7)])
+    log.append_as_leader(memoryview(batch), 0)
+    put(log, b"last", b"1")
+    assert compacted(log, now_ms=9000)[:2] == [(1, b"deleted", None), (2, b"k", b"new")]
+    [(header, stored)] = batches(log.read(0, 1, 3).read_bytes())
+    assert [record.timestamp_ms for record in records(stored)] == list(timestamps(header, stored)) == [extreme_ms, 7]
+
+
+def test_the_age_of_a_record_with_log_append_time_ignores_the_clients_clock(tmp_path: Path) -> None:
+    now_ms = 30 * DAY_MS
+    for _ in range(3):
+        log = log_of(tmp_path, log_append_time=True, max_compaction_lag_ms=1000)
+        log.append_as_leader(memoryview(build([Record(b"v", b"k", timestamp_ms=0)])), 0, now_ms)
+        log.close()
+    assert len(list(Path(log.directory).glob("*.log"))) == 1
+    log = log_of(tmp_path, log_append_time=True, max_compaction_lag_ms=1000)
+    log.append_as_leader(memoryview(build([Record(b"v", b"k", timestamp_ms=0)])), 0, now_ms)
+    assert [Cleaner(log, 4, now_ms + age_ms).is_overdue for age_ms in (1000, 1001)] == [False, True]
