@@ -17,6 +17,7 @@ from brokerdemo.broker.broker_requests import BrokerRequests
 from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.metadata_cache import is_current_epoch
 from brokerdemo.broker.replica import Replica
+from brokerdemo.broker.request_handlers.topics import create_internal_topic
 from brokerdemo.broker.request_handlers.transactions import write_marker
 from brokerdemo.coordinator.transaction import ENDING, Producer, State
 from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
@@ -91,6 +92,8 @@ class HangingTransactions:
 
     async def _hanging(self, suspects: list[OpenTransaction]) -> set[OpenTransaction]:
         """Return the suspects that certainly hang. That is none, unless every current coordinator answers."""
+        if suspects:
+            await create_internal_topic(self._apis, TRANSACTIONS_TOPIC)  # someone may have deleted it
         topic = self._apis.metadata.topics.get(TRANSACTIONS_TOPIC)
         if not suspects or topic is None or not topic.led:
             return set()

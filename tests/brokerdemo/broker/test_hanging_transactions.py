@@ -73,6 +73,15 @@ async def test_only_a_transaction_that_no_coordinator_knows_is_aborted(scene: Sc
     assert scene.open_ids == {1}
 
 
+async def test_a_transaction_is_aborted_after_the_coordinators_topic_was_deleted(cluster: Cluster, monkeypatch) -> None:
+    monkeypatch.setattr(hanging_transactions, "INTERVAL_S", 0.02)
+    await cluster.up(1, 2)
+    await cluster.topic("orders", (1,))
+    scene = Scene(cluster)
+    scene.write(Producer(2, 0))
+    await until(lambda: not scene.open_ids)
+
+
 async def test_nothing_is_aborted_while_a_coordinator_cannot_answer(scene: Scene, monkeypatch) -> None:
     shard, calls = await scene.coordinator.transactions.ready("service"), []
     hanging = hanging_transactions.HangingTransactions._hanging
