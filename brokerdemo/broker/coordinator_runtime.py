@@ -19,7 +19,7 @@ from brokerdemo.broker.replica import Replica
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.timers import Timer, Timers, monotonic_ms
 from brokerdemo.controller.model import TopicPartition
-from brokerdemo.coordinator.records import StoredState
+from brokerdemo.coordinator.records import StoredState, is_storable
 from brokerdemo.internal_topics import partition_of
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
@@ -299,9 +299,9 @@ class CoordinatorRuntime(ABC, Generic[State]):
             self._metadata.notify()
 
     def partition_of(self, name: str) -> TopicPartition | None:
-        """Return the (topic, partition) that stores a group or transactional id, or None if the topic is missing."""
+        """Return the (topic, partition) that stores a group or transactional id, or None if none can."""
         topic = self._metadata.topics.get(self._topic)
-        if topic is None or not topic.partitions:
+        if topic is None or not topic.partitions or not is_storable(name):
             return None
         return TopicPartition(self._topic, partition_of(name, topic.hashed_partitions or len(topic.partitions)))
 

@@ -24,7 +24,7 @@ from brokerdemo.coordinator.group.records import Changes, GroupKey, GroupValue, 
 from brokerdemo.coordinator.transaction import NO_PRODUCER, Producer
 from brokerdemo.durations import NEVER_MS
 from brokerdemo.internal_topics import OFFSETS_TOPIC
-from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.errors import ErrorCode, ProtocolError
 from brokerdemo.kafka.record_batch import Record, TxnMarker
 from brokerdemo.replication.partition import Acknowledge
 from brokerdemo.settings.definitions import OFFSETS_RETENTION_MINUTES
@@ -94,8 +94,12 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
             for _, value in write.changes:
                 if isinstance(value, GroupValue):
                     value.changed_ms = group.changed_ms
-            records = records_of(write.changes, group.changed_ms)
-            self._write(shard, records, partial(self._written, shard, group, write))
+            try:
+                records = records_of(write.changes, group.changed_ms)
+            except ProtocolError:  # a member has sent a string that is too long
+                self._written(shard, group, write, ErrorCode.UNKNOWN_SERVER_ERROR)
+            else:
+                self._write(shard, records, partial(self._written, shard, group, write))
         if shard.groups.get(group.group_id) is not group:
             return  # the group object was replaced by a protocol change or a reload
         self._note_standstill(shard, group)

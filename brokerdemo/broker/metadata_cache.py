@@ -258,6 +258,7 @@ class _Lookup:
 
     names: set[str] = field(default_factory=set)
     answered: bool = False
+    unreadable: set[str] = field(default_factory=set)  # the znode is malformed, and the topic is not in the cache
 
 
 class CurrentTopics:
@@ -278,7 +279,7 @@ class CurrentTopics:
     async def learn(self, names: Collection[str]) -> bool:
         """Wait until the cache entries for these topics are at least as recent as this call.
 
-        Return False if the coordination service does not respond in time.
+        Return False if the coordination service does not respond in time, or if a topic exists but cannot be read.
         """
         if not names:
             return True
@@ -287,10 +288,10 @@ class CurrentTopics:
         async with self._one_at_a_time:
             if lookup is self._next:
                 self._next = _Lookup()
-                lookup.answered = await self._ask(lookup.names)
-        return lookup.answered
+                lookup.answered = await self._ask(lookup)
+        return lookup.answered and lookup.unreadable.isdisjoint(names)
 
-    async def _ask(self, names: Collection[str]) -> bool:
+    async def _ask(self, lookup: _Lookup) -> bool:
         zk = self.session
         if zk is None:
             return False
@@ -298,9 +299,12 @@ class CurrentTopics:
         with trio.move_on_after(ANSWER_WITHIN_S):
             try:
                 await zk.sync(znodes.TOPICS)
-                for name in names:
-                    with suppress(ZnodeValueError):  # keep using the cached entry
+                for name in lookup.names:
+                    try:
                         found[name] = await _read(zk, name)
+                    except ZnodeValueError:  # keep using the cached entry, if there is one
+                        if name not in self._metadata.topics:
+                            lookup.unreadable.add(name)
             except coordination.CoordinationError:
                 return False
             return await self._metadata.until(lambda: all(self._knows(*one) for one in found.items()), float("inf"))

@@ -18,6 +18,12 @@ _VERSION = struct.Struct(">h")
 # open, a copy carries its original offset, so that it cannot override what that transaction wrote later.
 _PLACE = "log.offset"
 _OFFSET = struct.Struct(">q")
+ID_BYTES_MAX = 2**15 - 1
+
+
+def is_storable(name: str) -> bool:
+    """Return True if a group id or transactional id fits into a record's key. Requests can have longer strings."""
+    return len(name.encode()) <= ID_BYTES_MAX
 
 
 class RecordType(NamedTuple):
@@ -44,11 +50,14 @@ class RecordFormat:
         }
 
     def encode(self, body: Any) -> bytes:
-        """Encode a key or a value, preceded by its version."""
+        """Encode a key or a value, preceded by its version. Raise `ProtocolError` if a field does not fit."""
         kind: Any = type(body)
         version, flexible = self._versions[kind]
         chunks: list[Any] = [_VERSION.pack(version)]
-        writer(kind, version, flexible)(body, chunks)
+        try:
+            writer(kind, version, flexible)(body, chunks)
+        except struct.error as error:
+            raise ProtocolError(f"a record of {self._topic} cannot hold this {kind.__name__}: {error}") from None
         return b"".join(chunks)
 
     def read(self, record: Record) -> tuple[Any, Any]:

@@ -11,6 +11,7 @@ from brokerdemo.coordinator.group.consumer_group import ConsumerHeartbeat, check
 from brokerdemo.coordinator.group.group import Join, rejected_join
 from brokerdemo.coordinator.group.group_metadata_manager import GroupMetadataManager
 from brokerdemo.coordinator.group.mixed_group import MixedGroup
+from brokerdemo.coordinator.records import ID_BYTES_MAX, is_storable
 from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api.group_membership import (
     CONSUMER_GROUP_HEARTBEAT,
@@ -63,6 +64,8 @@ async def find_coordinator(apis: KafkaApis, request: Request, pending: PendingRe
         return apis.metadata.partition(*where) if where is not None else None
 
     def find(key: str) -> Coordinator:
+        if not is_storable(key):
+            return rejected(key, ErrorCode.INVALID_REQUEST, f"an id can have at most {ID_BYTES_MAX} bytes")
         partition = partition_of(key)
         address = None if partition is None else apis.metadata.address_of(partition.leader, pending.listener)
         if partition is None or address is None or partition.leader in apis.metadata.unreachable:

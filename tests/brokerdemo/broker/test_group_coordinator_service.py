@@ -560,3 +560,27 @@ async def test_a_rejected_first_heartbeat_does_not_shorten_the_retention_of_offs
     await trio.sleep(DEAD_GROUPS_INTERVAL_S + 1)
     leader.replicate()
     assert offsets_of(successor) == {"g": 5}
+
+
+async def test_a_member_id_that_no_record_can_hold_fails_the_write(leader: Replicated) -> None:
+    shard = await leader.take_over()
+    group, errors = shard.group("g"), []
+    value = GroupValue(protocol_type="consumer", generation=1, protocol="range", leader="m" * 33_000, members=[])
+    group.writes.append(Write([(GroupKey(group="g"), value)], lambda error, _now_ms: errors.append(error)))
+    leader.groups.process_outputs(shard, group)
+    assert errors == [ErrorCode.UNKNOWN_SERVER_ERROR]
+
+
+async def test_a_group_id_that_no_record_can_hold_has_no_coordinator(leader: Replicated) -> None:
+    shard = await leader.take_over()
+    assert [leader.groups.now("é" * length) for length in (16_383, 16_384)] == [shard, ErrorCode.NOT_COORDINATOR]
+
+
+async def test_a_topic_whose_znode_is_malformed_does_not_count_as_deleted() -> None:
+    """Otherwise a restarted coordinator would delete the topic's offsets, and skip its transaction markers."""
+    metadata = MetadataCache()
+    topics = CurrentTopics(metadata)
+    topics.session = AsyncMock(get=AsyncMock(return_value=(b'{"version":1,', Mock(version=1))))
+    assert not await topics.learn(["orders"])
+    metadata.put_topic("orders", ORDERS_ID, {0: ReplicaAssignment((1,))})
+    assert await topics.learn(["orders"])
