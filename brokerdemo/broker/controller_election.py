@@ -64,13 +64,14 @@ class ControllerElection:
         current = await self._epochs.read()  # first, so that the claim fails if another broker is elected from now on
         try:
             value, stat = await self._zk.get(znodes.MASTER)
-            owner = Master.decode(value).owner
+            master = Master.decode(value)
         except coordination.NoNodeError:
             return None
         except ZnodeValueError as error:
             self._rejected(error)
             return None
-        if owner != self._worker.owner:
+        # Two brokers can have the same owner: a power cut may fill its file with zeros, and a directory can be copied.
+        if (master.broker, master.owner) != (self._broker_id, self._worker.owner):
             return None
         return await self._claim(current, coordination.Delete(znodes.MASTER, stat.version))
 

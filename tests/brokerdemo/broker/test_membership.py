@@ -56,6 +56,16 @@ async def test_a_restarted_broker_replaces_its_registration_and_controller_znode
     assert stat.ephemeral_owner != cluster.zk.session_id
 
 
+async def test_a_broker_does_not_replace_another_controller_that_has_the_same_owner(cluster: Any) -> None:
+    """A power cut has filled the owner files of both brokers with zeros."""
+    await cluster.start(1, owner="\0" * 37).events.first(event="controller_elected")
+    second = cluster.start(2, owner="\0" * 37)
+    await second.events.first(event="broker_registered")
+    await cluster.topic("t", (2, 1))
+    await second.events.first(event="leader_started")
+    assert [event["broker"] for event in cluster.events.all(event="controller_elected")] == [1]
+
+
 async def test_a_registration_that_was_replaced_at_once_is_read_again(cluster: Any) -> None:
     """One multi deletes and recreates the znode, so the list of brokers does not change."""
     path = znodes.worker_path(9)
