@@ -45,11 +45,15 @@ def current_log_ends(
 def most_complete(state: PartitionState, log_ends: Mapping[int, LogEnd]) -> int:
     """Return the broker with the most complete log. The first broker wins a tie."""
     # A log whose records were all deleted by retention has no epoch, but everything before its end was committed.
-    emptied = (end for broker, end in log_ends.items() if end.leader_epoch < 0 and not _predates_loss(state, broker))
-    deleted_before = max((end.offset for end in emptied), default=0)
+    emptied = {b: end.offset for b, end in log_ends.items() if end.leader_epoch < 0 and not _predates_loss(state, b)}
+    deleted_before = max(emptied.values(), default=0)
     ends = {broker: end for broker, end in log_ends.items() if end.offset >= deleted_before}
     candidates = [b for b in ends if not any(_rules_out(state, ends, other, b) for other in ends)]
-    return max(candidates, key=lambda broker: (ends[broker].leader_epoch, ends[broker].offset))
+    best = max(candidates, key=lambda broker: (ends[broker].leader_epoch, ends[broker].offset))
+    if best not in state.isr and 0 < ends[best].offset == deleted_before:
+        # It has no record that is still needed, and may have some that were never committed.
+        return max(emptied, key=emptied.__getitem__)
+    return best
 
 
 def _predates_loss(state: PartitionState, broker: int) -> bool:

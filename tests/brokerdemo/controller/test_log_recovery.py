@@ -51,6 +51,9 @@ TABLE = {
     "the longest log leads": (ALL_IN_SYNC, {1: (LOSSY, (5, 7)), 2: (LOSSY, (5, 9)), 3: (LOSSY, (5, 8))}, 2),
     "a later epoch beats a longer log": (ALL_IN_SYNC, {1: (LOSSY, (4, 99)), 2: (LOSSY, EMPTY), 3: (LOSSY, (5, 8))}, 3),
     "a log emptied by retention counts": (ALL_IN_SYNC, {1: (LOSSY, (5, 7)), 2: (LOSSY, (-1, 9)), 3: (LOSSY, EMPTY)}, 2),
+    "also against a former member that ends at the same offset": (
+        TWO_STANDING, {1: (LOSSY, EMPTY), 2: (LOSSY, (-1, 9)), 3: (INTACT, (3, 9, ((3, 8),)))}, 2
+    ),
     "not if an election has since given up its offsets": (
         replace(TWO_STANDING, loss_epoch=4), {1: (LOSSY, (5, 7)), 2: (LOSSY, (5, 6)), 3: (INTACT, (-1, 9))}, 1
     ),
