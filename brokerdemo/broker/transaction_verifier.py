@@ -56,9 +56,9 @@ class TransactionVerifier:
 
     def is_open(self, producer: Producer, where: TopicPartition) -> bool:
         """Return True if the partition's log has an open transaction of this producer, which was already verified."""
-        return self._open_epoch(producer.id, where) == producer.epoch >= 0
+        return self.open_epoch(producer.id, where) == producer.epoch >= 0
 
-    def _open_epoch(self, producer_id: int, where: TopicPartition) -> int:
+    def open_epoch(self, producer_id: int, where: TopicPartition) -> int:
         """Return the producer epoch of the transaction that is open in a partition's log, or -1."""
         replica = self._replicas.replicas.get(where)
         known = replica.log.producers.producers.get(producer_id) if replica is not None else None
@@ -100,7 +100,7 @@ class TransactionVerifier:
                 elif error is not ErrorCode.NONE:
                     return error
                 elif self._last_markers(producer, partitions) == before:
-                    is_hanging = any(0 <= self._open_epoch(producer.id, where) < producer.epoch for where in partitions)
+                    is_hanging = any(0 <= self.open_epoch(producer.id, where) < producer.epoch for where in partitions)
                     return ErrorCode.NOT_ENOUGH_REPLICAS if is_hanging else ErrorCode.NONE
         return ErrorCode.NOT_ENOUGH_REPLICAS
 

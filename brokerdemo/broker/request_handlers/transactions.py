@@ -55,7 +55,7 @@ from brokerdemo.kafka.api.transactions import (
     WriteTxnMarkersResponse,
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.kafka.record_batch import TxnMarker
+from brokerdemo.kafka.record_batch import NO_PRODUCER_EPOCH, TxnMarker
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.kafka.transaction_versions import V1, V2, transaction_version
 from brokerdemo.replication.partition import Acknowledge
@@ -177,10 +177,9 @@ def _ask(apis: KafkaApis, request: Request, answer: Reply, method: Callable[...,
 
 
 @handles(WRITE_TXN_MARKERS)
-def write_txn_markers(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+def write_txn_markers(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awaitable[None] | None:
     """Append a coordinator's commit or abort markers, and respond when every in-sync replica has them."""
     body: WriteTxnMarkersRequest = request.body
-    results: list[WritableTxnMarkerPartitionResult] = []
     response = WriteTxnMarkersResponse(markers=[])
     asked: list[tuple[WritableTxnMarker, str, WritableTxnMarkerPartitionResult]] = []
     for marker in body.markers:
@@ -191,11 +190,30 @@ def write_txn_markers(apis: KafkaApis, request: Request, pending: PendingRespons
             topics.append(WritableTxnMarkerTopicResult(name=topic.name, partitions=partitions))
         response.markers.append(WritableTxnMarkerResult(producer_id=marker.producer_id, topics=topics))
 
+    # A commit marker that finds no open transaction may have reached the log of a topic that was just recreated
+    # elsewhere. If the coordinator took it for written, the records in the new topic would be aborted.
+    doubtful = [
+        (name, replica.topic_id, result)
+        for marker, name, result in asked
+        if (replica := apis.replica_manager.replicas.get((name, result.partition_index))) is not None
+        and marker.transaction_result
+        and apis.verifier.open_epoch(marker.producer_id, (name, result.partition_index)) == NO_PRODUCER_EPOCH
+    ]
+    outstanding = len(asked) + len(doubtful)
+
     def acknowledge(result: WritableTxnMarkerPartitionResult, error: ErrorCode) -> None:
-        result.error_code = error
-        results.append(result)
-        if len(results) == len(asked):
+        nonlocal outstanding
+        result.error_code = result.error_code or error
+        outstanding -= 1
+        if not outstanding:
             pending.answer(response)
+
+    async def confirm_topics() -> None:
+        is_current = await apis.groups.topics.learn({name for name, _, _ in doubtful})
+        for name, topic_id, result in doubtful:
+            topic = apis.metadata.topics.get(name)
+            is_same = is_current and topic is not None and topic.topic_id == topic_id
+            acknowledge(result, ErrorCode.NONE if is_same else ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
     for marker, topic_name, result in asked:
         write_marker(
@@ -208,6 +226,7 @@ def write_txn_markers(apis: KafkaApis, request: Request, pending: PendingRespons
         )
     if not asked:
         pending.answer(response)
+    return confirm_topics() if doubtful else None
 
 
 def write_marker(

@@ -9,6 +9,7 @@ from brokerdemo.broker import hanging_transactions
 from brokerdemo.broker.timers import wall_ms
 from brokerdemo.coordinator.transaction import Producer
 from brokerdemo.internal_topics import TRANSACTIONS_TOPIC
+from brokerdemo.kafka.api import transactions as api
 from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, TxnMarker, build
@@ -126,3 +127,29 @@ async def test_a_write_is_verified_again_if_its_transaction_ends_during_the_wait
     partitions = [PartitionProduceData(index=number, records=scene.batch(producer)) for number in (0, 1)]
     topics = [TopicProduceData(name="orders", partition_data=partitions)]
     assert await verifier.check(produce_request(topics)) is ErrorCode.INVALID_TXN_STATE
+
+
+@pytest.mark.parametrize(
+    ("is_open", "is_current", "expected"),
+    [(True, False, ErrorCode.NONE), (False, True, ErrorCode.NONE), (False, False, ErrorCode.NOT_LEADER_OR_FOLLOWER)],
+)
+async def test_a_commit_marker_that_ends_nothing_counts_only_if_the_topic_was_not_recreated(
+    scene: Scene, monkeypatch, is_open: bool, is_current: bool, expected: ErrorCode
+) -> None:
+    """Otherwise the transaction would hang in the new topic, and be aborted there."""
+    producer = await scene.begin(1)
+    if is_open:
+        scene.write(producer)
+
+    async def learn(_names: set[str]) -> bool:
+        return is_current
+
+    monkeypatch.setattr(scene.leader.groups.topics, "learn", learn)
+    topics = [api.WritableTxnMarkerTopic(name="orders", partition_indexes=[0])]
+    marker = api.WritableTxnMarker(
+        producer_id=1, producer_epoch=producer.epoch, transaction_result=True, topics=topics, coordinator_epoch=0
+    )
+    response = await scene.coordinator.transactions._brokers.ask_leader(
+        1, {("orders", 0)}, api.WRITE_TXN_MARKERS, api.WriteTxnMarkersRequest(markers=[marker])
+    )
+    assert response.markers[0].topics[0].partitions[0].error_code == expected
