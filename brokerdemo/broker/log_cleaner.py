@@ -236,11 +236,12 @@ class Cleaner:
     def _note_kept_batches(self) -> Iterator[None]:
         """Find the batches that stay even if they become empty."""
         log = self._log
-        epoch_starts = {entry.start_offset for entry in log.leader_epochs.entries}
+        # The log may be truncated to the end of these segments. If it ended in a gap, no follower could catch up.
+        boundaries = {self._segments[-1][1], *(entry.start_offset for entry in log.leader_epochs.entries)}
         last_of_producer: dict[int, int] = {}
         for segment, _ in self._segments:
             for _, header in segment.headers(0, segment.size_bytes):
-                if header.base_offset in epoch_starts or header.last_offset + 1 in epoch_starts:
+                if header.base_offset in boundaries or header.last_offset + 1 in boundaries:
                     self._kept_batches.add(header.base_offset)
                 if header.base_sequence != NO_SEQUENCE and header.producer_id in log.producers.producers:
                     last_of_producer[header.producer_id] = header.base_offset

@@ -73,6 +73,14 @@ class LogDirectory:
         write_epochs(self.epochs_path, entries)
         self.written_epochs = list(entries)
 
+    def delete_orphaned_files(self) -> None:
+        """Delete the offsets, indexes and snapshots of a log whose segments are gone. They would apply to new ones."""
+        names = [name for name in sorted(os.listdir(self.path)) if _LOG_FILE.fullmatch(name)]
+        if orphans := [name for name in names if name.endswith(("-offset-checkpoint", "index", ".snapshot"))]:
+            for name in orphans:
+                os.unlink(f"{self.path}/{name}")
+            sync_directory(Path(self.path))
+
     def discard(self) -> None:
         """Rename the directory for later deletion. Existing log slices stay readable."""
         with suppress(FileNotFoundError):

@@ -5,9 +5,11 @@ rest is rebuilt from the batches. Kafka counterpart: LogLoader.
 """
 
 import os
+from contextlib import suppress
 from typing import NamedTuple
 
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.kafka.record_batch import CorruptBatchError
 from brokerdemo.replication.leader_epochs import LeaderEpochs
 from brokerdemo.storage.log_directory import (
     LogDirectory,
@@ -52,10 +54,12 @@ def load(files: LogDirectory) -> LoadedLog | None:
         return None
     _check_topic_id(directory, files.topic_id)
     if not sizes:
+        files.delete_orphaned_files()
         return None
     segments = Segments([Segment(directory, offset, size_bytes) for offset, size_bytes in sorted(sizes.items())])
     start_offset = _read_start_offset(files, segments)
     deleted = segments.remove_before(start_offset)
+    _restore_transaction_indexes(directory, segments, max(snapshots, default=0))
     producers = StoredProducers(directory, snapshots)
     producers.aborted.read([segment.base_offset for segment, _ in segments])
     last = segments.last
@@ -115,6 +119,25 @@ def _check_topic_id(directory: str, topic_id: bytes) -> None:
             ErrorCode.INCONSISTENT_TOPIC_ID,
             f"{directory} holds the records of an earlier topic of this name, with the id {topic_id_text(found)}",
         )
+
+
+def _restore_transaction_indexes(directory: str, segments: Segments, snapshot_offset: int) -> None:
+    """Rebuild the transaction indexes before `snapshot_offset` if the index files were deleted, as by `rm *index`.
+
+    A segment without aborted transactions has no transaction index, so only its missing offset index reveals that.
+    """
+    covered = [segment for segment, _ in segments if segment.size_bytes and segment.base_offset < snapshot_offset]
+    if all(os.path.exists(segment.index_paths[0]) for segment in covered):
+        return
+    replayed = StoredProducers(directory)
+    for segment in covered:
+        known = len(replayed.aborted.entries)
+        with suppress(CorruptBatchError):  # the caller removes a torn tail
+            for position, header in segment.headers(0, segment.size_bytes):
+                if header.base_offset < snapshot_offset and position + header.size_bytes <= segment.size_bytes:
+                    replayed.note(header, segment.marker_at(position, header))
+        if len(replayed.aborted.entries) > known and not os.path.exists(segment.index_paths[2]):
+            replayed.aborted.write_one(segment.base_offset, snapshot_offset)
 
 
 def _resume(segments: Segments, producers: StoredProducers) -> None:

@@ -474,6 +474,7 @@ class PartitionLog:
         if self.files.rejection:
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, self.files.rejection)
         if offset >= self.log_end_offset:
+            self.leader_epochs.truncate_to(self.log_end_offset)  # retention may have left an epoch without records
             return
         if offset < self.first_offset:
             self.restart_at(offset)

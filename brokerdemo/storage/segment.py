@@ -331,6 +331,10 @@ class Segment:
             yield position, header
             position += header.size_bytes
 
+    def marker_at(self, position: int, header: BatchHeader) -> TxnMarker | None:
+        """Return the transaction marker in the batch at `position`, or None if it is a batch of records."""
+        return read_marker(self.open().read(header.size_bytes, position)) if header.is_control else None
+
     def batches(self, begin_offset: int = 0) -> Iterator[tuple[BatchHeader, bytes]]:
         """Yield the header and bytes of each batch, starting with the one that contains `begin_offset`."""
         begin = self.position_of(begin_offset) if begin_offset > self.base_offset else 0

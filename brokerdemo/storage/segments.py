@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from brokerdemo.kafka.record_batch import BatchHeader, CorruptBatchError, TxnMarker, read_marker, records
+from brokerdemo.kafka.record_batch import BatchHeader, CorruptBatchError, TxnMarker, records
 from brokerdemo.storage.log_directory import discard
 from brokerdemo.storage.segment import CLEANED, SWAP, Segment
 from coordination.durable_file import replace_file, sync_directory
@@ -79,10 +79,7 @@ class Segments:
             for position, header in segment.headers(begin, segment.size_bytes):
                 if header.base_offset >= end_offset:
                     return
-                marker = None
-                if header.is_control:
-                    marker = read_marker(segment.open().read(header.size_bytes, position))
-                yield header, marker
+                yield header, segment.marker_at(position, header)
 
     # --- changes
 

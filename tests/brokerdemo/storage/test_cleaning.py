@@ -406,3 +406,16 @@ def test_the_age_of_a_record_with_log_append_time_ignores_the_clients_clock(tmp_
     log = log_of(tmp_path, log_append_time=True, max_compaction_lag_ms=1000)
     log.append_as_leader(memoryview(build([Record(b"v", b"k", timestamp_ms=0)])), 0, now_ms)
     assert [Cleaner(log, 4, now_ms + age_ms).is_overdue for age_ms in (1000, 1001)] == [False, True]
+
+
+def test_a_follower_reaches_the_end_of_a_log_that_was_truncated_to_its_compacted_part(tmp_path: Path) -> None:
+    log, copy = (PartitionLog.open(tmp_path, name, 0, bytes(16), LogSettings(segment_bytes=200)) for name in "tc")
+    for key, value in ((b"k", b"v"), (None, b"has no key"), (b"k", b"uncommitted" * 3)):
+        put(log, key, value)
+    log.settings = SETTINGS
+    for _ in Cleaner(log, 2, 0).run():
+        pass
+    log.truncate_to(2)
+    while part := log.read(copy.log_end_offset, 1 << 20, 2):
+        copy.append_as_follower(memoryview(part.read_bytes()))
+    assert (log.clean_offset, copy.log_end_offset) == (2, 2)

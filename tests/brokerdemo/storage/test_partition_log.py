@@ -420,3 +420,30 @@ def test_retention_keeps_new_records_without_a_timestamp_that_follow_an_old_one(
         log = PartitionLog.open(tmp_path, "t", 0, bytes(16), settings)
     assert log.delete_old_segments(now_ms, log.log_end_offset) == 0
     assert log.delete_old_segments(now_ms + 2 * settings.retention_ms, log.log_end_offset) == 1
+
+
+def test_the_checkpoints_of_deleted_segment_files_do_not_apply_to_new_records(open_log: Open) -> None:
+    log = open_log()
+    for _ in range(3):
+        append(log)
+    log.delete_records(2)
+    log.note_cleaned(2)
+    log.close()
+    (notes := Path(log.directory, "my.index")).touch()
+    for segment in Path(log.directory).glob("*.log"):
+        segment.unlink()
+    log = open_log()
+    for _ in range(4):
+        append(log)
+    log.close()
+    log = open_log()
+    assert (log.log_start_offset, log.clean_offset, log.log_end_offset, notes.exists()) == (0, 0, 4, True)
+
+
+def test_a_truncation_at_the_log_end_removes_an_epoch_that_retention_has_emptied(open_log: Open) -> None:
+    """Otherwise a follower would report that epoch in every fetch, and be told to truncate again."""
+    log = open_log(retention_ms=1)
+    append(log, leader_epoch=1)
+    log.delete_old_segments(FOREVER, 1)
+    log.truncate_to(1)
+    assert log.leader_epochs.entries == []

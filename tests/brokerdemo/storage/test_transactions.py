@@ -120,3 +120,18 @@ def test_a_deposed_coordinator_stays_fenced_after_a_restart_despite_old_timestam
     with pytest.raises(KafkaError) as rejection:
         log.append_marker(7, 0, TxnMarker(True, coordinator_epoch=1), now_ms, 0)
     assert rejection.value.code is ErrorCode.TRANSACTION_COORDINATOR_FENCED
+
+
+@pytest.mark.parametrize("segment_bytes", [100, 1 << 20])
+def test_aborted_transactions_survive_the_deletion_of_all_index_files(open_log: Open, segment_bytes: int) -> None:
+    log = open_log(segment_bytes=segment_bytes)
+    for committed in (False, True, False):
+        write_in_transaction(log)
+        end_transaction(log, committed=committed)
+    log.close()
+    for index in Path(log.directory).glob("*index"):
+        index.unlink()
+    for _ in range(2):
+        log = open_log()
+        assert [(each.first_offset, each.last_offset) for each in log.aborted_transactions(0, 6)] == [(0, 1), (4, 5)]
+        log.close()
