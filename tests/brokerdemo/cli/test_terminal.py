@@ -3,6 +3,7 @@
 import fcntl
 import os
 import pty
+import re
 import select
 import signal
 import struct
@@ -44,9 +45,9 @@ class Terminal:
         self.shown = ""
 
     def until(self, text: str, within_s: float = 60) -> str:
-        """Read output until it contains `text`, and return all output so far."""
+        """Read output until it contains `text`, wherever its lines are wrapped. Return all output so far."""
         deadline = time.monotonic() + within_s
-        while text not in self.shown:
+        while not re.search(r"\s+".join(map(re.escape, text.split(" "))), self.shown):
             left = deadline - time.monotonic()
             assert left > 0, f"{text!r} did not come; shown:\n{self.shown}"
             if not select.select([self.fd], [], [], left)[0]:
