@@ -212,6 +212,7 @@ class Controller:
                     or self._may_return(view, assignment, state, now_ms),
                     stopping=view.stopping,
                     intact_since=intact_since,
+                    is_internal=name in INTERNAL_TOPICS,
                 )
                 unclean, forced = (
                     is_on_loopback and view.settings.may_elect_uncleanly(name),

@@ -78,6 +78,7 @@ def next_state(
     intact_since: Mapping[int, int] = MappingProxyType({}),
     unclean: bool = False,
     forced: bool = False,
+    is_internal: bool = False,
 ) -> PartitionState | None:
     """Return the partition's next state, or None if it needs no change.
 
@@ -90,6 +91,7 @@ def next_state(
         intact_since: For each broker, the broker epoch since which it has lost no data.
         unclean: The value of unclean.leader.election.enable.
         forced: An operator has requested an unclean election.
+        is_internal: The partition is the log of a group or transaction coordinator.
     """
 
     def changed(leader: int, isr: tuple[int, ...], *, asks_for_log_ends: bool = False) -> PartitionState:
@@ -137,7 +139,7 @@ def next_state(
         if unclean:
             awaited = tuple(b for b in awaited if b in live)
         if log_ends and (forced or not awaited):
-            return after_possible_loss(log_recovery.most_complete(state, log_ends))
+            return after_possible_loss(log_recovery.most_complete(state, log_ends, is_internal=is_internal))
         if forced and (guess := _last_in_sync(assignment, state, live)) is not None:
             return after_possible_loss(guess)
         is_asking = state.leader == NO_LEADER and state.log_ends is not None

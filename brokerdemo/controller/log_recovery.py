@@ -42,10 +42,12 @@ def current_log_ends(
     return {b: reports[b] for b in replicas if b in reports and reports[b].broker_epoch == live.get(b)}
 
 
-def most_complete(state: PartitionState, log_ends: Mapping[int, LogEnd]) -> int:
+def most_complete(state: PartitionState, log_ends: Mapping[int, LogEnd], *, is_internal: bool = False) -> int:
     """Return the broker with the most complete log. The first broker wins a tie."""
     # A log whose records were all deleted by retention has no epoch, but everything before its end was committed.
     emptied = {b: end.offset for b, end in log_ends.items() if end.leader_epoch < 0 and not _predates_loss(state, b)}
+    if is_internal:
+        emptied = {}  # a coordinator deletes records after copying them to the end, so an empty log has lost the copies
     deleted_before = max(emptied.values(), default=0)
     ends = {broker: end for broker, end in log_ends.items() if end.offset >= deleted_before}
     candidates = [b for b in ends if not any(_rules_out(state, ends, other, b) for other in ends)]

@@ -98,6 +98,12 @@ def test_an_unclean_election_takes_the_best_live_replica(option: str) -> None:
     assert settle(waiting, {1: (LOSSY, EMPTY), 2: (LOSSY, (5, 9))}, **{option: True}) == 2
 
 
+def test_an_empty_log_of_a_coordinator_does_not_count() -> None:
+    """Its deleted records were still needed: they had been copied to the end of the log, which it has lost."""
+    brokers = {1: (LOSSY, EMPTY), 2: (LOSSY, (-1, 9)), 3: (INTACT, (3, 7))}
+    assert [settle(TWO_STANDING, brokers, is_internal=is_internal) for is_internal in (False, True)] == [2, 3]
+
+
 def test_a_report_is_void_after_a_restart() -> None:
     state = replace(ALL_IN_SYNC, log_ends={broker: LogEnd(NOW, 5, 9) for broker in (1, 2, 3)})
     live = {1: NOW + 1, 2: NOW, 3: NOW}
