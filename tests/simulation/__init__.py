@@ -16,6 +16,7 @@ place to start reading.
     parameters.py            the sizes, limits and timeouts of a seed
     clients/                 producers, group members and a transactional service
     faults.py, operations.py what goes wrong, and what an operator does meanwhile
+    unclean_election.py      the operation that gives up records on purpose, in a tenth of the seeds
     impairments.py           the faults that brokers and servers share
     burst.py, moments.py     which of them a seed chooses, and the moments at which it aims them
     stored_state.py          the committed znodes, against which the brokers are checked

@@ -22,7 +22,7 @@ from . import coordination_server
 from .ensemble.service import Service
 from .hooks import before_each_call
 from .parameters import Parameters
-from .stored_state import StoredState
+from .stored_state import Key, StoredState
 from .system.disk import INJECTED, Disk
 from .system.kernel import kernel
 from .system.network import network
@@ -178,6 +178,8 @@ class Cluster:
         self.brokers: dict[int, BrokerProcess] = {}
         self.disks: dict[int, Disk] = {}
         self.data_losses: dict[int, int] = {}
+        self.unclean_elections: set[Key] = set()
+        """The partitions for which the operator is requesting an unclean election."""
         self.session_owners: dict[int, BrokerProcess] = {}
         self.last_event_s = kernel.now
         self.observers: list[Observer] = []

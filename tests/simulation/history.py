@@ -32,6 +32,7 @@ from .operations import Operations
 from .parameters import Parameters
 from .situations import Situations
 from .system.kernel import Load, kernel
+from .unclean_election import elect_outdated_broker
 
 # The longest timeout of a broker is 30 s, and one may follow another.
 RECOVER_WITHIN_S = 90
@@ -72,6 +73,9 @@ class History:
         # The cluster must recover after each burst, because a later fault could repair what an earlier one has broken.
         for _ in range(self._random.randint(1, 3)):
             await self._inject_faults()
+            await self._expect("the cluster recovers", self._problems_of_cluster)
+        if self._cluster.parameters.has_unclean_election:
+            await elect_outdated_broker(self._cluster)
             await self._expect("the cluster recovers", self._problems_of_cluster)
         await self._check_records()
         await self._check_quiet()

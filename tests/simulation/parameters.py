@@ -80,6 +80,7 @@ class Parameters:
     """The cluster's settings, in /config/cluster."""
     topic_settings: dict[str, dict[str, str]]
     limits: dict[str, float]
+    has_unclean_election: bool
 
     @classmethod
     def draw(cls, rng: random.Random) -> "Parameters":
@@ -117,6 +118,7 @@ class Parameters:
             settings=settings,
             topic_settings={topic: draw_topic_settings(rng) for topic in (ORDERS, INVOICES, SCRATCH)} | {IDLE: {}},
             limits={name: rng.choice(values) for name, values in LIMITS.items() if rng.random() < 0.5},
+            has_unclean_election=rng.random() < 0.1,
         )
 
     def syncs_every_record(self, topic: str) -> bool:

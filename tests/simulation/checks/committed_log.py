@@ -106,6 +106,11 @@ class CommittedLog:
         self.end = end
         self.names.update((record.offset, name_of(record)) for batch in batches for record in batch.records)
 
+    def add_lost(self, batches: list[Batch]) -> None:
+        """Enter batches that were lost as soon as they were committed."""
+        self.lost += batches
+        self.names.update((record.offset, name_of(record)) for batch in batches for record in batch.records)
+
     def give_up(self, end: int) -> list[Batch]:
         """Remove and return the batches from the offset `end` on."""
         kept = self._count_before(end)

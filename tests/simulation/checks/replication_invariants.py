@@ -64,7 +64,7 @@ class ReplicationInvariants(Observer):
     * Every member of a stored ISR has every committed record, unless its disk has lost data since it joined.
     * A kill loses nothing, and a power cut loses nothing that was synced or that `flush.messages=1` covers.
     * A committed record is given up only when the last replica that had it while in the ISR has lost it in a power cut
-      or with its disk. That is the guarantee of docs/storage.md.
+      or with its disk, or when an operator elects a replica that lacks it. That is the guarantee of docs/storage.md.
 
     Attributes:
         logs: The committed records of each partition.
@@ -85,6 +85,7 @@ class ReplicationInvariants(Observer):
         """How far each broker has synced each log, or must have."""
         self._in_sync_ends: dict[Key, dict[int, int]] = defaultdict(dict)
         """For each replica, the end of the committed records that it has had while in the ISR, and still has."""
+        self._unclean_epochs: dict[Key, int] = {}
         self._seen: dict[BrokerProcess, dict[Key, tuple[Any, ...]]] = defaultdict(dict)
         """The fields of each replica after its broker's previous step. Only a replica that has changed is checked."""
         before_each_call(ReplicaManager, "_acknowledge_and_notify", self._note_commit)
@@ -92,7 +93,12 @@ class ReplicationInvariants(Observer):
     def _note_commit(self, _manager: ReplicaManager, replica: Replica) -> None:
         """Enter newly committed records, before their leader can acknowledge, serve or delete them."""
         partition, model = replica.partition, self.logs[replica.key]
-        if partition.role is not Role.LEADER or partition.high_watermark <= model.end:
+        if partition.role is not Role.LEADER:
+            return
+        if partition.state.leader_epoch < self._unclean_epochs.get(replica.key, 0):
+            self._note_commit_of_deposed_leader(replica, model)
+            return
+        if partition.high_watermark <= model.end:
             return
         new, committed = LogSummary.of(replica).up_to(partition.high_watermark), self._committed[replica.key]
         if not new.includes(committed):
@@ -105,6 +111,16 @@ class ReplicationInvariants(Observer):
         model.extend(batches, new.end)
         for listener in self.commit_listeners:
             listener(model, batches)
+
+    def _note_commit_of_deposed_leader(self, replica: Replica, model: CommittedLog) -> None:
+        """Give up what the old ISR commits before it hears of an unclean election, which has left all of it out."""
+        known = {(batch.end, batch.header.partition_leader_epoch) for batch in (*model.batches, *model.lost)}
+        batches = read_log(replica.log, replica.log.first_offset, replica.partition.high_watermark)
+        if late := [batch for batch in batches if (batch.end, batch.header.partition_leader_epoch) not in known]:
+            kernel.excused.append(f"{model}[{late[0].header.base_offset}:{late[-1].end}]")
+            model.add_lost(late)
+            for listener in (*self.commit_listeners, *self.loss_listeners):
+                listener(model, late)
 
     def stepped(self, broker: BrokerProcess) -> None:
         before = self._seen[broker]
@@ -153,10 +169,26 @@ class ReplicationInvariants(Observer):
             if key not in self.logs:
                 self.logs[key] = CommittedLog(partition.topic, key[1])
             if partition != before.get(key):
+                if key in self._cluster.unclean_elections:
+                    self._note_unclean_election(partition)
                 self._check_isr(key)
                 for broker_id in self._in_sync_ends[key].keys() - partition.assignment.replicas:
                     del self._in_sync_ends[key][broker_id]
                 self._give_up_lost_records(key)
+
+    def _note_unclean_election(self, partition: StoredPartition) -> None:
+        """Give up the committed records that the elected leader lacks."""
+        key, state = partition.key, partition.state
+        if state.loss_epoch != state.leader_epoch:
+            return
+        self._unclean_epochs[key] = state.leader_epoch
+        log, end = self._on_disk[state.leader].get(key, EMPTY), 0
+        for batch in self.logs[key].batches:
+            if log.includes(LogSummary((EpochStart(batch.header.partition_leader_epoch, 0),), end=batch.end)):
+                end = batch.end
+        self._in_sync_ends[key] = {broker: min(had_end, end) for broker, had_end in self._in_sync_ends[key].items()}
+        self._in_sync_ends[key][state.leader] = end
+        self._give_up_lost_records(key)
 
     def _check_isr(self, key: Key) -> None:
         partition, committed = self._stored.partitions.get(key), self._committed[key]
@@ -193,7 +225,8 @@ class ReplicationInvariants(Observer):
                 continue
             is_always_synced = self._cluster.parameters.syncs_every_record(model.topic)
             promised_end = had_end if is_always_synced else min(had_end, self._synced_ends[broker_id, key])
-            if not is_disk_lost and model.records(max(end, model.deletable))[:1] and end < promised_end:
+            first_needed = max(end, model.deletable)
+            if not is_disk_lost and first_needed < promised_end and model.records(first_needed):
                 kernel.fail(f"broker {broker_id} has lost the synced offsets from {end} to {promised_end} of {model}")
             in_sync_ends[broker_id] = end
             self._give_up_lost_records(key)
