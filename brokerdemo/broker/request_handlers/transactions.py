@@ -190,13 +190,13 @@ def write_txn_markers(apis: KafkaApis, request: Request, pending: PendingRespons
             topics.append(WritableTxnMarkerTopicResult(name=topic.name, partitions=partitions))
         response.markers.append(WritableTxnMarkerResult(producer_id=marker.producer_id, topics=topics))
 
-    # A commit marker that finds no open transaction may have reached the log of a topic that was just recreated
-    # elsewhere. If the coordinator took it for written, the records in the new topic would be aborted.
+    # A marker that finds no open transaction may have reached the log of a topic that was just recreated elsewhere.
+    # If the coordinator took it for written, the transaction would stay open in the new topic. Other markers are not
+    # confirmed, because every transaction would then wait for the coordination service.
     doubtful = [
         (name, replica.topic_id, result)
         for marker, name, result in asked
         if (replica := apis.replica_manager.replicas.get((name, result.partition_index))) is not None
-        and marker.transaction_result
         and apis.verifier.open_epoch(marker.producer_id, (name, result.partition_index)) == NO_PRODUCER_EPOCH
     ]
     outstanding = len(asked) + len(doubtful)

@@ -133,10 +133,11 @@ async def test_a_write_is_verified_again_if_its_transaction_ends_during_the_wait
     ("is_open", "is_current", "expected"),
     [(True, False, ErrorCode.NONE), (False, True, ErrorCode.NONE), (False, False, ErrorCode.NOT_LEADER_OR_FOLLOWER)],
 )
-async def test_a_commit_marker_that_ends_nothing_counts_only_if_the_topic_was_not_recreated(
-    scene: Scene, monkeypatch, is_open: bool, is_current: bool, expected: ErrorCode
+@pytest.mark.parametrize("commits", [True, False])
+async def test_a_marker_that_ends_nothing_counts_only_if_the_topic_was_not_recreated(
+    scene: Scene, monkeypatch, is_open: bool, is_current: bool, expected: ErrorCode, commits: bool
 ) -> None:
-    """Otherwise the transaction would hang in the new topic, and be aborted there."""
+    """Otherwise the transaction would stay open in the new topic, and could get another outcome there."""
     producer = await scene.begin(1)
     if is_open:
         scene.write(producer)
@@ -147,7 +148,7 @@ async def test_a_commit_marker_that_ends_nothing_counts_only_if_the_topic_was_no
     monkeypatch.setattr(scene.leader.groups.topics, "learn", learn)
     topics = [api.WritableTxnMarkerTopic(name="orders", partition_indexes=[0])]
     marker = api.WritableTxnMarker(
-        producer_id=1, producer_epoch=producer.epoch, transaction_result=True, topics=topics, coordinator_epoch=0
+        producer_id=1, producer_epoch=producer.epoch, transaction_result=commits, topics=topics, coordinator_epoch=0
     )
     response = await scene.coordinator.transactions._brokers.ask_leader(
         1, {("orders", 0)}, api.WRITE_TXN_MARKERS, api.WriteTxnMarkersRequest(markers=[marker])
