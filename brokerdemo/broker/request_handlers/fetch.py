@@ -182,6 +182,8 @@ class _Fetch:
         is_unproven = asked.last_fetched_epoch < 0 or (is_compacted and partition.is_new_follower(self._follower))
         if is_unproven and self._follower not in partition.maximal_isr:
             return ErrorCode.OFFSET_OUT_OF_RANGE
+        if is_compacted and self._follower not in partition.assignment.replicas:
+            return ErrorCode.REPLICA_NOT_AVAILABLE  # compaction has not kept any tombstone for it
         if is_compacted and partition.is_first_fetch(self._follower, broker_epoch):
             return self._lost_tombstone_error(replica, asked.fetch_offset)
         return ErrorCode.NONE

@@ -292,6 +292,16 @@ async def test_a_new_follower_starts_over_unless_its_epochs_prove_that_its_log_m
     assert (error_at(0, -1), error_at(1, 3)) == (ErrorCode.NONE, ErrorCode.NONE)
 
 
+async def test_a_removed_replica_cannot_fetch_past_the_tombstones_that_it_has_missed(apis: Any) -> None:
+    manager = apis.replica_manager
+    manager.become_leader_or_follower("t", TOPIC_ID, 0, ReplicaAssignment((1, 3)), state(isr=(1,)), 1)
+    for _ in range(2):
+        append(apis, 0)
+    manager.replicas["t", 0].log.settings = LogSettings(compact=True)
+    (answer,) = Follower(apis).asks({0: 1}, last_fetched_epoch=3).answers[0].responses[0].partitions
+    assert (answer.error_code, bool(answer.records)) == (ErrorCode.REPLICA_NOT_AVAILABLE, False)
+
+
 @pytest.mark.parametrize(
     ("intact_since", "clean_offset", "error"),
     [
