@@ -44,11 +44,11 @@ def begin(assignment: ReplicaAssignment, target: tuple[int, ...]) -> ReplicaAssi
     """Return the assignment that starts a move to `target`, superseding any move in progress."""
     assert target, "a partition needs a replica"
     assert len(set(target)) == len(target), "a broker holds one replica of a partition"
-    # Replicas that an earlier move was still adding are dropped if the new target does not name them.
-    settled = [b for b in assignment.replicas if b not in assignment.adding]
+    # Replicas that an unfinished move has added are dropped if the new target does not name them.
+    settled = [b for b in assignment.replicas if b in _before(assignment)]
     removing = tuple(b for b in settled if b not in target)
     adding = tuple(b for b in target if b not in settled)
-    dropped = tuple(b for b in assignment.adding if b not in target)
+    dropped = tuple(b for b in assignment.replicas if b not in settled and b not in target)
     # They are removed like old replicas, so that they leave the ISR before they leave the assignment.
     moved = ReplicaAssignment((*target, *removing, *dropped), adding, (*removing, *dropped), _before(assignment))
     return moved if moved.moving else ReplicaAssignment(target)

@@ -195,6 +195,13 @@ def test_a_cancelled_move_returns_to_the_same_replicas_in_the_same_order() -> No
     assert tree.topic("t") == HOME
 
 
+def test_a_replica_that_is_added_dropped_and_added_again_must_still_catch_up() -> None:
+    moving = ReplicaAssignment((1,))
+    for target in ((1, 2), (1, 3), (1, 2)):
+        moving = replica_moves.begin(moving, target)
+    assert moving == ReplicaAssignment((1, 2, 3), adding=(2,), removing=(3,), before=(1,))
+
+
 def test_a_move_does_not_finish_if_the_replica_to_remove_has_just_joined_the_isr() -> None:
     tree, controller, version = cluster(4, HOME)
     moving = replica_moves.begin(HOME.partitions[0], (1, 2, 4))
