@@ -346,6 +346,13 @@ class ReplicaAssignment:
         return tuple(b for b in self.replicas if b not in self.removing) if self.removing else self.replicas
 
     @property
+    def original(self) -> tuple[int, ...]:
+        """The replicas before the reassignment in progress, and before any that it has superseded."""
+        if self.before:
+            return self.before
+        return tuple(b for b in self.replicas if b not in self.adding) if self.adding else self.replicas
+
+    @property
     def moving(self) -> bool:
         return bool(self.adding or self.removing)
 

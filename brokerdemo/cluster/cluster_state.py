@@ -63,6 +63,8 @@ class Partition:
     removing: tuple[int, ...] = ()
     waiting_for: tuple[int, ...] = ()
     """For an offline partition: the brokers whose return it waits for. One of them may be enough."""
+    original: tuple[int, ...] = ()
+    """During a reassignment: the replicas before it."""
 
     @property
     def moving(self) -> bool:
@@ -225,6 +227,7 @@ async def read(zk: coordination.Client, after_read: Callable[[], None] = lambda:
                 assigned.adding,
                 assigned.removing,
                 log_recovery.awaited(assigned, its, live, intact_since),
+                assigned.original if assigned.moving else (),
             )
     return state
 

@@ -45,22 +45,18 @@ def begin(assignment: ReplicaAssignment, target: tuple[int, ...]) -> ReplicaAssi
     assert target, "a partition needs a replica"
     assert len(set(target)) == len(target), "a broker holds one replica of a partition"
     # Replicas that an unfinished move has added are dropped if the new target does not name them.
-    settled = [b for b in assignment.replicas if b in _before(assignment)]
+    settled = [b for b in assignment.replicas if b in assignment.original]
     removing = tuple(b for b in settled if b not in target)
     adding = tuple(b for b in target if b not in settled)
     dropped = tuple(b for b in assignment.replicas if b not in settled and b not in target)
     # They are removed like old replicas, so that they leave the ISR before they leave the assignment.
-    moved = ReplicaAssignment((*target, *removing, *dropped), adding, (*removing, *dropped), _before(assignment))
+    moved = ReplicaAssignment((*target, *removing, *dropped), adding, (*removing, *dropped), assignment.original)
     return moved if moved.moving else ReplicaAssignment(target)
 
 
 def cancel(assignment: ReplicaAssignment) -> ReplicaAssignment:
     """Return the assignment that reverts a move in progress to the original replicas."""
-    return begin(assignment, _before(assignment))
-
-
-def _before(assignment: ReplicaAssignment) -> tuple[int, ...]:
-    return assignment.before or tuple(b for b in assignment.replicas if b not in assignment.adding)
+    return begin(assignment, assignment.original)
 
 
 def finish(

@@ -246,8 +246,7 @@ class Partition:
 
         During a reassignment, the smaller of the old and the new replica count applies.
         """
-        settled = len(self.assignment.replicas) - len(self.assignment.adding)
-        return min(self.settings.min_insync_replicas, settled, len(self.assignment.target))
+        return min(self.settings.min_insync_replicas, len(self.assignment.original), len(self.assignment.target))
 
     @property
     def can_commit(self) -> bool:

@@ -147,7 +147,7 @@ def _explained(topics: list[TopicStatus], stored: ClusterState, min_isr: dict[st
                 entry["elected_leader"] = partition.leader
             if topic["name"] in min_isr:
                 # As in `replication.partition`, the setting is capped at the old and the new number of replicas.
-                counts = len(partition.replicas) - len(partition.adding), len(partition.target)
+                counts = len(partition.original or partition.replicas), len(partition.target)
                 entry["min_isr"] = min(min_isr[topic["name"]], *counts)
     return topics
 

@@ -355,3 +355,9 @@ def test_growing_a_topic_of_one_replica_does_not_stop_its_writes() -> None:
 def test_a_log_end_report_has_the_epochs_of_the_uncommitted_records(high_watermark: int, uncommitted: tuple) -> None:
     partition = Partition(1, ReplicationSettings(2, 100), high_watermark, 10, broker_epoch=21)
     assert partition.log_end(LeaderEpochs([(1, 0), (2, 3), (5, 8)])) == LogEnd(21, 5, 10, uncommitted)
+
+
+def test_a_replica_that_a_superseded_reassignment_added_does_not_raise_the_minimum_isr() -> None:
+    partition = Partition(1, ReplicationSettings(2, 1000), 0, 0, live=EPOCHS)
+    assert partition.apply_state(state(isr=(1,)), 7, ReplicaAssignment((1, 3, 2), (3,), (2,), before=(1,)), 11, 0)
+    assert partition.produce_error(-1) is ErrorCode.NONE
