@@ -70,6 +70,17 @@ def _message_set(found: LogSlice, magic: int, offset: int, read: Callable[[int],
         found, offset = following, next_offset
 
 
+def _may_have_lost_copies(replica: Replica, asked: FetchPartition) -> bool:
+    """Return True if a follower of a coordinator's log may lack records that only this leader still has.
+
+    A follower deletes old records once it has their copies at the end of its log. An unclean election can discard those
+    copies. If the follower kept its higher log start offset, the records would be lost as soon as it became leader.
+    """
+    state = replica.partition.state
+    predates_loss = state is not None and asked.last_fetched_epoch < state.loss_epoch
+    return replica.topic in INTERNAL_TOPICS and predates_loss and asked.log_start_offset > replica.log.log_start_offset
+
+
 class _Fetch:
     def __init__(self, apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
         body: FetchRequest = request.body
@@ -173,7 +184,7 @@ class _Fetch:
 
         An empty log has no epoch to compare, and this log may have been rewritten below its end. A log that is left
         over from an earlier assignment, or that has lost its end, may have a key whose tombstone has been compacted
-        away.
+        away. A follower of a coordinator's log may have deleted records whose copies have since been lost.
         """
         partition, log, broker_epoch = replica.partition, replica.log, self._body.replica.replica_epoch
         if asked.fetch_offset <= log.log_start_offset:
@@ -182,6 +193,8 @@ class _Fetch:
         is_unproven = asked.last_fetched_epoch < 0 or (is_compacted and partition.is_new_follower(self._follower))
         if is_unproven and self._follower not in partition.maximal_isr:
             return ErrorCode.OFFSET_OUT_OF_RANGE
+        if _may_have_lost_copies(replica, asked) and self._follower not in partition.maximal_isr:
+            return self._start_over_once_synced(replica)
         if is_compacted and self._follower not in partition.assignment.replicas:
             return ErrorCode.REPLICA_NOT_AVAILABLE  # compaction has not kept any tombstone for it
         if is_compacted and partition.is_first_fetch(self._follower, broker_epoch):
@@ -191,9 +204,8 @@ class _Fetch:
     def _lost_tombstone_error(self, replica: Replica, fetch_offset: int) -> ErrorCode:
         """Return OFFSET_OUT_OF_RANGE if the follower may have lost a tombstone that this log no longer has.
 
-        This log was either compacted here, which syncs it, or copied from a compacted one. A copy is synced before the
-        follower discards its records, which may be the only synced ones. The follower retries any other error. Whether
-        it may have lost its end is known once its broker's registration has been read.
+        This log was either compacted here, which syncs it, or copied from a compacted one. The follower retries any
+        other error. Whether it may have lost its end is known once its broker's registration has been read.
         """
         partition, log = replica.partition, replica.log
         broker = self._apis.metadata.brokers.get(self._follower)
@@ -209,7 +221,14 @@ class _Fetch:
             return failure.code
         if broker is None:
             return ErrorCode.BROKER_NOT_AVAILABLE
-        if not is_cleaned_here and log.flushed_offset < partition.epoch_start_offset:
+        return ErrorCode.OFFSET_OUT_OF_RANGE if is_cleaned_here else self._start_over_once_synced(replica)
+
+    def _start_over_once_synced(self, replica: Replica) -> ErrorCode:
+        """Return OFFSET_OUT_OF_RANGE if this log is synced. Otherwise start a sync, and return a retriable error.
+
+        The records that the follower is going to discard may be the only synced ones.
+        """
+        if replica.log.flushed_offset < replica.partition.epoch_start_offset:
             self._apis.replica_manager.flush(replica)
             return ErrorCode.REPLICA_NOT_AVAILABLE
         return ErrorCode.OFFSET_OUT_OF_RANGE

@@ -1,5 +1,6 @@
 """A leader's incremental fetch responses to a follower of many partitions, few of which have new data."""
 
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -367,6 +368,42 @@ async def test_a_follower_starts_over_if_the_leader_has_copied_a_log_without_the
     # The follower may hold the only synced copy, so it discards its log only after the leader has synced.
     expected = (ErrorCode.OFFSET_OUT_OF_RANGE, log.log_end_offset) if is_tombstone_removed else (ErrorCode.NONE, 0)
     assert (code, log.flushed_offset) == expected
+
+
+@pytest.mark.parametrize(
+    ("topic", "loss_epoch", "start_offset", "isr", "error"),
+    [
+        (OFFSETS_TOPIC, 4, 1, (1,), ErrorCode.OFFSET_OUT_OF_RANGE),
+        (OFFSETS_TOPIC, 4, 0, (1,), ErrorCode.NONE),
+        (OFFSETS_TOPIC, 3, 1, (1,), ErrorCode.NONE),
+        (OFFSETS_TOPIC, 4, 1, (1, 2), ErrorCode.NONE),
+        ("orders", 4, 1, (1,), ErrorCode.NONE),
+    ],
+    ids=["copies lost", "nothing deleted", "fetched since the loss", "in sync", "not a coordinator's log"],
+)
+async def test_a_follower_starts_over_if_an_election_may_have_lost_the_copies_of_records_that_it_deleted(
+    apis: Any, nursery: trio.Nursery, topic: str, loss_epoch: int, start_offset: int, isr: tuple, error: ErrorCode
+) -> None:
+    manager, assignment = apis.replica_manager, ReplicaAssignment((1, 2))
+    nursery.start_soon(manager._flusher.run)
+    apis.metadata.put_topic(topic, TOPIC_ID, {0: assignment})
+    manager.become_leader_or_follower(topic, TOPIC_ID, 0, assignment, state(isr), 0)
+    replica = manager.replicas[topic, 0]
+    for _ in range(2):
+        manager.appended(replica, replica.log.append_as_leader(memoryview(build([Record(b"offset")])), 3))
+    elected = replace(state(isr, leader_epoch=4), loss_epoch=loss_epoch)
+    manager.become_leader_or_follower(topic, TOPIC_ID, 0, assignment, elected, 1)
+    follower = Follower(apis)
+
+    def fetch_error() -> int:
+        reply = follower.asks({0: 2}, leader_epoch=4, start_offset=start_offset, last_fetched_epoch=3)
+        return reply.answers[0].responses[0].partitions[0].error_code
+
+    with trio.fail_after(20):
+        while (code := fetch_error()) == ErrorCode.REPLICA_NOT_AVAILABLE:
+            await wait_all_tasks_blocked(0.01)
+    assert (code, replica.log.flushed_offset) == (error, 2 if error else 0)
+    assert replica.partition.is_first_fetch(2, FOLLOWER_EPOCH) == bool(error), "a rejected fetch must not count"
 
 
 async def test_the_size_limit_does_not_hide_the_copies_in_a_coordinators_log(apis: Any) -> None:
