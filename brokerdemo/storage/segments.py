@@ -103,7 +103,7 @@ class Segments:
             delete_segment(self._segments.pop())
         if position == 0:
             # The file is replaced in one step, because its name may be all that preserves the log end offset.
-            self._segments.pop().release()
+            segment.release()
             _unlink(segment.index_paths)
             replace_file(segment.path, b"", sync=False)
             self.end_offset = segment.base_offset
@@ -113,6 +113,8 @@ class Segments:
             self.end_offset = segment.end_offset
         self.last = Segment(os.path.dirname(segment.path), self.end_offset)
         self.last.create()
+        if position == 0:
+            self._segments.pop()  # not earlier, because a disk error must leave at least one segment
         self._segments.append(self.last)
 
     def replace(self, old: list[Segment], new: Segment) -> None:

@@ -1,5 +1,6 @@
 """A log's validation and retention, and how it survives kills, full disks, lost indexes and readers of deleted data."""
 
+import errno
 import os
 import resource
 import socket
@@ -9,6 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -297,9 +299,23 @@ def test_retrying_a_failed_truncation_deletes_no_earlier_segment(open_log: Open)
                 log.truncate_to(2)
     finally:
         disk.apply(None)
+    with pytest.raises(KafkaError, match="No space left"):
+        log.truncate_to(2)  # the log must be reopened first
     log = open_log()
     log.truncate_to(2)
     assert values(log) == [b"first", b"second"]
+
+
+def test_a_log_still_has_offsets_after_the_truncation_of_its_first_batch_has_failed(
+    open_log: Open, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The broker still reads them while it shuts down."""
+    log = open_log()
+    append(log)
+    monkeypatch.setattr(os, "replace", Mock(side_effect=OSError(errno.EIO, "Input/output error")))
+    with pytest.raises(KafkaError, match="Input/output error"):
+        log.truncate_to(0)
+    assert (log.log_start_offset, log.log_end_offset) == (0, 1)
 
 
 @pytest.mark.parametrize("end", [PartitionLog.delete, PartitionLog.close])
