@@ -30,8 +30,8 @@ from coordination.wire.jute import INT_INT, pack_int
 
 @pytest.fixture
 def connect(zookeeper):
-    def connect(hosts=zookeeper.hosts):
-        client = KazooClient(hosts, connection_retry={"max_tries": -1, "delay": 0.01})
+    def connect(hosts=zookeeper.hosts, retry_delay_s=0.01):
+        client = KazooClient(hosts, connection_retry={"max_tries": -1, "delay": retry_delay_s})
         clients.append(client)
         client.start()
         client.states = queue.Queue()
@@ -124,9 +124,8 @@ def test_the_requests_of_a_client_without_the_chroot_are_listed(zookeeper, conne
 
 
 def test_a_client_that_is_reconnecting_still_has_its_session(zookeeper, connect):
-    client, observer = connect(), connect(zookeeper.direct_hosts)
+    client, observer = connect(retry_delay_s=600), connect(zookeeper.direct_hosts)
     client.create("/alive", ephemeral=True)
-    client._connection.retry_sleeper.delay = client._connection.retry_sleeper._cur_delay = 600
     zookeeper.disconnect(client)
     assert client.states.get(timeout=30) == "SUSPENDED"
     with pytest.raises(NotStruck, match="1 session had no connection"), zookeeper.on("exists").drop_reply():
