@@ -146,6 +146,9 @@ BREAKAGES = {
     "compacts-latest-record": Breakage(
         "brokerdemo.broker.log_cleaner", {"-1) > record.offset:": "-1) >= record.offset:"}
     ),
+    "keeps-gaps-of-lost-records": Breakage(
+        "brokerdemo.broker.replica_fetcher", {"if was_committed and log.was_compacted:": "if False:"}
+    ),
     "forgets-aborted-transactions": Breakage(
         "brokerdemo.storage.producer_snapshots", {"self.aborted.write(segments.ends)": "pass"}
     ),

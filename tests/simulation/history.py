@@ -75,7 +75,7 @@ class History:
             await self._inject_faults()
             await self._expect("the cluster recovers", self._problems_of_cluster)
         if self._cluster.parameters.has_unclean_election:
-            await elect_outdated_broker(self._cluster, self._ledger.logs)
+            await elect_outdated_broker(self._cluster)
             await self._expect("the cluster recovers", self._problems_of_cluster)
         await self._check_records()
         await self._check_quiet()

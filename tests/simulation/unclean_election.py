@@ -1,6 +1,6 @@
 """The one operation that gives up committed records on purpose: `brokerdemo elect --unclean`."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
 import trio
@@ -8,21 +8,16 @@ import trio
 import coordination
 from brokerdemo import znodes
 
-from .checks.committed_log import CommittedLog
 from .cluster import Cluster, host_of
 from .impairments import impaired
 from .operations import write_znodes
-from .stored_state import Key
 from .system.kernel import kernel
 from .system.network import ANY_HOST, CUT, LinkFault
 from .system.trio_process import until
 
 
-async def elect_outdated_broker(cluster: Cluster, logs: Mapping[Key, CommittedLog]) -> None:
-    """Let one broker fall behind, take down all others, elect it for some partitions, and bring the others back.
-
-    It is not elected for a log that may be compacted, whose replicas could then differ (see MISSING.md).
-    """
+async def elect_outdated_broker(cluster: Cluster) -> None:
+    """Let one broker fall behind, take down all others, elect it for some partitions, and bring the others back."""
     stored, rng = cluster.stored, kernel.random
     outdated = rng.choice(list(cluster.brokers))
     with _down(cluster, outdated):
@@ -32,7 +27,7 @@ async def elect_outdated_broker(cluster: Cluster, logs: Mapping[Key, CommittedLo
             others.enter_context(_down(cluster, broker_id))
     with others:
         await until(lambda: stored.broker_epochs.keys() == {outdated})
-        chosen = [each for key, each in stored.partitions.items() if not logs[key].is_compacted and rng.random() < 0.8]
+        chosen = [each for each in stored.partitions.values() if rng.random() < 0.8]
         request = znodes.ElectionRequest(frozenset((each.topic, each.key[1]) for each in chosen), unclean=True)
         kernel.note("history", f"requests an unclean election of {', '.join(map(str, chosen))}")
         cluster.unclean_elections.update(each.key for each in chosen)

@@ -70,15 +70,24 @@ def _message_set(found: LogSlice, magic: int, offset: int, read: Callable[[int],
         found, offset = following, next_offset
 
 
+def _is_compacted(replica: Replica) -> bool:
+    return replica.log.settings.compact or replica.log.was_compacted
+
+
+def _predates_loss(replica: Replica, asked: FetchPartition) -> bool:
+    """Return True if a follower's log ends before the last election that may have lost committed records."""
+    state = replica.partition.state
+    return state is not None and asked.last_fetched_epoch < state.loss_epoch
+
+
 def _may_have_lost_copies(replica: Replica, asked: FetchPartition) -> bool:
     """Return True if a follower of a coordinator's log may lack records that only this leader still has.
 
     A follower deletes old records once it has their copies at the end of its log. An unclean election can discard those
     copies. If the follower kept its higher log start offset, the records would be lost as soon as it became leader.
     """
-    state = replica.partition.state
-    predates_loss = state is not None and asked.last_fetched_epoch < state.loss_epoch
-    return replica.topic in INTERNAL_TOPICS and predates_loss and asked.log_start_offset > replica.log.log_start_offset
+    has_deleted_more = asked.log_start_offset > replica.log.log_start_offset
+    return replica.topic in INTERNAL_TOPICS and has_deleted_more and _predates_loss(replica, asked)
 
 
 class _Fetch:
@@ -189,12 +198,12 @@ class _Fetch:
         partition, log, broker_epoch = replica.partition, replica.log, self._body.replica.replica_epoch
         if asked.fetch_offset <= log.log_start_offset:
             return ErrorCode.NONE
-        is_compacted = log.settings.compact or log.was_compacted
+        is_compacted = _is_compacted(replica)
         is_unproven = asked.last_fetched_epoch < 0 or (is_compacted and partition.is_new_follower(self._follower))
         if is_unproven and self._follower not in partition.maximal_isr:
             return ErrorCode.OFFSET_OUT_OF_RANGE
         if _may_have_lost_copies(replica, asked) and self._follower not in partition.maximal_isr:
-            return self._start_over_once_synced(replica)
+            return self._sync_error(replica) or ErrorCode.OFFSET_OUT_OF_RANGE
         if is_compacted and self._follower not in partition.assignment.replicas:
             return ErrorCode.REPLICA_NOT_AVAILABLE  # compaction has not kept any tombstone for it
         if is_compacted and partition.is_first_fetch(self._follower, broker_epoch):
@@ -221,17 +230,19 @@ class _Fetch:
             return failure.code
         if broker is None:
             return ErrorCode.BROKER_NOT_AVAILABLE
-        return ErrorCode.OFFSET_OUT_OF_RANGE if is_cleaned_here else self._start_over_once_synced(replica)
+        if not is_cleaned_here and (error := self._sync_error(replica)):
+            return error
+        return ErrorCode.OFFSET_OUT_OF_RANGE
 
-    def _start_over_once_synced(self, replica: Replica) -> ErrorCode:
-        """Return OFFSET_OUT_OF_RANGE if this log is synced. Otherwise start a sync, and return a retriable error.
+    def _sync_error(self, replica: Replica) -> ErrorCode:
+        """Start a sync and return a retriable error, unless this log is synced up to the current leader epoch.
 
-        The records that the follower is going to discard may be the only synced ones.
+        Call it before a response that makes a follower start over, because its records may be the only synced ones.
         """
         if replica.log.flushed_offset < replica.partition.epoch_start_offset:
             self._apis.replica_manager.flush(replica)
             return ErrorCode.REPLICA_NOT_AVAILABLE
-        return ErrorCode.OFFSET_OUT_OF_RANGE
+        return ErrorCode.NONE
 
     def _read(self) -> FetchResponse:
         self._found_bytes = 0
@@ -265,7 +276,11 @@ class _Fetch:
             records=b"",
         )
         if (parted := self._diverging(replica, asked)) is not None:
-            data.diverging_epoch = EpochEndOffset(epoch=parted.epoch, end_offset=parted.end_offset)
+            # A follower that has compacted its log starts over if it has to truncate committed records.
+            if self._follower >= 0 and _is_compacted(replica) and _predates_loss(replica, asked):
+                data.error_code = self._sync_error(replica)
+            if not data.error_code:
+                data.diverging_epoch = EpochEndOffset(epoch=parted.epoch, end_offset=parted.end_offset)
             self._urgent = True
             return data
         try:

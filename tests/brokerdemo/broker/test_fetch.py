@@ -406,6 +406,31 @@ async def test_a_follower_starts_over_if_an_election_may_have_lost_the_copies_of
     assert replica.partition.is_first_fetch(2, FOLLOWER_EPOCH) == bool(error), "a rejected fetch must not count"
 
 
+@pytest.mark.parametrize(
+    ("compact", "loss_epoch", "flushed_offset"), [(True, 4, 2), (True, 3, 0), (False, 4, 0)],
+    ids=["records lost", "fetched since the loss", "not compacted"],
+)  # fmt: skip
+async def test_a_leader_syncs_a_compacted_log_before_a_follower_learns_that_committed_records_are_lost(
+    apis: Any, nursery: trio.Nursery, compact: bool, loss_epoch: int, flushed_offset: int
+) -> None:
+    manager, follower = apis.replica_manager, Follower(apis)
+    nursery.start_soon(manager._flusher.run)
+    replica = manager.replicas["t", 0]
+    for _ in range(2):
+        manager.appended(replica, replica.log.append_as_leader(memoryview(build([Record(b"value", b"key")])), 3))
+    elected = replace(state((1,), leader_epoch=4), loss_epoch=loss_epoch)
+    manager.become_leader_or_follower("t", TOPIC_ID, 0, ReplicaAssignment((1, 2)), elected, 1)
+    replica.log.settings = LogSettings(compact=compact)
+
+    def fetch_beyond_the_end() -> Any:
+        return follower.asks({0: 5}, leader_epoch=4, last_fetched_epoch=3).answers[0].responses[0].partitions[0]
+
+    with trio.fail_after(20):
+        while (data := fetch_beyond_the_end()).error_code == ErrorCode.REPLICA_NOT_AVAILABLE:
+            await wait_all_tasks_blocked(0.01)
+    assert (data.diverging_epoch.end_offset, replica.log.flushed_offset) == (2, flushed_offset)
+
+
 async def test_the_size_limit_does_not_hide_the_copies_in_a_coordinators_log(apis: Any) -> None:
     """The follower would otherwise delete the originals before it has fetched their copies."""
     manager, assignment, offsets_id = apis.replica_manager, ReplicaAssignment((1, 2)), b"o" * 16

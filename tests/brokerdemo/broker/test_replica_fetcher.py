@@ -13,12 +13,21 @@ from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.live_settings import LiveSettings
 from brokerdemo.broker.metadata_cache import LiveBroker, MetadataCache
 from brokerdemo.broker.replica_manager import ReplicaManager
-from brokerdemo.kafka.api.fetch import FETCH, FetchableTopicResponse, FetchRequest, FetchResponse, PartitionData
+from brokerdemo.kafka.api.fetch import (
+    FETCH,
+    EpochEndOffset,
+    FetchableTopicResponse,
+    FetchRequest,
+    FetchResponse,
+    PartitionData,
+)
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.kafka.server_connection import ServedApis, ServerConnection
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.znodes import PartitionState, ReplicaAssignment, Worker
+from tests.brokerdemo.storage.test_partition_log import append
+from tests.brokerdemo.storage.test_transactions import end_transaction, write_in_transaction
 
 TOPIC_ID = b"x" * 16
 
@@ -323,3 +332,35 @@ async def test_a_response_truncates_only_a_few_logs_at_once(follow, monkeypatch:
         await done.wait()
     assert list(dict.fromkeys(behind_counts)) == [0, 5, 3, 1]
     assert [replica.log.log_end_offset for replica in replicas.replicas.values()] == [5] * 5
+
+
+@pytest.mark.parametrize(
+    ("clean_offset", "diverges_at", "kept"), [(0, 1, 1), (1, 3, 3), (3, 1, 0), (2, 2, 0)],
+    ids=["never compacted", "only uncommitted records", "compacted records", "the marker of compacted records"],
+)  # fmt: skip
+async def test_a_follower_copies_the_log_again_if_it_was_compacted_by_records_that_are_lost(
+    follow, clean_offset: int, diverges_at: int, kept: int
+) -> None:
+    fetch_offsets, asked_again = [], trio.Event()
+
+    async def leader(request: FetchRequest) -> FetchResponse | None:
+        if not request.topics:
+            return FetchResponse(responses=[]) if request.session_epoch == 0 else None
+        fetch_offsets.append(request.topics[0].partitions[0].fetch_offset)
+        if len(fetch_offsets) > 1:
+            asked_again.set()
+            return None
+        epoch_end = EpochEndOffset(epoch=0, end_offset=diverges_at)
+        answer = PartitionData(partition_index=0, high_watermark=0, diverging_epoch=epoch_end, records=b"")
+        return FetchResponse(responses=[FetchableTopicResponse(topic_id=TOPIC_ID, partitions=[answer])])
+
+    log = (await follow(leader, 1, [])).replicas["t", 0].log
+    append(log)
+    write_in_transaction(log)
+    end_transaction(log, committed=False)
+    append(log)
+    if clean_offset:
+        log.note_cleaned(clean_offset)
+    with trio.fail_after(20):
+        await asked_again.wait()
+    assert fetch_offsets == [4, kept]

@@ -97,6 +97,7 @@ class CommittedLog:
         self.is_compacted = False
         self.compacted: set[int] = set()
         self.names: set[tuple[int, bytes]] = set()
+        self._outcomes_before_loss: dict[Batch, bool] = {}  # a replica may have compacted by markers that are lost
 
     def __str__(self) -> str:
         return f"{self.topic}/{self.number}"
@@ -113,7 +114,10 @@ class CommittedLog:
 
     def give_up(self, end: int) -> list[Batch]:
         """Remove and return the batches from the offset `end` on."""
-        kept = self._count_before(end)
+        kept, outcomes = self._count_before(end), outcomes_of(self.batches)
+        for batch in self.batches[:kept]:
+            if (outcome := outcomes.get(batch.header.base_offset)) is not None:
+                self._outcomes_before_loss[batch] = outcome
         self.batches, lost, self.end = self.batches[:kept], self.batches[kept:], end
         self.lost += lost
         return lost
@@ -165,13 +169,15 @@ class CommittedLog:
     ) -> Iterator[str]:
         outcomes = outcomes_of(self.batches)
         newest: dict[bytes | None, int] = {}
-        for record in (*self.visible_records(), *(record for batch in self.lost for record in batch.records)):
+        once_visible = (*self.lost, *(batch for batch, outcome in self._outcomes_before_loss.items() if outcome))
+        for record in (*self.visible_records(), *(record for batch in once_visible for record in batch.records)):
             newest[record.key] = max(record.offset, newest.get(record.key, -1))
         for batch, record in missing:
             where = f"{name_of(record)} at offset {record.offset} of {self}"
+            was_aborted = False in (outcomes[batch.header.base_offset], self._outcomes_before_loss.get(batch))
             if not self.is_compacted:
                 yield f"lacks {where}"
-            elif outcomes[batch.header.base_offset] is False or newest.get(record.key, -1) > record.offset:
+            elif was_aborted or newest.get(record.key, -1) > record.offset:
                 continue
             elif record.value is not None:
                 yield f"lacks {where}, the latest record of its key"

@@ -2,8 +2,10 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator
+from itertools import pairwise
 
 from brokerdemo.kafka.record_batch import Record
+from brokerdemo.storage.partition_log import PartitionLog
 from tests.simulation.clients.client import Client, Leader
 from tests.simulation.clients.ledger import Ledger, transaction_of
 from tests.simulation.clients.reading import read_everything
@@ -12,7 +14,7 @@ from tests.simulation.cluster import Cluster
 from tests.simulation.parameters import INVOICES, ORDERS, SCRATCH
 from tests.simulation.system.kernel import kernel
 
-from .committed_log import CommittedLog, name_of, outcomes_of
+from .committed_log import CommittedLog, name_of, outcomes_of, read_log
 from .recovery import replicas_of
 from .storage_invariants import problems_of_replica
 
@@ -22,13 +24,29 @@ async def check_records(cluster: Cluster, ledger: Ledger, workload: Workload) ->
     client, readable = Client(cluster, "history"), {}
     for partition in cluster.stored.partitions.values():
         model, where = ledger.logs[partition.key], Leader(partition.topic, partition.key[1])
-        for broker_id, replica in replicas_of(cluster, partition).items():
+        replicas = replicas_of(cluster, partition)
+        for broker_id, replica in replicas.items():
             for problem in problems_of_replica(replica, model):
                 kernel.fail(f"broker {broker_id} {problem}")
+        for problem in _check_same_keys(model, {broker_id: replica.log for broker_id, replica in replicas.items()}):
+            kernel.fail(problem)
         # `ResponseInvariants` checks each response of these reads.
         readable[where] = await read_everything(client, where, model.end) if model.end else []
     for problem in _problems_of_clients(cluster, ledger, workload, readable):
         kernel.fail(problem)
+
+
+def _check_same_keys(model: CommittedLog, logs: dict[int, PartitionLog]) -> Iterator[str]:
+    """Check that each key has the same value on all replicas, although they compact independently."""
+    start, outcomes = max(log.log_start_offset for log in logs.values()), outcomes_of(model.batches)
+    values = {}
+    for broker_id, log in logs.items():
+        visible = (batch for batch in read_log(log, start, model.end) if outcomes.get(batch.header.base_offset))
+        latest = {record.key: record for batch in visible for record in batch.records if record.offset >= start}
+        values[broker_id] = {key: record.offset for key, record in latest.items() if record.value is not None}
+    for one, other in pairwise(values):
+        if values[one] != values[other]:
+            yield f"the keys of {model} are at {values[one]} on broker {one}, but at {values[other]} on broker {other}"
 
 
 def _problems_of_clients(
