@@ -80,10 +80,11 @@ def assert_last_fault_agrees(page):
     others = [json.loads(brokerdemo(f"timeline {name} --json")[0]) for name in last.get("injected_with", ())]
     report = joint_report(others or [last])
     assert page.evaluate("faultsInOrder().at(-1)") == report["fault"]  # one row for the whole command
-    total_ms = max(filter(None, report["stages_ms"].values()), default=0)
+    writable_ms = report["moments"]["writable_ms"]
+    total_ms = max(filter(None, (*report["stages_ms"].values(), writable_ms)), default=0)
     row = page.locator("#faults li").first.inner_text()
     assert report.get("damage", "").replace("power-cut", "power cut").replace("lose-disk", "lost disk") in row
-    if report["recovered"]:
+    if report["recovered"] and writable_ms is not None:
         assert (duration(total_ms) if total_ms else "no failover") in row
     else:
         assert re.search("not recovered|active", row)
@@ -93,7 +94,9 @@ def assert_last_fault_agrees(page):
     captions = " ".join(f"{step['title']} {step['detail']}" for step in replay["steps"])
     is_proven = any(one["certificate_ms"] is not None for one in others or [last])
     assert ("proves" in captions) == (is_proven and report.get("damage") != "power-cut"), captions
-    assert (f"{lost} of" in captions and "are lost" in captions) if lost else "are lost" not in captions, captions
+    assert ("Records are lost." in captions) == bool(report.get("given_up")), captions
+    counts = re.findall(r"(\d+) of \d+ acknowledged records? (?:is|are) lost", captions)
+    assert counts[-1:] == ([str(lost)] if lost else []), captions
     assert set(re.findall(r"waited up to ([\d.]+ m?s)", captions)) <= {duration(report["unavailable_ms"] or 0)}
 
 

@@ -128,6 +128,7 @@ def test_the_headline_says_why_clients_cannot_write(start):
 
     cluster.call("kill", targets=2)
     detail = headline_when(cluster, "1 of 1 partition is not writable. Writes fail.")["detail"]
-    assert detail.startswith("Clients cannot write to t/0: fewer replicas than min.insync.replicas=2 are in sync")
+    reason = "fewer replicas than min.insync.replicas=2 are in sync"
+    assert detail.startswith(f"Clients cannot write to t/0 until broker 2 returns: {reason}")
     cluster.call("config_set", scope="topic:t", settings={"min.insync.replicas": "1"})
     assert health.unwritable(cluster.call("status")) == {}

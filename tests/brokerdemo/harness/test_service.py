@@ -68,7 +68,7 @@ def test_no_method_of_a_service_is_left_out():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("has_crashed", [pytest.param(False, marks=pytest.mark.long), True])
+@pytest.mark.parametrize("has_crashed", [False, True])
 def test_every_method_of_the_brokers_works_beside_a_service(brokers, tmp_path, has_crashed):
     spy, within = Mock(wraps=brokers), "60s"
     (tmp_path / "shop.py").write_text(WAITS)
@@ -105,7 +105,9 @@ def test_every_method_of_the_brokers_works_beside_a_service(brokers, tmp_path, h
     spy.recovered(killed, within=within)
     assert spy.timeline(killed.id)["recovered"]
     spy.led(within=within)
+    assert spy.writable(killed, within=within).writable_ms is not None
     spy.restart(1, within=within)
+    assert spy.replicated(killed, within=within).replicated_ms is not None
     spy.in_sync(within=within)
     assert (spy.check().lost, spy.last_check(since_ns, within_ms=60_000)["lost"]) == (0, 0)
     spy.terminate(2)

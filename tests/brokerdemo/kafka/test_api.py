@@ -60,7 +60,8 @@ def all_apis() -> list[Api[Any, Any]]:
 
 
 APIS = all_apis()
-ONLY_IN_KIO = (68, 69)
+DELEGATION_TOKENS = (38, 39, 40, 41)
+ONLY_IN_KIO = (*DELEGATION_TOKENS, 68, 69)
 OWN_TAG = 10_000  # of the one field that Kafka lacks, which only a follower sends to its leader
 MESSAGES = [
     pytest.param(api, kind, id=f"{api.name}{kind.title()}")
@@ -138,8 +139,6 @@ def our_fields(message: Any, version: int, prefix: str = "") -> Iterator[Any]:
 @pytest.mark.parametrize(("api", "kind"), MESSAGES)
 def test_fields_match_kafkas_schemas(api: Api[Any, Any], kind: str) -> None:
     message = getattr(api, kind)
-    if api.name.endswith("DelegationToken"):
-        pytest.skip("kafka-python has no schema; tests/peers/test_transactions.py sends it with the Java client")
     text = (resources.files("kafka.protocol.schemas.resources") / f"{message.__name__}.json").read_text()
     schema = json.loads(re.sub(r"(?m)^\s*//.*$", "", text))
     common = {struct["name"]: struct["fields"] for struct in schema.get("commonStructs", [])}
@@ -206,7 +205,8 @@ def test_encoding_matches_kio(api: Api[Any, Any], full: bool) -> None:
     from kio.serial import entity_reader, entity_writer
 
     package = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", api.name).lower()
-    for version in range(api.first_version if api.key in ONLY_IN_KIO else api.last_version, api.last_version + 1):
+    oldest = 1 if api.key in DELEGATION_TOKENS else 0  # Kafka 4 has removed their version 0
+    for version in range(oldest if api.key in ONLY_IN_KIO else api.last_version, api.last_version + 1):
         for kind in ("request", "response"):
             message = getattr(api, kind)
             module = importlib.import_module(f"kio.schema.{package}.v{version}.{kind}")
