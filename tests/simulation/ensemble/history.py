@@ -72,6 +72,10 @@ class History:
         if len(self._commits.configuration.voters) == 5 and self._random.random() < 0.4:
             await self._truncate_below_snapshot()
             await self._expect_recovery()
+        if "zab.leader.BACKLOG_BYTES_MAX" in self._service.parameters.limits:
+            # During a burst, other faults usually keep the clients from writing that much.
+            await self._write_much_during_pause(self._random.choice(list(self._service.servers)))
+            await self._expect_recovery()
         await self._check_sessions()
         await self._expect("all trees are equal", self._problems_of_trees)
         for server in list(self._service.servers.values()):
