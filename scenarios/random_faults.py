@@ -226,7 +226,8 @@ async def add_partitions(cluster: Cluster, _broker: int) -> None:
 
 
 async def reassign(cluster: Cluster, _broker: int) -> None:
-    partition = cluster.random.choice((LARGE, "__prober")), 0
+    # A broker that is down gets no share of a topic that an operator has placed, so LARGE is left to the controller.
+    partition = cluster.random.choice((AGAIN, "__prober")), 0
     async with admin_client(cluster) as client:
         await client.move({partition: cluster.random.sample(cluster.brokers, 3)})
 

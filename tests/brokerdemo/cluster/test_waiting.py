@@ -177,7 +177,8 @@ def test_a_restart_does_not_wait_for_a_dead_broker_that_has_the_records(up):
     (first,) = cluster.call("kill", targets=1)["faults"]
     cluster.call("kill", targets=2, wait=False)
     assert fails_at_once(cluster, "restart", targets=1).do == "brokerdemo restart 2"
-    assert (first["repair"], cluster.call("timeline", fault=first["fault"])["repair"]) == (["brokerdemo restart 1"], [])
+    assert first["repair"] == ["brokerdemo restart 1"]
+    assert cluster.call("timeline", fault=first["fault"])["repair"] == ["brokerdemo restart 2"]  # clients wait for it
     assert "broker 2 is still dead: brokerdemo restart dead" in brokerdemo("heal").stderr
 
 
