@@ -505,6 +505,11 @@ class PartitionState:
         former = {b: one for b, one in {**self.former_isr, **leaving}.items() if b in replicas and b not in isr}
         return replace(self, isr=isr, broker_epochs=epochs, former_isr=former)
 
+    def predates_loss(self, broker: int) -> bool:
+        """Return True if a replica has not been in sync since an election that may have lost committed records."""
+        left_epoch = self.former_isr.get(broker, NEVER_A_MEMBER).leader_epoch
+        return broker not in self.isr and max(left_epoch, 0) < self.loss_epoch
+
     def encode(self) -> bytes:
         former = {str(broker): member._asdict() for broker, member in sorted(self.former_isr.items())}
         return to_json(

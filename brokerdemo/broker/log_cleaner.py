@@ -215,6 +215,8 @@ class Cleaner:
             return
         end_offset = yield from self._note_keys()
         yield from self._note_kept_batches()
+        if not self._log.was_compacted:
+            self._log.mark_compacted()  # before any record is removed, because a crash may interrupt the pass
         flush = self._log.begin_flush()
         yield flush.paths
         self._log.finish_flush(flush)

@@ -72,17 +72,6 @@ def fits(replica: Replica, asked: FetchPartition) -> bool:
     )
 
 
-def _committed_end(replica: Replica) -> int:
-    """Return the offset before which a replica's records are known to have been committed.
-
-    After a kill, the high watermark is that of the last checkpoint. But compaction covers only committed records, and
-    only transactions whose markers are committed.
-    """
-    log = replica.log
-    markers = (aborted.last_offset + 1 for aborted in log.aborted_transactions(0, log.clean_offset))
-    return max(replica.partition.high_watermark, log.clean_offset, *markers)
-
-
 def _is_unverifiable(replica: Replica, leader_start_offset: int) -> bool:
     """Return True if a follower ends with uncommitted records of an earlier leader, and the leader has deleted them.
 
@@ -368,14 +357,13 @@ class ReplicaFetcher:
             own = EpochEnd(*log.leader_epochs.end_offset_for(leader.epoch, log.log_end_offset))
             offset = truncation_offset(leader, own, log.log_end_offset)
             fields = {"topic": replica.topic, "partition": replica.number, "from_offset": offset}
-            was_committed = offset < _committed_end(replica)
-            if was_committed:
+            if offset < partition.high_watermark:
                 # Only after an unclean election, or when every in-sync replica has lost these records.
                 self._manager.channel.log("error", "committed_records_lost", **fields, leader=self.leader)
             else:
                 self._manager.channel.log("info", "log_truncated", **fields, to_offset=log.log_end_offset)
-            if was_committed and log.was_compacted:
-                # Compaction may have removed earlier records because of the lost ones. The leader still has them.
+            if log.was_compacted and partition.predates_loss(partition.broker_id):
+                # Compaction may have removed earlier records because of ones that are now lost. The leader has them.
                 self._start_over(replica, 0)
             else:
                 log.truncate_to(offset)

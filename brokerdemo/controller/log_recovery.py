@@ -44,8 +44,9 @@ def current_log_ends(
 
 def most_complete(state: PartitionState, log_ends: Mapping[int, LogEnd], *, is_internal: bool = False) -> int:
     """Return the broker with the most complete log. The first broker wins a tie."""
-    # A log whose records were all deleted by retention has no epoch, but everything before its end was committed.
-    emptied = {b: end.offset for b, end in log_ends.items() if end.leader_epoch < 0 and not _predates_loss(state, b)}
+    # A log whose records were all deleted by retention has no epoch, but everything before its end was committed,
+    # unless an election has since reused those offsets.
+    emptied = {b: end.offset for b, end in log_ends.items() if end.leader_epoch < 0 and not state.predates_loss(b)}
     if is_internal:
         emptied = {}  # a coordinator deletes records after copying them to the end, so an empty log has lost the copies
     deleted_before = max(emptied.values(), default=0)
@@ -56,12 +57,6 @@ def most_complete(state: PartitionState, log_ends: Mapping[int, LogEnd], *, is_i
         # It has no record that is still needed, and may have some that were never committed.
         return max(emptied, key=emptied.__getitem__)
     return best
-
-
-def _predates_loss(state: PartitionState, broker: int) -> bool:
-    """Return True if a replica has not been in sync since an election that may have reused its offsets."""
-    left_epoch = state.former_isr.get(broker, NEVER_A_MEMBER).leader_epoch
-    return broker not in state.isr and max(left_epoch, 0) < state.loss_epoch
 
 
 def _rules_out(state: PartitionState, log_ends: Mapping[int, LogEnd], witness: int, broker: int) -> bool:
@@ -91,8 +86,8 @@ def awaited(
         return state.isr
     reports = current_log_ends(assignment, state, live)
     newest_epoch = max((end.leader_epoch for end in reports.values()), default=-1)
-    # A replica that is being added or removed may have deleted its log since it left the ISR.
-    settled = reports.keys() - {*assignment.adding, *assignment.removing}
+    # A replica may have discarded its log since it left the ISR, if it is being added or removed, or after a loss.
+    settled = {b for b in reports if not state.predates_loss(b)} - {*assignment.adding, *assignment.removing}
     intact_ranks = [
         former.rank
         for broker, former in state.former_isr.items()

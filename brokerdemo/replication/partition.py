@@ -300,6 +300,10 @@ class Partition:
         remote = self._remotes.get(replica)
         return remote is not None and remote.broker_epoch < broker_epoch
 
+    def predates_loss(self, replica: int) -> bool:
+        """Return True if a follower has not been in sync since an election that may have lost committed records."""
+        return self.state is not None and self.state.predates_loss(replica)
+
     def last_in_sync_epoch(self, replica: int) -> int:
         """Return the broker epoch with which a follower is or last was in the ISR, or -1."""
         assert self.state is not None

@@ -238,7 +238,7 @@ class PartitionLog:
                     f"at offset {header.base_offset} of epoch {header.partition_leader_epoch}"
                 )
             if not self.was_compacted and header.record_count <= header.last_offset - offset:
-                self._note_compacted_copy()
+                self.mark_compacted()
             new_epoch = header.partition_leader_epoch > epoch
             if new_epoch or self._segments.last.size_bytes + end - begin + len(batch) > self.settings.segment_bytes:
                 self._write([fetched[begin:end]], end - begin, headers)
@@ -250,8 +250,8 @@ class PartitionLog:
             offset = header.last_offset + 1
         self._write([fetched[begin:end]], end - begin, headers)
 
-    def _note_compacted_copy(self) -> None:
-        """Create the cleaner's checkpoint, whose existence shows that offsets are missing from this log."""
+    def mark_compacted(self) -> None:
+        """Create the cleaner's checkpoint, whose existence shows that offsets may be missing from this log."""
         if not self.files.rejection:
             with self.files.storage_errors():
                 if not os.path.exists(self.files.metadata_path):

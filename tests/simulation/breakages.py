@@ -147,7 +147,7 @@ BREAKAGES = {
         "brokerdemo.broker.log_cleaner", {"-1) > record.offset:": "-1) >= record.offset:"}
     ),
     "keeps-gaps-of-lost-records": Breakage(
-        "brokerdemo.broker.replica_fetcher", {"if was_committed and log.was_compacted:": "if False:"}
+        "brokerdemo.broker.replica_fetcher", {"if log.was_compacted and": "if False and"}
     ),
     "forgets-aborted-transactions": Breakage(
         "brokerdemo.storage.producer_snapshots", {"self.aborted.write(segments.ends)": "pass"}

@@ -70,24 +70,14 @@ def _message_set(found: LogSlice, magic: int, offset: int, read: Callable[[int],
         found, offset = following, next_offset
 
 
-def _is_compacted(replica: Replica) -> bool:
-    return replica.log.settings.compact or replica.log.was_compacted
-
-
-def _predates_loss(replica: Replica, asked: FetchPartition) -> bool:
-    """Return True if a follower's log ends before the last election that may have lost committed records."""
-    state = replica.partition.state
-    return state is not None and asked.last_fetched_epoch < state.loss_epoch
-
-
-def _may_have_lost_copies(replica: Replica, asked: FetchPartition) -> bool:
+def _may_have_lost_copies(replica: Replica, follower: int, asked: FetchPartition) -> bool:
     """Return True if a follower of a coordinator's log may lack records that only this leader still has.
 
     A follower deletes old records once it has their copies at the end of its log. An unclean election can discard those
     copies. If the follower kept its higher log start offset, the records would be lost as soon as it became leader.
     """
     has_deleted_more = asked.log_start_offset > replica.log.log_start_offset
-    return replica.topic in INTERNAL_TOPICS and has_deleted_more and _predates_loss(replica, asked)
+    return replica.topic in INTERNAL_TOPICS and has_deleted_more and replica.partition.predates_loss(follower)
 
 
 class _Fetch:
@@ -198,11 +188,11 @@ class _Fetch:
         partition, log, broker_epoch = replica.partition, replica.log, self._body.replica.replica_epoch
         if asked.fetch_offset <= log.log_start_offset:
             return ErrorCode.NONE
-        is_compacted = _is_compacted(replica)
+        is_compacted = log.settings.compact or log.was_compacted
         is_unproven = asked.last_fetched_epoch < 0 or (is_compacted and partition.is_new_follower(self._follower))
         if is_unproven and self._follower not in partition.maximal_isr:
             return ErrorCode.OFFSET_OUT_OF_RANGE
-        if _may_have_lost_copies(replica, asked) and self._follower not in partition.maximal_isr:
+        if _may_have_lost_copies(replica, self._follower, asked) and self._follower not in partition.maximal_isr:
             return self._sync_error(replica) or ErrorCode.OFFSET_OUT_OF_RANGE
         if is_compacted and self._follower not in partition.assignment.replicas:
             return ErrorCode.REPLICA_NOT_AVAILABLE  # compaction has not kept any tombstone for it
@@ -276,9 +266,8 @@ class _Fetch:
             records=b"",
         )
         if (parted := self._diverging(replica, asked)) is not None:
-            # A follower that has compacted its log starts over if it has to truncate committed records.
-            if self._follower >= 0 and _is_compacted(replica) and _predates_loss(replica, asked):
-                data.error_code = self._sync_error(replica)
+            if self._follower >= 0 and partition.predates_loss(self._follower):
+                data.error_code = self._sync_error(replica)  # the follower starts over if its log was compacted
             if not data.error_code:
                 data.diverging_epoch = EpochEndOffset(epoch=parted.epoch, end_offset=parted.end_offset)
             self._urgent = True

@@ -379,7 +379,7 @@ async def test_a_follower_starts_over_if_the_leader_has_copied_a_log_without_the
         (OFFSETS_TOPIC, 4, 1, (1, 2), ErrorCode.NONE),
         ("orders", 4, 1, (1,), ErrorCode.NONE),
     ],
-    ids=["copies lost", "nothing deleted", "fetched since the loss", "in sync", "not a coordinator's log"],
+    ids=["copies lost", "nothing deleted", "in sync since the loss", "in sync", "not a coordinator's log"],
 )
 async def test_a_follower_starts_over_if_an_election_may_have_lost_the_copies_of_records_that_it_deleted(
     apis: Any, nursery: trio.Nursery, topic: str, loss_epoch: int, start_offset: int, isr: tuple, error: ErrorCode
@@ -391,7 +391,7 @@ async def test_a_follower_starts_over_if_an_election_may_have_lost_the_copies_of
     replica = manager.replicas[topic, 0]
     for _ in range(2):
         manager.appended(replica, replica.log.append_as_leader(memoryview(build([Record(b"offset")])), 3))
-    elected = replace(state(isr, leader_epoch=4), loss_epoch=loss_epoch)
+    elected = replace(state().with_isr(isr, state(isr).broker_epochs, (1, 2)), leader_epoch=4, loss_epoch=loss_epoch)
     manager.become_leader_or_follower(topic, TOPIC_ID, 0, assignment, elected, 1)
     follower = Follower(apis)
 
@@ -406,21 +406,17 @@ async def test_a_follower_starts_over_if_an_election_may_have_lost_the_copies_of
     assert replica.partition.is_first_fetch(2, FOLLOWER_EPOCH) == bool(error), "a rejected fetch must not count"
 
 
-@pytest.mark.parametrize(
-    ("compact", "loss_epoch", "flushed_offset"), [(True, 4, 2), (True, 3, 0), (False, 4, 0)],
-    ids=["records lost", "fetched since the loss", "not compacted"],
-)  # fmt: skip
-async def test_a_leader_syncs_a_compacted_log_before_a_follower_learns_that_committed_records_are_lost(
-    apis: Any, nursery: trio.Nursery, compact: bool, loss_epoch: int, flushed_offset: int
+@pytest.mark.parametrize(("loss_epoch", "flushed_offset"), [(4, 2), (3, 0)], ids=["after a loss", "in sync since"])
+async def test_a_leader_syncs_its_log_before_a_follower_learns_that_committed_records_may_be_lost(
+    apis: Any, nursery: trio.Nursery, loss_epoch: int, flushed_offset: int
 ) -> None:
     manager, follower = apis.replica_manager, Follower(apis)
     nursery.start_soon(manager._flusher.run)
     replica = manager.replicas["t", 0]
     for _ in range(2):
         manager.appended(replica, replica.log.append_as_leader(memoryview(build([Record(b"value", b"key")])), 3))
-    elected = replace(state((1,), leader_epoch=4), loss_epoch=loss_epoch)
+    elected = replace(state().with_isr((1,), {1: 10}, (1, 2)), leader_epoch=4, loss_epoch=loss_epoch)
     manager.become_leader_or_follower("t", TOPIC_ID, 0, ReplicaAssignment((1, 2)), elected, 1)
-    replica.log.settings = LogSettings(compact=compact)
 
     def fetch_beyond_the_end() -> Any:
         return follower.asks({0: 5}, leader_epoch=4, last_fetched_epoch=3).answers[0].responses[0].partitions[0]

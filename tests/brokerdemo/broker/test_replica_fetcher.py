@@ -27,7 +27,6 @@ from brokerdemo.kafka.server_connection import ServedApis, ServerConnection
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.znodes import PartitionState, ReplicaAssignment, Worker
 from tests.brokerdemo.storage.test_partition_log import append
-from tests.brokerdemo.storage.test_transactions import end_transaction, write_in_transaction
 
 TOPIC_ID = b"x" * 16
 
@@ -335,11 +334,11 @@ async def test_a_response_truncates_only_a_few_logs_at_once(follow, monkeypatch:
 
 
 @pytest.mark.parametrize(
-    ("clean_offset", "diverges_at", "kept"), [(0, 1, 1), (1, 3, 3), (3, 1, 0), (2, 2, 0)],
-    ids=["never compacted", "only uncommitted records", "compacted records", "the marker of compacted records"],
+    ("was_compacted", "loss_epoch", "kept"), [(False, 3, 1), (True, 0, 1), (True, 3, 0)],
+    ids=["never compacted", "no loss", "compacted before a loss"],
 )  # fmt: skip
 async def test_a_follower_copies_the_log_again_if_it_was_compacted_by_records_that_are_lost(
-    follow, clean_offset: int, diverges_at: int, kept: int
+    follow, was_compacted: bool, loss_epoch: int, kept: int
 ) -> None:
     fetch_offsets, asked_again = [], trio.Event()
 
@@ -350,17 +349,16 @@ async def test_a_follower_copies_the_log_again_if_it_was_compacted_by_records_th
         if len(fetch_offsets) > 1:
             asked_again.set()
             return None
-        epoch_end = EpochEndOffset(epoch=0, end_offset=diverges_at)
+        epoch_end = EpochEndOffset(epoch=0, end_offset=1)
         answer = PartitionData(partition_index=0, high_watermark=0, diverging_epoch=epoch_end, records=b"")
         return FetchResponse(responses=[FetchableTopicResponse(topic_id=TOPIC_ID, partitions=[answer])])
 
-    log = (await follow(leader, 1, [])).replicas["t", 0].log
-    append(log)
-    write_in_transaction(log)
-    end_transaction(log, committed=False)
-    append(log)
-    if clean_offset:
-        log.note_cleaned(clean_offset)
+    replica = (await follow(leader, 1, [])).replicas["t", 0]
+    replica.partition.state = replace(replica.partition.state, loss_epoch=loss_epoch)
+    for _ in range(4):
+        append(replica.log)
+    if was_compacted:
+        replica.log.mark_compacted()
     with trio.fail_after(20):
         await asked_again.wait()
     assert fetch_offsets == [4, kept]

@@ -65,6 +65,9 @@ TABLE = {
     "or both": (LAST_STANDING, {1: (LOSSY, (5, 9))}, 1),
     "the intact one that left last is enough": (LAST_STANDING, {1: (LOSSY, EMPTY), 2: (INTACT, (2, 9))}, 2),
     "not if it may have lost records": (LAST_STANDING, {1: (LOSSY, EMPTY), 2: (LOSSY, (2, 9))}, (3,)),
+    "nor if it may have started over after a loss": (
+        replace(LAST_STANDING, loss_epoch=5), {1: (LOSSY, EMPTY), 2: (INTACT, EMPTY)}, (3,)
+    ),
     "the one that left first is not enough": (LAST_STANDING, {1: (LOSSY, EMPTY), 3: (INTACT, (2, 9))}, (2,)),
     "former members do not lead without the last": (LAST_STANDING, {2: (INTACT, (4, 9)), 3: (INTACT, (3, 5))}, (1,)),
     "an epoch that committed nothing loses": (

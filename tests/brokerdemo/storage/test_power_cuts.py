@@ -105,9 +105,23 @@ def test_the_gaps_of_compaction_are_no_damage(open_log: Open) -> None:
     compacted = values(log)
     assert len(compacted) < 12
     log.close()
-    os.unlink(log.files.clean_path)  # it is never synced
+    os.unlink(log.files.clean_path)  # series 0.2 did not sync its name
     repair_log(Path(log.directory))
     assert values(open_log()) == compacted
+
+
+def test_a_log_is_durably_marked_as_compacted_before_the_first_record_is_removed(open_log: Open) -> None:
+    log = open_log(segment_bytes=150, compact=True)
+    for number in range(12):
+        log.append_as_leader(memoryview(build([Record(b"%d" % number, key=b"key")])), 0)
+    log.finish_flush(log.begin_flush())
+    synced = set()
+    for paths in Cleaner(log, log.log_end_offset, 0).run():
+        if len(values(log)) < 12:
+            break
+        if os.path.exists(log.files.clean_path):
+            synced.update(paths or ())
+    assert {log.directory, log.files.clean_path} <= synced
 
 
 def test_a_clean_stop_leaves_nothing_to_lose(open_log: Open, tmp_path: Path) -> None:
