@@ -1,4 +1,4 @@
-# two_leaders: There is no election: every program acts as the leader.
+# two_leaders, old_leader: There is no election: every program acts as the leader.
 async def lead(zk, write):
     while await write():
         pass
