@@ -238,7 +238,8 @@ class PartitionLog:
                     f"at offset {header.base_offset} of epoch {header.partition_leader_epoch}"
                 )
             if not self.was_compacted and header.record_count <= header.last_offset - offset:
-                self.mark_compacted()
+                with self.files.storage_errors():
+                    self.mark_compacted()
             new_epoch = header.partition_leader_epoch > epoch
             if new_epoch or self._segments.last.size_bytes + end - begin + len(batch) > self.settings.segment_bytes:
                 self._write([fetched[begin:end]], end - begin, headers)
@@ -251,12 +252,15 @@ class PartitionLog:
         self._write([fetched[begin:end]], end - begin, headers)
 
     def mark_compacted(self) -> None:
-        """Create the cleaner's checkpoint, whose existence shows that offsets may be missing from this log."""
+        """Create the cleaner's checkpoint, whose existence shows that offsets may be missing from this log.
+
+        Raise `OSError` without failing the log: the cleaner can try again when the disk has space.
+        """
         if not self.files.rejection:
-            with self.files.storage_errors():
-                if not os.path.exists(self.files.metadata_path):
-                    self.files.make()
-            self.note_cleaned(self.clean_offset)
+            if not os.path.exists(self.files.metadata_path):
+                self.files.make()
+            write_offset(self.files.clean_path, self.clean_offset)
+            self.was_compacted = True
             self._named_segment = None  # the next sync includes the directory, and so the file's name
 
     def _write(

@@ -1,8 +1,10 @@
 """Synced records survive any power cut, and recovery turns whatever else is left into a prefix of the log."""
 
+import errno
 import os
 import random
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -10,6 +12,7 @@ from brokerdemo.broker.log_cleaner import Cleaner
 from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.storage.power_cuts import discard_unsynced, repair_log, stored_end_offset, sync_logs
+from coordination.faults import disk as disk_faults
 from tests.brokerdemo.histories import seeds
 from tests.brokerdemo.storage.test_partition_log import Open, append, values
 
@@ -122,6 +125,19 @@ def test_a_log_is_durably_marked_as_compacted_before_the_first_record_is_removed
         if os.path.exists(log.files.clean_path):
             synced.update(paths or ())
     assert {log.directory, log.files.clean_path} <= synced
+
+
+def test_a_full_disk_fails_the_first_compaction_but_not_the_broker(open_log: Open) -> None:
+    log, disk_failures = open_log(segment_bytes=150, compact=True), []
+    for number in range(12):
+        log.append_as_leader(memoryview(build([Record(b"%d" % number, key=b"key")])), 0)
+    log.files.disk_failed = disk_failures.append
+    disk_full = OSError(errno.ENOSPC, "No space left on device")
+    with patch.object(disk_faults, "before_write", side_effect=disk_full), pytest.raises(OSError, match="No space"):
+        list(Cleaner(log, log.log_end_offset, 0).run())
+    assert (disk_failures, len(values(log))) == ([], 12)
+    list(Cleaner(log, log.log_end_offset, 0).run())
+    assert len(values(log)) < 12
 
 
 def test_a_clean_stop_leaves_nothing_to_lose(open_log: Open, tmp_path: Path) -> None:
