@@ -100,6 +100,10 @@ class FaultTimeline(ABC):
 
     def feed(self, event: Event) -> bool:
         """Process an event. Return True if it completed a stage or advanced the replica moves."""
+        if "znode" in self.injected and event["t_ns"] < self.t0_ns:
+            # A deletion is dated when its first effect arrives. Another broker may have reacted sooner.
+            event = event.copy()
+            event["t_ns"] = self.t0_ns
         t_ns = event["t_ns"]
         match event["event"]:
             case "records_checked" if event.get("fault") == self.fault:

@@ -68,6 +68,17 @@ def test_stages_are_in_chronological_order(name: str) -> None:
         assert times == sorted(times)
 
 
+@pytest.mark.parametrize(("name", "znode"), [("kill_controller", "/master"), ("kill_worker", "/workers/1")])
+def test_a_recovery_counts_although_it_was_over_before_the_owner_reported_its_znode_as_deleted(name, znode) -> None:
+    injected, *effects = load(name)
+    reported_ns = max(event["t_ns"] for event in effects) + 1
+    timeline = timeline_of({**injected, "kind": "delete", "signal": None, "znode": znode, "t_ns": reported_ns})
+    for event in effects:
+        timeline.feed(event)
+    assert timeline.recovered
+    assert timeline.report()["stages_ms"]["serving"] == 0
+
+
 def test_order_of_arrival_does_not_matter() -> None:
     """The supervisor reads the brokers' channels in arbitrary order, so only `t_ns` may determine the stages."""
     events = load("kill_worker")
