@@ -24,8 +24,8 @@ jobs:
           - upgrade
           - last-release
           - older-releases
-          - broker-seeds
-          - server-seeds
+          - seeds-1
+          - seeds-2
           - broker-breakages
           - server-breakages
           - rest

@@ -46,13 +46,27 @@ def test_the_breakage_still_applies_to_the_source(name: str) -> None:
         breakage = breakage.also
 
 
+def run_passing(seeds: str, kind: str) -> set[str]:
+    """Run seeds that must all pass. Return the rare situations that none of them has reached."""
+    run = simulate(seeds, "--only", kind)
+    assert run.returncode == 0, run.stdout + run.stderr
+    return {line for line in run.stderr.splitlines() if line.split()[0] == "0"}
+
+
 @pytest.mark.long
 @pytest.mark.timeout(4 * 3600)
 @pytest.mark.parametrize("kind", [BROKERS, SERVERS])
-def test_a_thousand_seeds_pass_and_reach_every_rare_situation(kind: str) -> None:
-    run = simulate("1-1000", "--only", kind)
-    assert run.returncode == 0, run.stdout + run.stderr
-    assert [line for line in run.stderr.splitlines() if line.split()[0] == "0"] == []
+def test_every_rare_situation_occurs_within_1000_seeds(kind: str) -> None:
+    """The next test runs the later seeds, so that neither takes more than half an hour."""
+    if unreached := run_passing("1-600", kind):
+        assert unreached & run_passing("601-1000", kind) == set()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(4 * 3600)
+@pytest.mark.parametrize("kind", [BROKERS, SERVERS])
+def test_the_later_seeds_pass(kind: str) -> None:
+    run_passing("601-1000", kind)
 
 
 @pytest.mark.long
