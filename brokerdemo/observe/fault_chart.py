@@ -180,6 +180,8 @@ def _result(fault: FaultReport, outage: str, total_ms: float, *, recovered: bool
     so_far = "" if fault.get("recovered") else " so far"
     if total_ms:
         return f"recovered in {total_ms:.1f} ms, without a failover{so_far}"
+    if fault.get("kind") == "delete" and not so_far:
+        return "recovered before the deletion was seen"
     return f"no broker was lost{so_far}" if so_far else "nothing to recover from"
 
 

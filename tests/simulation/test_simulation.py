@@ -57,7 +57,7 @@ def run_passing(seeds: str, kind: str) -> set[str]:
 @pytest.mark.timeout(4 * 3600)
 @pytest.mark.parametrize("kind", [BROKERS, SERVERS])
 def test_every_rare_situation_occurs_within_1000_seeds(kind: str) -> None:
-    """The next test runs the later seeds, so that neither takes more than half an hour."""
+    """Run seeds 601-1000 only if a situation is still missing, so that this part takes less than half an hour."""
     if unreached := run_passing("1-600", kind):
         assert unreached & run_passing("601-1000", kind) == set()
 

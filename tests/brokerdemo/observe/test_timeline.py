@@ -77,6 +77,7 @@ def test_a_recovery_counts_although_it_was_over_before_the_owner_reported_its_zn
         timeline.feed(event)
     assert timeline.recovered
     assert timeline.report()["stages_ms"]["serving"] == 0
+    assert "recovered before the deletion was seen" in " ".join(waterfall.render(timeline.report()))
 
 
 def test_order_of_arrival_does_not_matter() -> None:
