@@ -11,7 +11,8 @@ from brokerdemo.cluster.fault_injection import FaultInjector
 from brokerdemo.cluster.fault_registry import FaultRegistry
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe.event_types import ControllerResigned, Event
+from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.timeline import signs_of_deletion
 
 LOOK_BACK_EVENTS = 200
 LOOK_BACK_MS = 1_000
@@ -59,24 +60,18 @@ class Registrations:
     def record_deletion(self, event: Event) -> None:
         """Record a fault if a broker reports that its znode is gone. This is the last listener of the event log."""
         if event["event"] == "broker_fenced" and event["reason"].startswith(znodes.WORKERS):
-            broker = event["broker"]
-            recent = self._recent(event)
-            losses = [
-                e for e in recent if e["event"] in ("broker_lost", "registration_ended") and e["broker"] == broker
-            ]
-            t0_ns = min(one["t_ns"] for one in [event, *losses])
-            self._record(broker, znodes.worker_path(broker), t0_ns, recent)
+            broker, znode, epoch = event["broker"], znodes.worker_path(event["broker"]), None
         elif event["event"] == "controller_resigned" and event["reason"].startswith(f"{znodes.MASTER} "):
-            self._record_deleted_master(event)
-
-    def _record_deleted_master(self, event: ControllerResigned) -> None:
-        recent, t0_ns, epoch = self._recent(event), event["t_ns"], event["controller_epoch"]
-        elections = [one for one in recent if one["event"] == "controller_elected" and one["controller_epoch"] > epoch]
-        for elected in elections:
-            t0_ns = min(t0_ns, elected["t_ns"] - round(elected.get("vacant_ms", 0) * NS_PER_MS))
-        # A controller that was paused finds out late, and its replacement belongs to the timeline of the pause.
-        if elections or self._faults.controller_epoch == epoch:
-            self._record(event["broker"], znodes.MASTER, t0_ns, recent, epoch)
+            broker, znode, epoch = event["broker"], znodes.MASTER, event["controller_epoch"]
+        else:
+            return
+        recent = self._recent(event)
+        signs = list(signs_of_deletion(recent, broker, epoch))
+        if epoch is not None and not signs and self._faults.controller_epoch != epoch:
+            return  # a controller that was paused finds out late, and its replacement belongs to the pause's timeline
+        if broker in self._brokers.by_id and not self._brokers.stopping:
+            t0_ns = min([event["t_ns"], *signs])
+            self._faults.note_deletion(broker, znode, t0_ns, [one for one in recent if one["t_ns"] >= t0_ns], epoch)
 
     def _recent(self, event: Event) -> list[Event]:
         """Return the last events up to this one, except those that are part of another fault's recovery."""
@@ -84,7 +79,3 @@ class Registrations:
         recent = self._brokers.log.kept(event["seq"] - LOOK_BACK_EVENTS)
         ends = [one["seq"] for one in recent if one["event"] in ("fault_injected", "fault_recovered")]
         return [one for one in recent if one["t_ns"] > since_ns and one["seq"] > max(ends, default=0)]
-
-    def _record(self, broker: int, znode: str, t0_ns: int, recent: list[Event], epoch: int | None = None) -> None:
-        if broker in self._brokers.by_id and not self._brokers.stopping:
-            self._faults.note_deletion(broker, znode, t0_ns, [one for one in recent if one["t_ns"] >= t0_ns], epoch)

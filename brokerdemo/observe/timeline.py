@@ -28,9 +28,10 @@ This module has the parts common to brokers and coordination servers. `recovery_
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, TypeVar
 
+from brokerdemo import znodes
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe.client_impact import ClientImpact
 from brokerdemo.observe.event_types import (
@@ -60,6 +61,24 @@ GRACEFUL: Final = ("TERM", "INT")
 _E = TypeVar("_E", bound=JSON)
 Stages = Mapping[str, int | None]
 """The monotonic time at which each stage of a recovery was reached; None if it has not been observed."""
+
+
+def signs_of_deletion(events: Iterable[Event], broker: int, epoch: int | None) -> Iterator[int]:
+    """Yield the times at which other processes saw that a znode of `broker` was gone.
+
+    The znode is `/master` if `epoch`, the broker's controller epoch, is given. Otherwise it is `/workers/<id>`.
+    """
+    for event in events:
+        match event["event"]:
+            case "controller_elected" if epoch is not None and event["controller_epoch"] > epoch:
+                yield _vacant_ns(event)
+            case "broker_lost" | "registration_ended" if epoch is None and event["broker"] == broker:
+                yield event["t_ns"]
+
+
+def _vacant_ns(elected: ControllerElected) -> int:
+    """Return when the new controller saw that `/master` was gone."""
+    return elected["t_ns"] - round(elected.get("vacant_ms", 0) * NS_PER_MS)
 
 
 class FaultTimeline(ABC):
@@ -100,10 +119,8 @@ class FaultTimeline(ABC):
 
     def feed(self, event: Event) -> bool:
         """Process an event. Return True if it completed a stage or advanced the replica moves."""
-        if "znode" in self.injected and event["t_ns"] < self.t0_ns:
-            # A deletion is dated when its first effect arrives. Another broker may have reacted sooner.
-            event = event.copy()
-            event["t_ns"] = self.t0_ns
+        if "znode" in self.injected:
+            event = self._date_deletion(event)
         t_ns = event["t_ns"]
         match event["event"]:
             case "records_checked" if event.get("fault") == self.fault:
@@ -142,6 +159,20 @@ class FaultTimeline(ABC):
         if self._moments is not None and known["detected"] is None and now["detected"] is not None:
             self._moments.failover_began()
         return any(known[stage] is None and now[stage] is not None for stage in STAGES)
+
+    def _date_deletion(self, event: Event) -> Event:
+        """Move the fault back in time if the event shows that the znode was gone before its owner reported it.
+
+        Once a stage has been reached, the fault's time is fixed. An older event is then returned with that time.
+        """
+        if self.detected_by is None:
+            before = self._controller_before if self.injected["znode"] == znodes.MASTER else None
+            signs = signs_of_deletion([event], self.injected["broker"], before["epoch"] if before else None)
+            self.t0_ns = min([self.t0_ns, *signs])
+        if event["t_ns"] < self.t0_ns:
+            event = event.copy()
+            event["t_ns"] = self.t0_ns
+        return event
 
     def _on_partitions_checked(self, event: PartitionsChecked) -> None:
         moments = self._moments
@@ -182,12 +213,11 @@ class FaultTimeline(ABC):
             self._clients.prober_ended()
 
     def _on_controller_elected(self, event: ControllerElected) -> None:
-        t_ns = event["t_ns"]
         epoch_before = self._controller_before["epoch"] if self._controller_before else 0
         if self._new_controller is None and event["controller_epoch"] > epoch_before:
             self._new_controller = {"id": event["broker"], "epoch": event["controller_epoch"]}
-            self._at["vacant"] = max(self.t0_ns, t_ns - round(event.get("vacant_ms", 0) * NS_PER_MS))
-            self._at["elected"] = t_ns
+            self._at["vacant"] = max(self.t0_ns, _vacant_ns(event))
+            self._at["elected"] = event["t_ns"]
 
     def _on_unnoticed(self, fault: str) -> None:
         if fault == self.fault and "healed" in self._at and self.stages_ns()["detected"] is None:

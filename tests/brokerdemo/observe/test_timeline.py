@@ -68,15 +68,33 @@ def test_stages_are_in_chronological_order(name: str) -> None:
         assert times == sorted(times)
 
 
-@pytest.mark.parametrize(("name", "znode"), [("kill_controller", "/master"), ("kill_worker", "/workers/1")])
-def test_a_recovery_counts_although_it_was_over_before_the_owner_reported_its_znode_as_deleted(name, znode) -> None:
-    injected, *effects = load(name)
+def deletion_reported_after(effects, injected, znode) -> FaultTimeline:
     reported_ns = max(event["t_ns"] for event in effects) + 1
     timeline = timeline_of({**injected, "kind": "delete", "signal": None, "znode": znode, "t_ns": reported_ns})
     for event in effects:
         timeline.feed(event)
+    return timeline
+
+
+def test_a_deletion_of_master_counts_from_the_vacancy_that_preceded_the_old_controllers_report() -> None:
+    injected, *effects = load("kill_controller")
+    next(event for event in effects if event["event"] == "controller_elected")["vacant_ms"] = 7.5
+    report = deletion_reported_after(effects, injected, "/master").report()
+    assert (report["stages_ms"]["detected"], report["stages_ms"]["serving"]) == (0, 7.5)
+    assert "recovered in 7.5 ms" in " ".join(waterfall.render(report))
+
+
+def test_a_deletion_of_a_registration_counts_from_the_loss_that_preceded_the_brokers_report() -> None:
+    injected, *effects = load("kill_worker")
+    effects = [event for event in effects if event["source"] != "supervisor"]  # the broker's process did not exit
+    report = deletion_reported_after(effects, injected, "/workers/1").report()
+    assert tuple(report["stages_ms"].values()) == (0, 0, 10.539, 11.922, None)
+
+
+def test_a_recovery_counts_although_no_event_shows_when_the_znode_was_deleted() -> None:
+    injected, *effects = load("kill_controller")
+    timeline = deletion_reported_after(effects, injected, "/master")
     assert timeline.recovered
-    assert timeline.report()["stages_ms"]["serving"] == 0
     assert "recovered before the deletion was seen" in " ".join(waterfall.render(timeline.report()))
 
 
