@@ -17,6 +17,7 @@ def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
 
 
+@pytest.mark.timeout(600)  # it is CPU-bound, so a busy machine slows it down; each seed has its own limit of CPU time
 @pytest.mark.parametrize("kind", [BROKERS, SERVERS])
 def test_some_seeds_pass_and_one_replays_exactly_whatever_ran_before_it(kind: str) -> None:
     seeds = [str(seed) for seed in range(1, 100) if kind_of(seed) == kind][:2]
