@@ -27,7 +27,8 @@ from brokerdemo.observe import event_line
 from brokerdemo.observe.events import matches, problems
 from brokerdemo.settings.startup import StartSettings
 from brokerdemo.znodes import PartitionState, ReplicaAssignment, Topic
-from coordination.testing import apache, server
+from coordination.testing import server
+from tests.coordination import apache_server
 
 SESSION_TIMEOUT_MS = 1500
 PATIENCE_S = 40.0
@@ -196,10 +197,7 @@ class Cluster:
 def _start(name: str, data_dir: Path | None) -> Any:
     if name == "ours":
         return server.serve(data_dir)
-    reason = apache.why_unavailable()
-    if reason:
-        pytest.skip(reason)
-    return apache.standalone(tick_time_ms=200)
+    return apache_server.serve(restartable=data_dir is not None)
 
 
 SERVERS = ["ours", pytest.param("apache", marks=pytest.mark.peers)]

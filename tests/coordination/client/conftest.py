@@ -11,8 +11,7 @@ import pytest
 import trustme
 
 import coordination
-from coordination.testing import apache
-from tests.coordination import forked_server
+from tests.coordination import apache_server, forked_server
 
 SESSION_TIMEOUT_MS = 4000
 
@@ -33,11 +32,7 @@ class RunningServer(Protocol):
 def start(name: str, data_dir: Any) -> AbstractContextManager[RunningServer]:
     if name == "ours":
         return forked_server.serve(data_dir)
-    reason = apache.why_unavailable()
-    if reason:
-        pytest.skip(reason)
-    # A short tick, because Apache ZooKeeper expires sessions on ticks.
-    return apache.standalone(tick_time_ms=200)
+    return apache_server.serve(restartable=data_dir is not None)
 
 
 @contextmanager
