@@ -18,7 +18,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.dashboard.recording import Recording, page_with
-from brokerdemo.harness.fresh_cluster import fresh_cluster
+from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from brokerdemo.observe.waterfall import draw
 
 DOCS = Path(__file__).parent

@@ -8,7 +8,7 @@ import trio
 from brokerdemo.client import admin
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.harness.convergence import converged, observe
+from brokerdemo.harness.observation.convergence import converged, observe
 from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest, MetadataRequestTopic
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.scenario import Cluster, NotInTime, scenario

@@ -92,8 +92,8 @@ SANS_IO = (
     "brokerdemo.explore.zookeeper.points",
     "brokerdemo.explore.zookeeper.run",
     "brokerdemo.explore.zookeeper.tree",
-    "brokerdemo.harness.zookeeper_history",
-    "brokerdemo.harness.zookeeper_points",
+    "brokerdemo.harness.zookeeper.history",
+    "brokerdemo.harness.zookeeper.points",
     "brokerdemo.prober.history",
     "brokerdemo.prober.producer",
 )
@@ -201,7 +201,7 @@ def test_sans_io_packages_do_no_io() -> None:
 
 
 def test_a_handler_is_in_the_file_named_like_that_of_its_messages() -> None:
-    handlers = importlib.import_module("brokerdemo.broker.listener").HANDLERS
+    handlers = importlib.import_module("brokerdemo.broker.serving.listener").HANDLERS
     files = {
         api.name: {api.request.__module__.rpartition(".")[2], handler.__module__.rpartition(".")[2]}
         for api, handler in handlers.items()

@@ -32,36 +32,36 @@ import trio
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker import listener
-from brokerdemo.broker.broker_requests import BrokerRequests
-from brokerdemo.broker.config_znodes import read_config
-from brokerdemo.broker.controller_loop import ControllerLoop
-from brokerdemo.broker.data_directory import DataDirectory, OtherClusterError
+from brokerdemo.broker.config.config_znodes import read_config
+from brokerdemo.broker.config.live_settings import LiveSettings
+from brokerdemo.broker.config.settings_watch import ConfigWatch
+from brokerdemo.broker.coordinators.broker_requests import BrokerRequests
+from brokerdemo.broker.coordinators.group_coordinator_service import GroupCoordinatorService
+from brokerdemo.broker.coordinators.transaction_coordinator_service import (
+    TransactionCoordinatorService,
+)
+from brokerdemo.broker.coordinators.transaction_verifier import TransactionVerifier
 from brokerdemo.broker.event_channel import Channel
-from brokerdemo.broker.fence import Fence, watch_clock
-from brokerdemo.broker.group_coordinator_service import GroupCoordinatorService
-from brokerdemo.broker.hanging_transactions import HangingTransactions
-from brokerdemo.broker.kafka_apis import KafkaApis
-from brokerdemo.broker.live_settings import LiveSettings
-from brokerdemo.broker.membership import (
+from brokerdemo.broker.membership.data_directory import DataDirectory, OtherClusterError
+from brokerdemo.broker.membership.fence import Fence, watch_clock
+from brokerdemo.broker.membership.registration import (
     OUTCOME_UNKNOWN,
     IdTakenError,
     register,
     update_registration,
     watch_registration,
 )
-from brokerdemo.broker.metadata_cache import CurrentTopics, MetadataCache
-from brokerdemo.broker.metadata_watch import MetadataWatch
-from brokerdemo.broker.replica_manager import ReplicaManager
-from brokerdemo.broker.request_log import RequestLog
-from brokerdemo.broker.secure_connection import Security
-from brokerdemo.broker.settings_watch import ConfigWatch
-from brokerdemo.broker.stray_logs import delete_stray_logs
+from brokerdemo.broker.metadata.metadata_cache import CurrentTopics, MetadataCache
+from brokerdemo.broker.reassignment.controller_loop import ControllerLoop
+from brokerdemo.broker.replicas.metadata_watch import MetadataWatch
+from brokerdemo.broker.replicas.replica_manager import ReplicaManager
+from brokerdemo.broker.replicas.stray_logs import delete_stray_logs
+from brokerdemo.broker.serving import listener
+from brokerdemo.broker.serving.hanging_transactions import HangingTransactions
+from brokerdemo.broker.serving.kafka_apis import KafkaApis
+from brokerdemo.broker.serving.request_log import RequestLog
+from brokerdemo.broker.serving.sasl_tls_connection import Security
 from brokerdemo.broker.timers import Timers
-from brokerdemo.broker.transaction_coordinator_service import (
-    TransactionCoordinatorService,
-)
-from brokerdemo.broker.transaction_verifier import TransactionVerifier
 from brokerdemo.errors import Code
 from brokerdemo.listeners import PLAINTEXT
 from brokerdemo.migrations import migrate

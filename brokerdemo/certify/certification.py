@@ -34,14 +34,21 @@ from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.durations import NS_PER_S, format_ms
 from brokerdemo.errors import ClusterError, Code, cause
 from brokerdemo.external.commands import parse_bootstrap
-from brokerdemo.harness.cluster import Cluster
-from brokerdemo.harness.feed import Feed
-from brokerdemo.harness.fresh_cluster import fresh_cluster
-from brokerdemo.harness.program import BOOTSTRAP, BOOTSTRAP_VARIABLE, STOP_WITHIN_S, STOPPED, client_access, run_check
-from brokerdemo.harness.program import Program as Program
-from brokerdemo.harness.program_output import PORT_IN_USE
-from brokerdemo.harness.request_log_reader import RequestLogs
-from brokerdemo.harness.waiting import NotInTime
+from brokerdemo.harness.clients.request_log_reader import RequestLogs
+from brokerdemo.harness.control.cluster import Cluster
+from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from brokerdemo.harness.observation.waiting import NotInTime
+from brokerdemo.harness.programs.feed import Feed
+from brokerdemo.harness.programs.program import (
+    BOOTSTRAP,
+    BOOTSTRAP_VARIABLE,
+    STOP_WITHIN_S,
+    STOPPED,
+    client_access,
+    run_check,
+)
+from brokerdemo.harness.programs.program import Program as Program
+from brokerdemo.harness.programs.program_output import PORT_IN_USE
 from brokerdemo.judge.advice import advise, portability_warnings
 from brokerdemo.judge.expectations import Expectation
 from brokerdemo.judge.reads import Member

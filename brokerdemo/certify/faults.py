@@ -13,9 +13,9 @@ import trio
 
 from brokerdemo.client.admin import AdminClient
 from brokerdemo.external.commands import parse_bootstrap
-from brokerdemo.harness.cluster import Cluster
-from brokerdemo.harness.topic_reader import connected
-from brokerdemo.harness.view import Fault as InjectedFault
+from brokerdemo.harness.control.cluster import Cluster
+from brokerdemo.harness.observation.topic_reader import connected
+from brokerdemo.harness.observation.view import Fault as InjectedFault
 from brokerdemo.judge.records import SentBatch
 from brokerdemo.kafka.request_log_entry import TopicPartition
 

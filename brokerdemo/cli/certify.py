@@ -79,7 +79,7 @@ def certify(
     """Run your Kafka client under load through broker failures."""
     from brokerdemo.certify import certification
     from brokerdemo.certify.outcome import verdict_on
-    from brokerdemo.harness.watch import expectations, parse_expect
+    from brokerdemo.harness.clients.watch import expectations, parse_expect
     from brokerdemo.observe.junit import junit_xml
 
     program_options.check_commands(command, check)

@@ -16,7 +16,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.judge.verdict import Verdict
 
 if TYPE_CHECKING:
-    from brokerdemo.harness.feed import Feed
+    from brokerdemo.harness.programs.feed import Feed
 
 
 def _as_in_up(name: str) -> Any:
@@ -50,7 +50,7 @@ Junit = Annotated[str, typer.Option("--junit", metavar="FILE", help="Also write 
 
 def check_commands(command: str, *others: str) -> None:
     """Raise ClusterError (usage) if a command cannot be parsed, and warn if `python` would be uvx's interpreter."""
-    from brokerdemo.harness.program import parse_command, uses_our_python
+    from brokerdemo.harness.programs.program import parse_command, uses_our_python
 
     for line in filter(None, [command or " ", *others]):
         parse_command(line)
@@ -94,7 +94,7 @@ def cluster_options(host: str, advertise: str, tls: bool, sasl: str, kafka_versi
 
 def feed(path: str, key_delimiter: str) -> "Feed":
     """Return the feed that `--feed-from` describes, or a feed of plain numbers. Raises ClusterError (usage)."""
-    from brokerdemo.harness.feed import Feed
+    from brokerdemo.harness.programs.feed import Feed
 
     if key_delimiter and not path:
         raise opt.usage(

@@ -62,7 +62,7 @@ def reset(
         question = f'Delete all records, consumer groups and settings of the cluster "{place.name}"?'
         opt.confirm(question, opt.command(*sys.argv[1:], "--yes"))
     began = time.monotonic()
-    from brokerdemo.harness.shell_fixture import STEADY_WITHIN, ShellFixture
+    from brokerdemo.harness.fixtures.shell_fixture import STEADY_WITHIN, ShellFixture
 
     if heal_only:
         ShellFixture(place).heal(within or STEADY_WITHIN)

@@ -58,8 +58,8 @@ def run(
         opt.confirm_many_brokers(len(options.ids))
     if shutil.which(command[0]) is None and command[0] != "brokerdemo" and not os.path.exists(command[0]):
         raise ClusterError(NOT_FOUND, f"there is no command {command[0]!r}", "", "brokerdemo run -n 3 -- mvn test")
-    from brokerdemo.harness.fresh_cluster import fresh_cluster
-    from brokerdemo.harness.shell_fixture import ShellFixture
+    from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+    from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
     from coordination.tools.process_group import run_group
 
     with fresh_cluster(options) as name:

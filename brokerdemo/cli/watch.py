@@ -41,7 +41,7 @@ def begin(expect: Expect = None, id_field: IdField = "", group: Group = "", as_j
 
     The cluster must have been started by `run` or `up --log-requests`.
     """
-    from brokerdemo.harness.shell_fixture import ShellFixture
+    from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
 
     place = state_dir.select()
     ShellFixture(place).begin_watch(_given(expect, id_field, group))
@@ -54,7 +54,7 @@ def end(expect: Expect = None, id_field: IdField = "", group: Group = "", as_jso
 
     Exits with 10 if records were lost, and with 11 if no client wrote or read a record.
     """
-    from brokerdemo.harness.shell_fixture import ShellFixture
+    from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
 
     seen = ShellFixture(state_dir.select()).end_watch(_given(expect, id_field, group))
     if as_json:
@@ -70,7 +70,7 @@ def end(expect: Expect = None, id_field: IdField = "", group: Group = "", as_jso
 
 
 def _given(expect: list[str] | None, id_field: str, group: str) -> dict[str, Any]:
-    from brokerdemo.harness.watch import parse_expect
+    from brokerdemo.harness.clients.watch import parse_expect
 
     pairs = set(map(parse_expect, expect or ()))
     if len(dict(pairs)) < len(pairs):

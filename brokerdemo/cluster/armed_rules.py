@@ -14,7 +14,7 @@ from pathlib import Path
 
 import trio
 
-from brokerdemo.broker.request_tally import Tally
+from brokerdemo.broker.serving.request_tally import Tally
 from brokerdemo.cluster.cluster_state import StateFromEvents
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import FaultInjector

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.controller_context import ControllerContext, side_by_side
+from brokerdemo.broker.metadata.controller_context import ControllerContext, side_by_side
 from brokerdemo.cluster.replies import PartitionStatus, RejectedSetting, ScheduledMove, TopicStatus
 from brokerdemo.controller import log_recovery
 from brokerdemo.controller.model import Draining

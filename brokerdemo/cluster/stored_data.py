@@ -1,13 +1,14 @@
 """Checks, before `up` starts any process, that the znodes which describe the stored records still exist.
 
 Topics are defined by znodes, so with an empty coordination service the logs would belong to no topic. A broker also
-refuses such a service (`broker/data_directory.py`), but by then new coordination data has already been created.
+refuses such a service (`broker/membership/data_directory.py`), but by then new coordination data has already been
+created.
 """
 
 import shlex
 from pathlib import Path
 
-from brokerdemo.broker.data_directory import holds_records
+from brokerdemo.broker.membership.data_directory import holds_records
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
 

@@ -8,7 +8,7 @@
     two_leaders  an experiment for the lecture: how many records a leader without fencing loses
     progress     a student's progress file, and the report about a class
 
-The processes reach the coordination server through `harness/zookeeper_proxy.py`, which records their requests.
+The processes reach the coordination server through `harness/zookeeper/proxy.py`, which records their requests.
 An exercise is a folder below `exercises/`; docs/teaching.md says how to write one.
 """
 
@@ -18,7 +18,7 @@ keep_importable(
     __name__,
     {
         "brokerdemo.exercise.referee": "processes",
-        "brokerdemo.harness.zookeeper_history": "history",
-        "brokerdemo.harness.zookeeper_proxy": "proxy",
+        "brokerdemo.harness.zookeeper.history": "history",
+        "brokerdemo.harness.zookeeper.proxy": "proxy",
     },
 )

@@ -23,10 +23,10 @@ from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError
 from brokerdemo.exercise.program import load
 from brokerdemo.exercise.texts import Exercise, Failed, read
-from brokerdemo.harness.cluster import Cluster
-from brokerdemo.harness.fresh_cluster import fresh_cluster
-from brokerdemo.harness.waiting import NotInTime
-from brokerdemo.harness.zookeeper_history import History
+from brokerdemo.harness.control.cluster import Cluster
+from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from brokerdemo.harness.observation.waiting import NotInTime
+from brokerdemo.harness.zookeeper.history import History
 from brokerdemo.observe.sequence_diagram import Message
 from coordination.exception_groups import leaves
 

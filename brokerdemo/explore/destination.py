@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from brokerdemo.durations import format_ms
-from brokerdemo.harness import zookeeper_points
+from brokerdemo.harness.zookeeper import points as zookeeper_points
 from brokerdemo.kafka.request_faults import DURATION_MS_MAX, Action, Point
 
 DESTINATION: Final = "Destination"

@@ -32,10 +32,10 @@ from brokerdemo.explore.working_directory import FileWatcher, files_open_outside
 from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLE, INSTANCE_VARIABLE, Instances
 from brokerdemo.explore.zookeeper.server import Server
 from brokerdemo.external.commands import parse_bootstrap
-from brokerdemo.harness.feed import Feed
-from brokerdemo.harness.program import CHECK_WITHIN_S, Program, run_check
-from brokerdemo.harness.program_output import PORT_IN_USE
-from brokerdemo.harness.request_log_reader import POLL_S
+from brokerdemo.harness.clients.request_log_reader import POLL_S
+from brokerdemo.harness.programs.feed import Feed
+from brokerdemo.harness.programs.program import CHECK_WITHIN_S, Program, run_check
+from brokerdemo.harness.programs.program_output import PORT_IN_USE
 from brokerdemo.judge.reference import Reference
 from coordination.connect_string import host_and_port
 

@@ -13,8 +13,8 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.project_files import PrivateCopies
 from brokerdemo.explore.run import Run
-from brokerdemo.harness.program import Program
-from brokerdemo.harness.request_log_reader import POLL_S
+from brokerdemo.harness.clients.request_log_reader import POLL_S
+from brokerdemo.harness.programs.program import Program
 
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.1, 0.8
 """The pause before a record is offered again. It grows, so that the offers leave CPU time to a starting program."""

@@ -8,7 +8,7 @@ from functools import partial
 
 import trio
 
-from brokerdemo.broker.request_tally import Tally
+from brokerdemo.broker.serving.request_tally import Tally
 from brokerdemo.client.admin import AdminClient, connected
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.explore.feed_proxy import start_feed_proxy
@@ -16,12 +16,12 @@ from brokerdemo.explore.odd_input import write_odd_input
 from brokerdemo.explore.process_faults import is_held
 from brokerdemo.explore.run import Run
 from brokerdemo.external.commands import parse_bootstrap
-from brokerdemo.harness.cluster import Cluster
-from brokerdemo.harness.feed import Feed
-from brokerdemo.harness.program import client_access
-from brokerdemo.harness.request_log_reader import RequestLogs
-from brokerdemo.harness.selected_request import RequestFault
-from brokerdemo.harness.waiting import NotRecovered
+from brokerdemo.harness.clients.request_log_reader import RequestLogs
+from brokerdemo.harness.control.cluster import Cluster
+from brokerdemo.harness.control.selected_request import RequestFault
+from brokerdemo.harness.observation.waiting import NotRecovered
+from brokerdemo.harness.programs.feed import Feed
+from brokerdemo.harness.programs.program import client_access
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.kafka.client_ids import FEED_BOOTSTRAP_VARIABLE
 from brokerdemo.kafka.request_faults import INPUT, Action, Rule

@@ -21,8 +21,8 @@ from brokerdemo.explore.execution import Execution, Subject
 from brokerdemo.explore.kafka_driver import kafka_driver, prepare_cluster, reset_cluster
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.zookeeper.server import Server
-from brokerdemo.harness.cluster import Cluster
-from brokerdemo.harness.fresh_cluster import fresh_cluster
+from brokerdemo.harness.control.cluster import Cluster
+from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from brokerdemo.judge.reference import Reference
 
 USUAL_LOAD_PER_CORE = 2

@@ -1,4 +1,4 @@
-"""The history of a program's requests, built from the brokers' request logs (`broker/request_log.py`).
+"""The history of a program's requests, built from the brokers' request logs (`broker/serving/request_log.py`).
 
 `add` takes the log entries, and `begin` marks the start of a fault. This module answers the questions that stored
 records cannot: how long a record had to wait, and whether the program has resumed its work (`unfinished`).

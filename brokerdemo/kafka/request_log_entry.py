@@ -1,4 +1,4 @@
-"""The entries of a broker's request log (`requests.ndjson`), which `broker/request_log.py` writes as JSON lines.
+"""The entries of a broker's request log (`requests.ndjson`), as `broker/serving/request_log.py` writes them.
 
 A request has up to four entries: its arrival (only Produce and JoinGroup), the fault that it triggered, its effect
 (only if a fault then withheld the response), and its response.

@@ -14,12 +14,12 @@ from brokerdemo.explore.destination import DESTINATION
 from brokerdemo.explore.open_transactions import is_time_to_abort, left_open
 from brokerdemo.explore.points import destination_points, points_of
 from brokerdemo.external.commands import parse_bootstrap
-from brokerdemo.harness.program import STOPPED
-from brokerdemo.harness.request_log_tail import RequestLogTail
-from brokerdemo.harness.selected_request import RequestFault
-from brokerdemo.harness.service import Service, forget_dead_clients
-from brokerdemo.harness.synchronous_cluster import Brokers
-from brokerdemo.harness.waiting import run_in_real_time
+from brokerdemo.harness.clients.request_log_tail import RequestLogTail
+from brokerdemo.harness.control.selected_request import RequestFault
+from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
+from brokerdemo.harness.observation.waiting import run_in_real_time
+from brokerdemo.harness.programs.program import STOPPED
+from brokerdemo.harness.programs.service import Service, forget_dead_clients
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.kafka.request_faults import HOLDS, INPUT, Action, Point, Rule
 from brokerdemo.kafka.request_log_entry import LogEntry

@@ -11,7 +11,7 @@
   test gets a new cluster. With `isolate=False` the cluster is only healed.
 
 Pytest loads this module wherever brokerdemo is installed, so it imports the harness only when a test uses a
-fixture. The `Brokers` class is in `brokerdemo.harness.synchronous_cluster`.
+fixture. The `Brokers` class is in `brokerdemo.harness.fixtures.synchronous_cluster`.
 """
 
 import inspect
@@ -25,14 +25,14 @@ import pytest
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.harness.zookeeper import ZooKeeper, zookeeper_server
+from brokerdemo.harness.zookeeper.fixture import ZooKeeper, zookeeper_server
 from brokerdemo.pytest_plugin.environment import monkey_patcher, require_sockets, require_trio, stable_home
 from brokerdemo.pytest_plugin.plugin import IN_USE, KEPT, external_options
 
 if TYPE_CHECKING:
     from brokerdemo.external.commands import ExternalOptions
-    from brokerdemo.harness.observer import WITHIN
-    from brokerdemo.harness.synchronous_cluster import Brokers, ExternalBrokers
+    from brokerdemo.harness.fixtures.synchronous_cluster import Brokers, ExternalBrokers
+    from brokerdemo.harness.observation.observer import WITHIN
 
 __all__ = ["WITHIN", "Brokers", "Clusters", "ZooKeeper", "zookeeper_server"]
 
@@ -40,7 +40,7 @@ __all__ = ["WITHIN", "Brokers", "Clusters", "ZooKeeper", "zookeeper_server"]
 def __getattr__(name: str) -> Any:
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from brokerdemo.harness import synchronous_cluster
+    from brokerdemo.harness.fixtures import synchronous_cluster
 
     return getattr(synchronous_cluster, name)
 
@@ -200,9 +200,9 @@ class Clusters:
         from brokerdemo.cluster.processes import launcher
         from brokerdemo.cluster.up_options import TopicSpec, UpOptions
         from brokerdemo.durations import parse_ms
-        from brokerdemo.harness.fresh_cluster import fresh_cluster
-        from brokerdemo.harness.synchronous_cluster import Brokers
-        from brokerdemo.harness.waiting import run_in_real_time
+        from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+        from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
+        from brokerdemo.harness.observation.waiting import run_in_real_time
 
         # The pid makes the name unique; the xdist worker name makes logs easier to attribute.
         worker = os.environ.get("PYTEST_XDIST_WORKER", "main")
@@ -279,7 +279,7 @@ class ExternalClusters(Clusters):
 
     def _supervise(self, seed: int) -> "ExternalBrokers":
         from brokerdemo.external.supervisor import Needs, supervised
-        from brokerdemo.harness.synchronous_cluster import ExternalBrokers, one_at_a_time
+        from brokerdemo.harness.fixtures.synchronous_cluster import ExternalBrokers, one_at_a_time
 
         name = f"pytest-external-{os.getpid()}"
         state_dir.pin(name)
@@ -292,7 +292,7 @@ class ExternalClusters(Clusters):
 
     def close(self) -> None:
         """Restore the cluster to its original state. Raise `NotRestored` if that fails."""
-        from brokerdemo.harness.synchronous_cluster import one_at_a_time
+        from brokerdemo.harness.fixtures.synchronous_cluster import one_at_a_time
 
         if self._brokers is not None:
             self._brokers.stop_services()

@@ -12,7 +12,7 @@ import pytest
 
 if TYPE_CHECKING:
     from brokerdemo.external.commands import ExternalOptions
-    from brokerdemo.harness.synchronous_cluster import Brokers
+    from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
 
 
 def _why_unsupported() -> str:

@@ -13,13 +13,13 @@ from coordination.moved_modules import keep_importable
 
 if TYPE_CHECKING:
     from brokerdemo.errors import ClusterError, Code
-    from brokerdemo.harness.cluster import Cluster
-    from brokerdemo.harness.selected_request import NotStruck, RequestFault
-    from brokerdemo.harness.service import Service
-    from brokerdemo.harness.synchronous_cluster import Brokers
-    from brokerdemo.harness.view import ConfigChange, Fault, Recovery, View
-    from brokerdemo.harness.waiting import NotInTime, NotRecovered
-    from brokerdemo.harness.zookeeper import ZooKeeper
+    from brokerdemo.harness.control.cluster import Cluster
+    from brokerdemo.harness.control.selected_request import NotStruck, RequestFault
+    from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
+    from brokerdemo.harness.observation.view import ConfigChange, Fault, Recovery, View
+    from brokerdemo.harness.observation.waiting import NotInTime, NotRecovered
+    from brokerdemo.harness.programs.service import Service
+    from brokerdemo.harness.zookeeper.fixture import ZooKeeper
     from brokerdemo.scenario.declare import Scenario, scenario
 
 __all__ = [
@@ -29,13 +29,13 @@ __all__ = [
 
 _NAMES_BY_MODULE = {
     "brokerdemo.errors": ("ClusterError", "Code"),
-    "brokerdemo.harness.cluster": ("Cluster",),
-    "brokerdemo.harness.selected_request": ("NotStruck", "RequestFault"),
-    "brokerdemo.harness.service": ("Service",),
-    "brokerdemo.harness.synchronous_cluster": ("Brokers",),
-    "brokerdemo.harness.view": ("ConfigChange", "Fault", "Recovery", "View"),
-    "brokerdemo.harness.waiting": ("NotInTime", "NotRecovered"),
-    "brokerdemo.harness.zookeeper": ("ZooKeeper",),
+    "brokerdemo.harness.control.cluster": ("Cluster",),
+    "brokerdemo.harness.control.selected_request": ("NotStruck", "RequestFault"),
+    "brokerdemo.harness.programs.service": ("Service",),
+    "brokerdemo.harness.fixtures.synchronous_cluster": ("Brokers",),
+    "brokerdemo.harness.observation.view": ("ConfigChange", "Fault", "Recovery", "View"),
+    "brokerdemo.harness.observation.waiting": ("NotInTime", "NotRecovered"),
+    "brokerdemo.harness.zookeeper.fixture": ("ZooKeeper",),
     "brokerdemo.scenario.declare": ("Scenario", "scenario"),
 }
 
@@ -43,13 +43,13 @@ keep_importable(
     __name__,
     {
         "brokerdemo.pytest_plugin.plugin": "pytest_plugin",
-        "brokerdemo.harness.view": "view",
-        "brokerdemo.harness.waiting": "waiting",
-        "brokerdemo.harness.checker": "checker",
-        "brokerdemo.harness.cluster": "cluster",
-        "brokerdemo.harness.isolation": "isolation",
-        "brokerdemo.harness.failure_report": "failure_report",
-        "brokerdemo.harness.synchronous_cluster": "synchronous_cluster",
+        "brokerdemo.harness.observation.view": "view",
+        "brokerdemo.harness.observation.waiting": "waiting",
+        "brokerdemo.harness.observation.checker": "checker",
+        "brokerdemo.harness.control.cluster": "cluster",
+        "brokerdemo.harness.control.isolation": "isolation",
+        "brokerdemo.harness.fixtures.failure_report": "failure_report",
+        "brokerdemo.harness.fixtures.synchronous_cluster": "synchronous_cluster",
     },
 )
 

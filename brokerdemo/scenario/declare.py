@@ -26,7 +26,7 @@ from brokerdemo.scenario.thresholds import Threshold, parse_all
 from coordination.text_files import TextFileError, read_text
 
 if TYPE_CHECKING:
-    from brokerdemo.harness.cluster import Cluster
+    from brokerdemo.harness.control.cluster import Cluster
 
 Story = Callable[["Cluster"], Awaitable[None]]
 

@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from types import CoroutineType
 
-from brokerdemo.harness.unentered import UnenteredFaultWarning
+from brokerdemo.harness.observation.unentered import UnenteredFaultWarning
 from brokerdemo.observe.fault_kinds import process_name
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.metrics import OF_AWAITED_FAULTS
@@ -66,7 +66,7 @@ def advice_for(error: BaseException) -> str:
     if isinstance(error, NameError) and error.name in ("trio", "time", "random"):
         return f"add `import {error.name}`"
     if isinstance(error, TypeError) and (call := re.match(r"Cluster(?:Observer)?\.(\w+)\(\)", str(error))):
-        from brokerdemo.harness.cluster import Cluster  # it imports trio, which listing scenarios does not need
+        from brokerdemo.harness.control.cluster import Cluster  # it imports trio, which listing scenarios does not need
 
         _self, *parameters = inspect.signature(getattr(Cluster, call[1])).parameters.values()
         plain = inspect.Signature([one.replace(annotation=one.empty) for one in parameters])

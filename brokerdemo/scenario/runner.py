@@ -30,10 +30,10 @@ from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
 from brokerdemo.external.supervisor import Needs, supervised
-from brokerdemo.harness.cluster import Cluster
-from brokerdemo.harness.evidence_folder import keep_logs
-from brokerdemo.harness.fresh_cluster import fresh_cluster
-from brokerdemo.harness.waiting import Event, NotInTime
+from brokerdemo.harness.control.cluster import Cluster
+from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from brokerdemo.harness.fixtures.evidence_folder import keep_logs
+from brokerdemo.harness.observation.waiting import Event, NotInTime
 from brokerdemo.observe import metrics
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.scenario import mistakes

@@ -18,7 +18,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.exercise.judge import Trial, own_cluster
 from brokerdemo.exercise.program import OUTPUT_BYTES_MAX
 from brokerdemo.exercise.texts import Failed
-from brokerdemo.harness.selected_request import NotStruck
+from brokerdemo.harness.control.selected_request import NotStruck
 from brokerdemo.plurals import plural
 from brokerdemo.scenario import Cluster
 from coordination.testing.process import Process

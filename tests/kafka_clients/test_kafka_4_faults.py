@@ -6,7 +6,7 @@ from contextlib import closing, suppress
 import pytest
 from confluent_kafka import Consumer, KafkaException
 
-from brokerdemo.harness.topic_reader import committed_offsets
+from brokerdemo.harness.observation.topic_reader import committed_offsets
 from brokerdemo.kafka.api.group_offsets import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
 from brokerdemo.scenario import NotStruck
 from tests.simulation.clients.client import error_of

@@ -11,7 +11,7 @@ import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
 from brokerdemo.external.commands import parse_bootstrap
-from brokerdemo.harness.topic_reader import committed_offsets, committed_records
+from brokerdemo.harness.observation.topic_reader import committed_offsets, committed_records
 from brokerdemo.scenario import NotStruck
 
 pytestmark = pytest.mark.brokers(n=3, session_timeout="8s", topics={})

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.broker.log_cleaner import Cleaner
+from brokerdemo.broker.replicas.log_cleaner import Cleaner
 from brokerdemo.coordinator.transaction import Producer, State, Stored, transaction_record
 from brokerdemo.kafka.record_batch import Record, TxnMarker, build
 from brokerdemo.storage.log_validator import LogSettings

@@ -64,7 +64,7 @@ def parse_options() -> argparse.Namespace:
 
 def compile_codecs() -> None:
     """Generate the codecs of the Kafka messages now, so that not every child has to."""
-    from brokerdemo.broker.connection import HANDLERS
+    from brokerdemo.broker.serving.connection import HANDLERS
     from brokerdemo.kafka.message_codec import reader, writer
 
     for api in HANDLERS:

@@ -56,24 +56,24 @@ BREAKAGES = {
     ),
     "loses-log-end-report": Breakage("brokerdemo.replication.partition", {"(new_registration or self": "(self"}),
     "acknowledges-while-fenced": Breakage(
-        "brokerdemo.broker.replica_manager", {"error is ErrorCode.NONE and not self.may_serve()": "False"}
+        "brokerdemo.broker.replicas.replica_manager", {"error is ErrorCode.NONE and not self.may_serve()": "False"}
     ),
     "lifts-fence-on-stale-reply": Breakage(
-        "brokerdemo.broker.fence", {"if fence.now_s() - asked_s <= fence.limit_s:": "if True:"}
+        "brokerdemo.broker.membership.fence", {"if fence.now_s() - asked_s <= fence.limit_s:": "if True:"}
     ),
     "never-rechecks-isr-write": Breakage(
-        "brokerdemo.broker.isr_writer",
+        "brokerdemo.broker.replicas.isr_writer",
         {"        replica.partition.isr_not_written(write.change)\n": "        return\n"},
     ),
     "misses-recreated-topic": Breakage(
-        "brokerdemo.broker.metadata_watch",
+        "brokerdemo.broker.replicas.metadata_watch",
         {"cached is not None and cached.topic_id != topic_id_bytes(topic.topic_id)": "False"},
     ),
     "counts-failed-marker": Breakage(
-        "brokerdemo.broker.transaction_coordinator_service", {"if one.error_code in MARKED:": "if True:"}
+        "brokerdemo.broker.coordinators.transaction_coordinator_service", {"if one.error_code in MARKED:": "if True:"}
     ),
     "applies-rejected-marker": Breakage(
-        "brokerdemo.broker.coordinator_runtime",
+        "brokerdemo.broker.coordinators.coordinator_runtime",
         {"self.state.decided.get(producer_id) is decided": "decided := self.state.decided.get(producer_id, [])"},
     ),
     "ends-before-its-start": Breakage(
@@ -111,23 +111,27 @@ BREAKAGES = {
         "brokerdemo.storage.partition_log", {"min(high_watermark, max(self.log_start": "(max(self.log_start"}
     ),
     "loads-uncommitted-transactions": Breakage(
-        "brokerdemo.broker.transaction_coordinator_service", {"_committed_log = True": "_committed_log = False"}
+        "brokerdemo.broker.coordinators.transaction_coordinator_service",
+        {"_committed_log = True": "_committed_log = False"},
     ),
     "acknowledges-after-starting-over": Breakage(
-        "brokerdemo.broker.replica_fetcher", {"replica.partition.fail_unacknowledged()": "pass"}
+        "brokerdemo.broker.replicas.replica_fetcher", {"replica.partition.fail_unacknowledged()": "pass"}
     ),
     "keeps-unverified-records": Breakage(
-        "brokerdemo.broker.replica_fetcher", {"if _is_unverifiable(replica, data.log_start_offset):": "if False:"}
+        "brokerdemo.broker.replicas.replica_fetcher",
+        {"if _is_unverifiable(replica, data.log_start_offset):": "if False:"},
     ),
-    "stays-inside-a-batch": Breakage("brokerdemo.broker.replica_fetcher", {"if not log.size_bytes:": "if False:"}),
-    "keeps-stray-logs": Breakage("brokerdemo.broker.stray_logs", {"    if is_stray:": "    if False:"}),
+    "stays-inside-a-batch": Breakage(
+        "brokerdemo.broker.replicas.replica_fetcher", {"if not log.size_bytes:": "if False:"}
+    ),
+    "keeps-stray-logs": Breakage("brokerdemo.broker.replicas.stray_logs", {"    if is_stray:": "    if False:"}),
     "dates-epoch-from-gap": Breakage(
-        "brokerdemo.broker.log_cleaner",
+        "brokerdemo.broker.replicas.log_cleaner",
         {"self._kept_batches.add(header.base_offset)": "pass"},
         also=Breakage("brokerdemo.storage.partition_log", {"max(end_offset, next(later, end_offset))": "end_offset"}),
     ),
     "keeps-hanging-transactions": Breakage(
-        "brokerdemo.broker.hanging_transactions", {"self._abort(transaction)": "pass"}
+        "brokerdemo.broker.serving.hanging_transactions", {"self._abort(transaction)": "pass"}
     ),
     "trusts-missing-max-timestamp": Breakage(
         "brokerdemo.storage.log_validator", {"header.max_timestamp_ms < header.base_timestamp_ms": "False"}
@@ -135,19 +139,21 @@ BREAKAGES = {
     "expires-active-producers": Breakage(
         "brokerdemo.replication.producer_state_manager", {"if is_idle and producer": "if producer"}
     ),
-    "opens-logs-before-settings": Breakage("brokerdemo.broker.settings_watch", {"await self._complete.wait()": "pass"}),
+    "opens-logs-before-settings": Breakage(
+        "brokerdemo.broker.config.settings_watch", {"await self._complete.wait()": "pass"}
+    ),
     "retries-failed-truncation": Breakage(
         "brokerdemo.storage.partition_log",
         {'reopened.\n        """\n        if self.files.rejection:': 'reopened."""\n        if False:'},
     ),
     "blocks-old-consumers": Breakage(
-        "brokerdemo.broker.request_handlers.fetch", {"if next_offset <= offset": "if True"}
+        "brokerdemo.broker.serving.request_handlers.fetch", {"if next_offset <= offset": "if True"}
     ),
     "compacts-latest-record": Breakage(
-        "brokerdemo.broker.log_cleaner", {"-1) > record.offset:": "-1) >= record.offset:"}
+        "brokerdemo.broker.replicas.log_cleaner", {"-1) > record.offset:": "-1) >= record.offset:"}
     ),
     "keeps-gaps-of-lost-records": Breakage(
-        "brokerdemo.broker.replica_fetcher", {"if log.was_compacted and": "if False and"}
+        "brokerdemo.broker.replicas.replica_fetcher", {"if log.was_compacted and": "if False and"}
     ),
     "forgets-aborted-transactions": Breakage(
         "brokerdemo.storage.producer_snapshots", {"self.aborted.write(segments.ends)": "pass"}
@@ -161,6 +167,6 @@ FOUND_BY_TEST = {
     "keeps-unverified-records": _LOG_MODEL,
     "stays-inside-a-batch": _LOG_MODEL,
     "retries-failed-truncation": ("tests/brokerdemo/storage/test_partition_log.py", "failed_truncation"),
-    "opens-logs-before-settings": ("tests/brokerdemo/broker/test_settings.py", "no_default_retention"),
+    "opens-logs-before-settings": ("tests/brokerdemo/broker/config/test_settings.py", "no_default_retention"),
 }
 """The breakages that few histories of a cluster reach, each with the file and a keyword of the test that finds it."""

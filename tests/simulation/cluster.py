@@ -8,10 +8,10 @@ import outcome
 import trio
 
 from brokerdemo import migrations
-from brokerdemo.broker.connection import PendingResponse
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.main import Broker
-from brokerdemo.broker.replica import Replica
+from brokerdemo.broker.replicas.replica import Replica
+from brokerdemo.broker.serving.connection import PendingResponse
 from brokerdemo.errors import Code
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.listeners import PLAINTEXT

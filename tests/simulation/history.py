@@ -8,7 +8,7 @@ import trio
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.config_znodes import change_config
+from brokerdemo.broker.config.config_znodes import change_config
 
 from . import coordination_server, operations
 from .burst import Burst

@@ -7,7 +7,7 @@ import trio
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.config_znodes import change_config
+from brokerdemo.broker.config.config_znodes import change_config
 from brokerdemo.kafka.api import reassignments, topics
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.znodes import Topic

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from brokerdemo.broker.log_cleaner import Cleaner
+from brokerdemo.broker.replicas.log_cleaner import Cleaner
 from brokerdemo.coordinator import transaction
 from brokerdemo.kafka.transaction_versions import V2
 from brokerdemo.storage import log_loader, power_cuts, segments

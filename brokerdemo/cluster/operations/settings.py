@@ -11,7 +11,7 @@ from typing import Any
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.config_znodes import BusyZnodeError, change_config, read_config
+from brokerdemo.broker.config.config_znodes import BusyZnodeError, change_config, read_config
 from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request

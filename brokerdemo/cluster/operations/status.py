@@ -11,8 +11,8 @@ import trio
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.config_znodes import read_config
-from brokerdemo.broker.controller_context import side_by_side
+from brokerdemo.broker.config.config_znodes import read_config
+from brokerdemo.broker.metadata.controller_context import side_by_side
 from brokerdemo.cluster import stalls
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext

@@ -22,7 +22,7 @@ from typing import Any, cast
 import trio
 
 import coordination
-from brokerdemo.broker.data_directory import simulate_power_cut
+from brokerdemo.broker.membership.data_directory import simulate_power_cut
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.child import Child, ForkServer, Process, read_lines
 from brokerdemo.cluster.processes.host import log_tail
@@ -180,7 +180,7 @@ class LocalBroker(Process):
     async def _close_session(self, run: _Run) -> None:
         """Close the session of a dead broker, using the id and password that the broker handed over.
 
-        The coordination server then deletes /workers/<id>, which the controller watches (broker/controller_loop.py).
+        The coordination server then deletes /workers/<id>, which the controller watches.
         """
         certificate, run.certificate = run.certificate, None
         if certificate is None or not self._brokers.certificates:

@@ -50,7 +50,7 @@ def _load() -> dict[str, int]:
     _ = coordination.close_session
     at["client_imported"] = time.monotonic_ns()
     import brokerdemo.broker.main
-    import brokerdemo.broker.request_interceptor
+    import brokerdemo.broker.serving.request_interceptor
     import brokerdemo.cluster.supervisor
     import brokerdemo.prober.main  # noqa: F401
 
@@ -278,7 +278,7 @@ def _prober(options: dict[str, Any], fds: list[int]) -> int:
 
 
 def _apply_request_faults(rules: Any) -> None:
-    from brokerdemo.broker import request_interceptor  # `_load` has imported it
+    from brokerdemo.broker.serving import request_interceptor  # `_load` has imported it
 
     request_interceptor.apply(rules)
 

@@ -9,8 +9,8 @@ from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import State
 from brokerdemo.explore.zookeeper.observations import ZooKeeperObservations
 from brokerdemo.explore.zookeeper.tree import parent_pattern, pattern
-from brokerdemo.harness.zookeeper_history import Call
-from brokerdemo.harness.zookeeper_points import name_and_path
+from brokerdemo.harness.zookeeper.history import Call
+from brokerdemo.harness.zookeeper.points import name_and_path
 from brokerdemo.judge.verdict import Evidence
 from brokerdemo.kafka.request_faults import SIGNALS_CLIENT, Action, Point
 

@@ -6,7 +6,7 @@ from brokerdemo.explore.plan import FIRST, Plan
 from brokerdemo.explore.zookeeper.observations import ZooKeeperBaseline, ZooKeeperObservations
 from brokerdemo.explore.zookeeper.points import winner_for
 from brokerdemo.explore.zookeeper.tree import TreeReference
-from brokerdemo.harness.zookeeper_points import ZooKeeperPoint
+from brokerdemo.harness.zookeeper.points import ZooKeeperPoint
 from brokerdemo.kafka.request_faults import Point
 
 SLOW_SAMPLE = 2

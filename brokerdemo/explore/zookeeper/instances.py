@@ -12,7 +12,7 @@ from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import State
 from brokerdemo.explore.zookeeper.interference import Interference
 from brokerdemo.explore.zookeeper.server import LazyProxy, Server
-from brokerdemo.harness.program import Program
+from brokerdemo.harness.programs.program import Program
 
 CONNECT_VARIABLE, INSTANCE_VARIABLE = "ZOOKEEPER_CONNECT", "BROKERDEMO_INSTANCE"
 ABANDONED_NS = 5 * NS_PER_S

@@ -23,10 +23,10 @@ from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.zookeeper.observations import ZooKeeperObservations
 from brokerdemo.explore.zookeeper.tree import parent_pattern
-from brokerdemo.harness.program import Program
-from brokerdemo.harness.zookeeper_history import SERVER, Call, Step
-from brokerdemo.harness.zookeeper_points import Trigger, ZooKeeperPoint, name_and_path
-from brokerdemo.harness.zookeeper_proxy import Lose, Proxy
+from brokerdemo.harness.programs.program import Program
+from brokerdemo.harness.zookeeper.history import SERVER, Call, Step
+from brokerdemo.harness.zookeeper.points import Trigger, ZooKeeperPoint, name_and_path
+from brokerdemo.harness.zookeeper.proxy import Lose, Proxy
 from brokerdemo.kafka.request_faults import Action
 
 TURN_NS = 400 * NS_PER_MS

@@ -11,8 +11,8 @@ from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore.plan import FIRST, Plan, with_margin
 from brokerdemo.explore.zookeeper.ownership import Ownership, UsualOwnership
 from brokerdemo.explore.zookeeper.tree import Differences, TreeReference, Znode, parent_pattern, pattern
-from brokerdemo.harness.zookeeper_history import Call, History
-from brokerdemo.harness.zookeeper_points import ZooKeeperPoint
+from brokerdemo.harness.zookeeper.history import Call, History
+from brokerdemo.harness.zookeeper.points import ZooKeeperPoint
 from brokerdemo.kafka.request_faults import Action
 
 QUIET_NS = NS_PER_S

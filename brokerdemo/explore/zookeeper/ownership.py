@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.zookeeper.tree import parent_pattern, pattern, shortened
-from brokerdemo.harness.zookeeper_history import Call, Operation
+from brokerdemo.harness.zookeeper.history import Call, Operation
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,8 +11,8 @@ from brokerdemo.durations import NS_PER_MS
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.zookeeper.observations import ZooKeeperObservations
 from brokerdemo.explore.zookeeper.tree import parent_pattern, pattern
-from brokerdemo.harness.zookeeper_history import Call
-from brokerdemo.harness.zookeeper_points import ZooKeeperPoint, name_and_path
+from brokerdemo.harness.zookeeper.history import Call
+from brokerdemo.harness.zookeeper.points import ZooKeeperPoint, name_and_path
 from brokerdemo.kafka.request_faults import Action
 
 FAULTS: Final = (

@@ -11,8 +11,8 @@ import trio
 
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.zookeeper.tree import Znode
-from brokerdemo.harness.zookeeper_history import History
-from brokerdemo.harness.zookeeper_proxy import Proxy
+from brokerdemo.harness.zookeeper.history import History
+from brokerdemo.harness.zookeeper.proxy import Proxy
 from coordination.auth.acl import generate_digest
 from coordination.testing.raw_client import RawClient
 from coordination.tools.process_group import Guard

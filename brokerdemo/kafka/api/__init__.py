@@ -1,7 +1,7 @@
 """Kafka's APIs: the request and response schemas, and the versions that a broker advertises.
 
-The handler of a request is in the file of the same name in `broker/request_handlers/`. If Apache Kafka 4 has more
-versions of a request, its docstring lists them.
+The handler of a request is in the file of the same name in `broker/serving/request_handlers/`. If Apache Kafka 4 has
+more versions of a request, its docstring lists them.
 """
 
 from collections.abc import Callable

@@ -13,10 +13,10 @@ from trio.testing import MockClock
 
 import coordination
 from brokerdemo.broker.event_channel import Channel
-from brokerdemo.broker.fence import Fence, watch_clock
-from brokerdemo.broker.log_cleaner import LogCleaner
+from brokerdemo.broker.membership.fence import Fence, watch_clock
+from brokerdemo.broker.replicas.log_cleaner import LogCleaner
 from brokerdemo.broker.timers import Timers
-from tests.brokerdemo.broker.test_log_cleaner import SETTINGS, replica
+from tests.brokerdemo.broker.replicas.test_log_cleaner import SETTINGS, replica
 
 
 class Wakeups(trio.abc.Instrument):

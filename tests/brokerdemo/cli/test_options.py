@@ -20,8 +20,8 @@ from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.dashboard import server as dashboard_server
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore import exploration
-from brokerdemo.harness import fresh_cluster
-from brokerdemo.harness.shell_fixture import ShellFixture
+from brokerdemo.harness.control import fresh_cluster
+from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
 from brokerdemo.judge.expectations import Expectation
 from brokerdemo.scenario import runner
 from brokerdemo.scenario.report import Result, Trouble

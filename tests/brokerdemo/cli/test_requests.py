@@ -15,7 +15,7 @@ from brokerdemo.cli import screen
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import VERBS
 from brokerdemo.errors import Code
-from brokerdemo.harness.shell_fixture import ShellFixture
+from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
 from tests.brokerdemo.cli.conftest import Cli, Fake, Rejection
 
 KILL = {"verb": "kill", "targets": ["2"], "signal": "KILL", "wait": True}

@@ -8,7 +8,7 @@ import random
 from dataclasses import replace
 
 from brokerdemo import znodes
-from brokerdemo.broker.controller_context import translate
+from brokerdemo.broker.metadata.controller_context import translate
 from brokerdemo.controller.controller import Controller
 from brokerdemo.controller.model import Broker, ControllerSettings, ControllerView, Draining, Multi, Plan, TopicView
 from brokerdemo.znodes import (

@@ -9,12 +9,12 @@ import trio
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.controller_context import ControllerContext
-from brokerdemo.broker.controller_loop import ControllerLoop
+from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.event_channel import Channel
-from brokerdemo.broker.fence import Fence
-from brokerdemo.broker.live_settings import LiveSettings
-from brokerdemo.broker.metadata_cache import MetadataCache
+from brokerdemo.broker.membership.fence import Fence
+from brokerdemo.broker.metadata.controller_context import ControllerContext
+from brokerdemo.broker.metadata.metadata_cache import MetadataCache
+from brokerdemo.broker.reassignment.controller_loop import ControllerLoop
 from brokerdemo.controller.model import Set
 from brokerdemo.settings.definitions import SETTINGS
 from brokerdemo.settings.model import CLUSTER, Value
@@ -288,7 +288,7 @@ def test_a_new_controller_sees_brokers_that_register_during_its_first_plans(monk
         cluster.server.put(znodes.topic_path("u"), topic.encode())
         await trio.sleep(SLACK_S)
         monkeypatch.setattr("brokerdemo.controller.controller.STEPS_MAX", 1)
-        monkeypatch.setattr("brokerdemo.broker.controller_loop.FEW_PARTITIONS", few_partitions)
+        monkeypatch.setattr("brokerdemo.broker.reassignment.controller_loop.FEW_PARTITIONS", few_partitions)
         for broker in list(cluster.running):
             await cluster.kill(broker, 0)
         cluster.events.clear()

@@ -15,7 +15,7 @@ import pytest
 
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.dashboard.replay import duration
-from brokerdemo.harness.fresh_cluster import fresh_cluster
+from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from brokerdemo.observe.joint_report import joint_report
 from tests.brokerdemo.dashboard.conftest import Dashboard, cut_texts
 

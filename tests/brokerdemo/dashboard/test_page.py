@@ -13,7 +13,7 @@ import pytest
 
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.dashboard.recording import Recording, page_with
-from brokerdemo.harness.fresh_cluster import fresh_cluster
+from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from tests.brokerdemo.dashboard.conftest import Dashboard
 
 SHARED_HOST = "" if sys.platform == "darwin" else "127.0.0.2"  # macOS has only one loopback address

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from starlette.requests import Request
 
-from brokerdemo.broker.membership import Fence
+from brokerdemo.broker.membership.registration import Fence
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.controller.elections import next_state
 from brokerdemo.dashboard.server import _Routes

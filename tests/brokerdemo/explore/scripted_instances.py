@@ -6,8 +6,8 @@ from brokerdemo.explore.evidence import evidence_of
 from brokerdemo.explore.plan import Plan
 from brokerdemo.explore.run_states import Step
 from brokerdemo.explore.zookeeper.tree import Znode
-from brokerdemo.harness.zookeeper_history import Call, Operation, Session
-from brokerdemo.harness.zookeeper_points import parse_point
+from brokerdemo.harness.zookeeper.history import Call, Operation, Session
+from brokerdemo.harness.zookeeper.points import parse_point
 
 
 class Script:

@@ -20,7 +20,7 @@ from brokerdemo.explore.evidence import evidence_of
 from brokerdemo.explore.execution import Execution, SetupError, Subject
 from brokerdemo.explore.plan import Plan
 from brokerdemo.explore.zookeeper.server import Server
-from brokerdemo.harness.feed import Feed
+from brokerdemo.harness.programs.feed import Feed
 from tests.brokerdemo.explore.test_execution import ScriptedKafka
 from tests.brokerdemo.explore.test_run import REJECTED, Service, healthy
 from tests.brokerdemo.explore.test_shapes import NUMBERS, OFFERED, learned, ship

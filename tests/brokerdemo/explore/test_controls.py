@@ -16,7 +16,7 @@ from brokerdemo.explore.exploration import Exploration
 from brokerdemo.explore.plan import Plan
 from brokerdemo.explore.run_states import Step
 from brokerdemo.explore.runner_pool import Turns, affordable_jobs
-from brokerdemo.harness.zookeeper_history import Call, Operation
+from brokerdemo.harness.zookeeper.history import Call, Operation
 from tests.brokerdemo.explore.test_run import ORDERS, Service, healthy
 
 

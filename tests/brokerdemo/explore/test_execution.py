@@ -18,7 +18,7 @@ from brokerdemo.explore.run_states import State
 from brokerdemo.explore.zookeeper import interference
 from brokerdemo.explore.zookeeper.observations import ZooKeeperBaseline
 from brokerdemo.explore.zookeeper.server import Server
-from brokerdemo.harness.zookeeper_points import parse_point
+from brokerdemo.harness.zookeeper.points import parse_point
 from tests.brokerdemo.explore.test_run import ORDERS, healthy
 from tests.brokerdemo.judge.clients import TRANSACTION, Clients
 

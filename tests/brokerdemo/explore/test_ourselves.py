@@ -22,13 +22,13 @@ from brokerdemo.explore.zookeeper.interference import UNAWARE_S
 from brokerdemo.explore.zookeeper.observations import ZooKeeperObservations
 from brokerdemo.explore.zookeeper.points import zookeeper_points
 from brokerdemo.external.commands import parse_bootstrap
-from brokerdemo.harness.cluster import Cluster
-from brokerdemo.harness.convergence import converged, observe
-from brokerdemo.harness.fresh_cluster import fresh_cluster
-from brokerdemo.harness.waiting import NotInTime
-from brokerdemo.harness.zookeeper_history import History
-from brokerdemo.harness.zookeeper_points import Trigger
-from brokerdemo.harness.zookeeper_proxy import Lose, Proxy
+from brokerdemo.harness.control.cluster import Cluster
+from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from brokerdemo.harness.observation.convergence import converged, observe
+from brokerdemo.harness.observation.waiting import NotInTime
+from brokerdemo.harness.zookeeper.history import History
+from brokerdemo.harness.zookeeper.points import Trigger
+from brokerdemo.harness.zookeeper.proxy import Lose, Proxy
 from brokerdemo.kafka.api.topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.kafka.request_faults import Action

@@ -11,7 +11,7 @@ from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.evidence import evidence_of, may_depend_on_timing, surplus, twice
 from brokerdemo.explore.plan import FIRST, Baseline, Kind, Linger, Plan, instalments
 from brokerdemo.explore.run_states import Step
-from brokerdemo.harness.zookeeper_points import parse_point
+from brokerdemo.harness.zookeeper.points import parse_point
 from brokerdemo.judge.findings import Findings
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reference import BY_CHECK, BY_CONTENT, Difference

@@ -15,8 +15,8 @@ from brokerdemo.explore.zookeeper.causes import may_be_harmless
 from brokerdemo.explore.zookeeper.observations import ZooKeeperBaseline, ZooKeeperObservations
 from brokerdemo.explore.zookeeper.points import winner_for, zookeeper_points
 from brokerdemo.explore.zookeeper.tree import TreeReference, Znode, pattern
-from brokerdemo.harness.zookeeper_history import Call, Operation
-from brokerdemo.harness.zookeeper_points import parse_point
+from brokerdemo.harness.zookeeper.history import Call, Operation
+from brokerdemo.harness.zookeeper.points import parse_point
 from brokerdemo.judge.verdict import Evidence
 
 MS, S = 10**6, 10**9

@@ -11,8 +11,8 @@ from brokerdemo.explore.zookeeper.clean_runs import ZooKeeperCleanRuns
 from brokerdemo.explore.zookeeper.observations import ZooKeeperBaseline, ZooKeeperObservations
 from brokerdemo.explore.zookeeper.points import winner_for, zookeeper_points
 from brokerdemo.explore.zookeeper.tree import TreeReference, Znode, pattern, shortened
-from brokerdemo.harness.zookeeper_history import Call, Operation, Session
-from brokerdemo.harness.zookeeper_points import parse_point
+from brokerdemo.harness.zookeeper.history import Call, Operation, Session
+from brokerdemo.harness.zookeeper.points import parse_point
 from tests.brokerdemo.explore.test_zookeeper import MS, STUCK, UUID, S, is_over, observations, run_of, tree
 
 SECOND = "instance 2"

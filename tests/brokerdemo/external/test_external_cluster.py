@@ -20,7 +20,7 @@ from brokerdemo.errors import ClusterError
 from brokerdemo.external import commands, observer
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.external.external_cluster import ExternalCluster
-from brokerdemo.harness.fresh_cluster import fresh_cluster
+from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from brokerdemo.scenario.declare import load_file, why_impossible
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN
 from tests.brokerdemo.scenario.pytest_in_project import run as run_pytest

@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 
-from brokerdemo.broker import request_log
+from brokerdemo.broker.serving import request_log
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.judge.advice import advise
 from brokerdemo.judge.expectations import Expectation

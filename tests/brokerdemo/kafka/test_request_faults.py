@@ -4,9 +4,9 @@ from itertools import count
 
 import pytest
 
-from brokerdemo.broker.connection import HANDLERS
-from brokerdemo.broker.listener import SERVED
-from brokerdemo.harness.selected_request import SelectedRequest
+from brokerdemo.broker.serving.connection import HANDLERS
+from brokerdemo.broker.serving.listener import SERVED
+from brokerdemo.harness.control.selected_request import SelectedRequest
 from brokerdemo.kafka.error_responses import error_response
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.request_faults import LEGAL_ERRORS, Point, RequestFacts, Rule, unmet_condition

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from brokerdemo.harness.view import Recovery
+from brokerdemo.harness.observation.view import Recovery
 from brokerdemo.observe import waterfall
 from brokerdemo.observe.events import problems
 from brokerdemo.observe.recovery_stages import faults_in, timeline_of

@@ -12,7 +12,7 @@ from kazoo.security import make_digest_acl
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError
-from brokerdemo.harness.zookeeper import ZooKeeper, zookeeper_server
+from brokerdemo.harness.zookeeper.fixture import ZooKeeper, zookeeper_server
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 
 CHANGES_EVERYTHING = """

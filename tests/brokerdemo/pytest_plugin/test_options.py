@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
-from brokerdemo.harness import fresh_cluster
-from brokerdemo.harness.zookeeper import zookeeper_server
+from brokerdemo.harness.control import fresh_cluster
+from brokerdemo.harness.zookeeper.fixture import zookeeper_server
 from brokerdemo.pytest_plugin.fixtures import Clusters
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 

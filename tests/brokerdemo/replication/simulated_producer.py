@@ -8,7 +8,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from brokerdemo.broker.request_handlers.produce import ERRORS_OF_A_STALE_LOG
+from brokerdemo.broker.serving.request_handlers.produce import ERRORS_OF_A_STALE_LOG
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import HEADER_BYTES, BatchHeader, Record, build, read_header
 from brokerdemo.replication.leader_epochs import EpochEnd, LeaderEpochs

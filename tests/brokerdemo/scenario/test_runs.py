@@ -18,7 +18,7 @@ from brokerdemo.__main__ import main
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
-from brokerdemo.harness.fresh_cluster import fresh_cluster
+from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from brokerdemo.scenario.declare import load_file, scenario
 from brokerdemo.scenario.thresholds import ThresholdError
 

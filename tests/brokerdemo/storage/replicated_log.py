@@ -18,13 +18,13 @@ from unittest.mock import Mock
 
 import greenlet
 
-from brokerdemo.broker import data_directory
-from brokerdemo.broker.live_settings import LiveSettings
-from brokerdemo.broker.log_cleaner import Cleaner
-from brokerdemo.broker.metadata_cache import MetadataCache
-from brokerdemo.broker.replica_fetcher import question
-from brokerdemo.broker.replica_manager import ReplicaManager
-from brokerdemo.broker.request_handlers.fetch import fetch
+from brokerdemo.broker.config.live_settings import LiveSettings
+from brokerdemo.broker.membership import data_directory
+from brokerdemo.broker.metadata.metadata_cache import MetadataCache
+from brokerdemo.broker.replicas.log_cleaner import Cleaner
+from brokerdemo.broker.replicas.replica_fetcher import question
+from brokerdemo.broker.replicas.replica_manager import ReplicaManager
+from brokerdemo.broker.serving.request_handlers.fetch import fetch
 from brokerdemo.broker.timers import wall_ms
 from brokerdemo.controller.log_recovery import most_complete
 from brokerdemo.kafka.api.fetch import FETCH, FetchRequest, FetchTopic, ReplicaState

@@ -12,8 +12,8 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from brokerdemo.broker import log_cleaner
-from brokerdemo.broker.log_cleaner import Cleaner
+from brokerdemo.broker.replicas import log_cleaner
+from brokerdemo.broker.replicas.log_cleaner import Cleaner
 from brokerdemo.kafka.compression import Compression, compress, decompress
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import (

@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import pytest
 
-from brokerdemo.broker.log_cleaner import Cleaner
+from brokerdemo.broker.replicas.log_cleaner import Cleaner
 from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.storage.power_cuts import discard_unsynced, repair_log, stored_end_offset, sync_logs

@@ -1,6 +1,6 @@
 """Checks that a transaction coordinator completes a transaction only after its markers are committed."""
 
-from brokerdemo.broker.transaction_coordinator_service import TransactionCoordinatorService
+from brokerdemo.broker.coordinators.transaction_coordinator_service import TransactionCoordinatorService
 from brokerdemo.coordinator.transaction import Stored, Transaction
 from tests.simulation.cluster import Cluster, Observer
 from tests.simulation.hooks import before_each_call

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 
 from brokerdemo import znodes
-from brokerdemo.broker.metadata_cache import topic_id_bytes
-from brokerdemo.broker.replica import Replica
+from brokerdemo.broker.metadata.metadata_cache import topic_id_bytes
+from brokerdemo.broker.replicas.replica import Replica
 from brokerdemo.replication.partition import Role
 from tests.simulation.cluster import OUTSIDE, BrokerProcess, Cluster
 from tests.simulation.stored_state import StoredPartition

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from brokerdemo import znodes
-from brokerdemo.broker.replica import Replica
-from brokerdemo.broker.replica_manager import ReplicaManager
+from brokerdemo.broker.replicas.replica import Replica
+from brokerdemo.broker.replicas.replica_manager import ReplicaManager
 from brokerdemo.replication.leader_epochs import NO_EPOCH, EpochStart
 from brokerdemo.replication.partition import Role
 from brokerdemo.storage import power_cuts

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-from brokerdemo.broker.replica import Replica
+from brokerdemo.broker.replicas.replica import Replica
 from brokerdemo.kafka.api.fetch import FETCH, READ_COMMITTED, PartitionData
 from brokerdemo.kafka.api.list_offsets import EARLIEST, LATEST, LIST_OFFSETS, OFFSET_FOR_LEADER_EPOCH
 from brokerdemo.kafka.api.topics import DELETE_RECORDS

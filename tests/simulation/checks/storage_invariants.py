@@ -4,10 +4,10 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import Any
 
-from brokerdemo.broker.replica import Replica
-from brokerdemo.broker.request_handlers import topics
+from brokerdemo.broker.coordinators.transaction_coordinator_service import TransactionCoordinatorService
+from brokerdemo.broker.replicas.replica import Replica
+from brokerdemo.broker.serving.request_handlers import topics
 from brokerdemo.broker.timers import wall_ms
-from brokerdemo.broker.transaction_coordinator_service import TransactionCoordinatorService
 from brokerdemo.coordinator import transaction
 from brokerdemo.internal_topics import INTERNAL_TOPICS, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.record_batch import NO_SEQUENCE

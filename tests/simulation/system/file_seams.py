@@ -14,7 +14,7 @@ from .kernel import kernel
 
 
 def install() -> None:
-    from brokerdemo.broker import data_directory
+    from brokerdemo.broker.membership import data_directory
     from coordination import durable_file
     from coordination.faults import disk
     from coordination.storage import snapshot, txn_log

@@ -88,7 +88,7 @@ def _replace_sockets() -> None:
 
     from kazoo.protocol.connection import ConnectionHandler
 
-    from brokerdemo.broker import listener
+    from brokerdemo.broker.serving import listener
 
     async def open_tcp_stream(host: str, port: int) -> sockets.TcpStream:
         return sockets.TcpStream(await network.connect(host, port))

@@ -1,0 +1,348 @@
+"""This broker's view of the cluster: live brokers, the controller, topics and partition leaders.
+
+`metadata_watch` fills the cache from the znodes, and request handlers read it. Kafka counterpart: ZkMetadataCache.
+"""
+
+import uuid
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import lru_cache
+
+import trio
+
+import coordination
+from brokerdemo import znodes
+from brokerdemo.broker.metadata.controller_context import read_draining
+from brokerdemo.broker.timers import wall_ms
+from brokerdemo.controller.model import Draining
+from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
+from brokerdemo.listeners import Address
+from brokerdemo.znodes import (
+    NO_LEADER,
+    THIS_REGISTRATION,
+    PartitionState,
+    ReplicaAssignment,
+    Topic,
+    Worker,
+    ZnodeValueError,
+)
+
+DELETED_KEPT = 1000
+# How long Metadata responses still list a broker that left.
+DEPARTED_LISTED_S = 5.0
+# The timeout of a lookup in the coordination service. The request then fails with a retriable error.
+ANSWER_WITHIN_S = 0.5
+
+
+@dataclass(frozen=True, slots=True)
+class LiveBroker:
+    """A registered broker. `epoch` is the czxid of its znode; -1 until the value was read."""
+
+    epoch: int
+    worker: Worker
+
+    @property
+    def intact_since(self) -> int:
+        """The broker epoch since which the broker has provably lost no records."""
+        return self.epoch if self.worker.intact_since == THIS_REGISTRATION else self.worker.intact_since
+
+
+@dataclass(slots=True)
+class PartitionMetadata:
+    """A partition's assignment and state. `state` is None until the controller has written one."""
+
+    assignment: ReplicaAssignment
+    state: PartitionState | None = None
+
+    @property
+    def replicas(self) -> tuple[int, ...]:
+        return self.assignment.replicas
+
+    @property
+    def leader(self) -> int:
+        return self.state.leader if self.state is not None else NO_LEADER
+
+
+@dataclass(slots=True)
+class TopicMetadata:
+    name: str
+    topic_id: bytes
+    version: int = 0  # the data version of the topic's znode
+    first_leader_epoch: int = 0
+    hashed_partitions: int = 0
+    partitions: dict[int, PartitionMetadata] = field(default_factory=dict)
+
+    @property
+    def led(self) -> bool:
+        """True if every partition has a leader. Checks in reverse order, because the last ones are elected last."""
+        return bool(self.partitions) and all(p.leader != NO_LEADER for p in reversed(self.partitions.values()))
+
+
+@lru_cache(256)
+def topic_id_bytes(text: str) -> bytes:
+    """Convert a topic id from a znode to its 16 bytes. Text that is not a UUID is hashed into one."""
+    try:
+        return uuid.UUID(text).bytes
+    except ValueError:
+        return uuid.uuid5(uuid.NAMESPACE_URL, text).bytes
+
+
+class MetadataCache:
+    """The brokers, topics and partition states that this broker has read. The cache outlives sessions."""
+
+    def __init__(self) -> None:
+        self.complete = False
+        """True once this session has read all metadata. Clients forget brokers and topics that a response omits."""
+        self.brokers: dict[int, LiveBroker] = {}
+        self.epochs: dict[int, int] = {}  # broker epoch by id, for the partitions that this broker leads
+        self.joined: frozenset[int] = frozenset()
+        """The brokers that have ever joined the cluster, and were not removed."""
+        self.draining = Draining()
+        self.controller = -1
+        self.cluster_id = ""
+        self.unreachable: set[int] = set()
+        """Brokers whose connection is broken. This reveals a death before the coordination service reports it."""
+        self._departed: dict[int, tuple[LiveBroker, float]] = {}
+        self.topics: dict[str, TopicMetadata] = {}
+        self.being_created: dict[str, int] = {}
+        """The partition counts of the topics that this broker is creating. They count toward the cluster's limit."""
+        self.names: dict[bytes, str] = {}
+        self.deleted_ms: dict[str, int] = {}
+        """When this broker learned of each recent topic deletion. Some clients keep using a deleted topic's offsets."""
+        self.removal_listeners: list[Callable[[str, bytes], None]] = []
+        """Callbacks that receive the name and id of each deleted topic."""
+        self._waiting = trio.lowlevel.ParkingLot()
+
+    def put_broker(self, broker_id: int, broker: LiveBroker) -> None:
+        self.brokers[broker_id] = broker
+        self.epochs[broker_id] = broker.epoch
+        self._departed.pop(broker_id, None)
+        self.notify()
+
+    def remove_broker(self, broker_id: int) -> None:
+        broker = self.brokers.pop(broker_id, None)
+        if broker is not None:
+            self._departed[broker_id] = (broker, trio.current_time() + DEPARTED_LISTED_S)
+        self.epochs.pop(broker_id, None)
+        self.notify()
+
+    def absent_brokers(self) -> list[int]:
+        """Return the cluster's brokers that are down. Brokers of earlier releases are found through their replicas."""
+        holders = {b for topic in self.topics.values() for one in topic.partitions.values() for b in one.replicas}
+        return sorted((self.joined | holders) - self.brokers.keys())
+
+    def placement_candidates(self) -> tuple[dict[int, str], list[int]]:
+        """Return the brokers that may receive replicas: the live ones with their racks, and those that are down."""
+        draining = self.draining.brokers
+        racks = {broker: one.worker.rack for broker, one in self.brokers.items() if broker not in draining}
+        return racks, [broker for broker in self.absent_brokers() if broker not in draining]
+
+    async def watch_draining(self, zk: "coordination.Client") -> None:
+        """Keep `draining` up to date until cancelled."""
+        async with zk.watch_children(znodes.DRAINING) as changes:
+            async for _ in changes:
+                self.draining = await read_draining(zk)
+
+    def listed_brokers(self, listener: str, *, with_departed: bool = False) -> list[tuple[int, Address, str | None]]:
+        """Return the id, address and rack of each live broker that has this listener, for a response.
+
+        `with_departed` adds the brokers that have just left.
+
+        When a broker is no longer listed, librdkafka drops it together with the partitions it led, even if the same
+        response names their new leaders. Producing to them then resumes only at its next refresh, a second later.
+        """
+        now_s = trio.current_time()
+        self._departed = {b: (gone, until_s) for b, (gone, until_s) in self._departed.items() if until_s > now_s}
+        listed = {b: gone for b, (gone, _) in self._departed.items() if with_departed} | self.brokers
+        return [
+            (broker_id, address, broker.worker.rack or None)
+            for broker_id, broker in sorted(listed.items())
+            if (address := broker.worker.address(listener))
+        ]
+
+    def set_reachable(self, broker_id: int, reachable: bool) -> None:
+        if reachable == (broker_id in self.unreachable):
+            self.unreachable ^= {broker_id}
+            self.notify()
+
+    def reaches(self, broker_id: int) -> bool:
+        """Return True if the broker is registered and its connection is not known to be broken."""
+        return broker_id in self.brokers and broker_id not in self.unreachable
+
+    def awaits_election(self, partition: PartitionMetadata) -> bool:
+        """Return True if the partition's leader is down and the controller has not replaced it yet."""
+        return partition.leader != NO_LEADER and not self.reaches(partition.leader)
+
+    def put_topic(
+        self,
+        name: str,
+        topic_id: bytes,
+        assignments: Mapping[int, ReplicaAssignment],
+        version: int = 0,
+        first_leader_epoch: int = 0,
+        hashed_partitions: int = 0,
+    ) -> None:
+        """Add or update a topic's assignment. Cached partition states are kept unless the topic id has changed."""
+        topic = self.topics.get(name)
+        if topic is None or topic.topic_id != topic_id:
+            self.remove_topic(name)
+            topic = self.topics[name] = TopicMetadata(name, topic_id)
+            self.names[topic_id] = name
+        topic.version, topic.first_leader_epoch = version, first_leader_epoch
+        topic.hashed_partitions = hashed_partitions
+        before = topic.partitions
+        topic.partitions = {}
+        for number, assigned in sorted(assignments.items()):
+            state = before[number].state if number in before else None
+            topic.partitions[number] = PartitionMetadata(assigned, state)
+        self.notify()
+
+    def remove_topic(self, name: str) -> None:
+        topic = self.topics.pop(name, None)
+        if topic is not None:
+            self.names.pop(topic.topic_id, None)
+            self.deleted_ms.pop(name, None)  # keep the oldest deletion first
+            self.deleted_ms[name] = wall_ms()
+            if len(self.deleted_ms) > DELETED_KEPT:
+                del self.deleted_ms[next(iter(self.deleted_ms))]
+            for listener in self.removal_listeners:
+                listener(name, topic.topic_id)
+            self.notify()
+
+    def put_state(self, name: str, number: int, state: PartitionState | None) -> None:
+        topic = self.topics.get(name)
+        if topic is not None and number in topic.partitions:
+            topic.partitions[number].state = state
+            self.notify()
+
+    def partition(self, name: str, number: int) -> PartitionMetadata | None:
+        topic = self.topics.get(name)
+        return topic.partitions.get(number) if topic is not None else None
+
+    def partitions_of(self, name: str) -> Collection[int]:
+        """Return the topic's partition numbers; empty if the topic is unknown."""
+        topic = self.topics.get(name)
+        return topic.partitions.keys() if topic is not None else ()
+
+    def address_of(self, broker_id: int, listener: str) -> Address | None:
+        """Return a broker's address for the clients of a listener, or None if it is down or has no such listener."""
+        broker = self.brokers.get(broker_id)
+        return None if broker is None else broker.worker.address(listener)
+
+    def leader_hint(self, name: str, number: int, listener: str) -> tuple[LeaderIdAndEpoch | None, NodeEndpoint | None]:
+        """Return the partition's leader and its endpoint, for a client that asked the wrong broker (KIP-951)."""
+        partition = self.partition(name, number)
+        if partition is None or partition.state is None or not (address := self.address_of(partition.leader, listener)):
+            return None, None
+        rack = self.brokers[partition.leader].worker.rack
+        endpoint = NodeEndpoint(node_id=partition.leader, host=address[0], port=address[1], rack=rack or None)
+        return LeaderIdAndEpoch(leader_id=partition.leader, leader_epoch=partition.state.leader_epoch), endpoint
+
+    def notify(self) -> None:
+        """Wake all tasks that wait in `until`, so that they check their condition again."""
+        if self._waiting:
+            self._waiting.unpark_all()
+
+    async def until(self, reached: Callable[[], bool], timeout_s: float) -> bool:
+        """Wait up to `timeout_s` for `reached()` to become true, and return its final value."""
+        with trio.move_on_after(timeout_s):
+            while not reached():
+                await self._waiting.park()
+        return reached()
+
+
+@dataclass(slots=True)
+class _Lookup:
+    """One batched topic lookup, shared by all waiting requests."""
+
+    names: set[str] = field(default_factory=set)
+    answered: bool = False
+    unreadable: set[str] = field(default_factory=set)  # the znode is malformed, and the topic is not in the cache
+
+
+class CurrentTopics:
+    """Brings the metadata cache up to date for specific topics, on demand.
+
+    The cache lags the znodes by some milliseconds, or by much more after a pause or a partition. A client may already
+    be using a topic that was deleted and recreated meanwhile, and Kafka's requests identify topics by name. Data that
+    can outlive a topic, such as committed offsets, is stored with the topic id, so the id must be confirmed first.
+    `session` is the session of the current registration.
+    """
+
+    def __init__(self, metadata: MetadataCache) -> None:
+        self._metadata = metadata
+        self.session: coordination.Client | None = None
+        self._next = _Lookup()
+        self._one_at_a_time = trio.Lock()
+
+    async def learn(self, names: Collection[str]) -> bool:
+        """Wait until the cache entries for these topics are at least as recent as this call.
+
+        Return False if the coordination service does not respond in time, or if a topic exists but cannot be read.
+        """
+        if not names:
+            return True
+        lookup = self._next
+        lookup.names.update(names)
+        async with self._one_at_a_time:
+            if lookup is self._next:
+                self._next = _Lookup()
+                lookup.answered = await self._ask(lookup)
+        return lookup.answered and lookup.unreadable.isdisjoint(names)
+
+    async def _ask(self, lookup: _Lookup) -> bool:
+        zk = self.session
+        if zk is None:
+            return False
+        found: dict[str, tuple[bytes, int] | None] = {}
+        with trio.move_on_after(ANSWER_WITHIN_S):
+            try:
+                await zk.sync(znodes.TOPICS)
+                for name in lookup.names:
+                    try:
+                        found[name] = await _read(zk, name)
+                    except ZnodeValueError:  # keep using the cached entry, if there is one
+                        if name not in self._metadata.topics:
+                            lookup.unreadable.add(name)
+            except coordination.CoordinationError:
+                return False
+            return await self._metadata.until(lambda: all(self._knows(*one) for one in found.items()), float("inf"))
+        return False
+
+    def _knows(self, name: str, topic: tuple[bytes, int] | None) -> bool:
+        known = self._metadata.topics.get(name)
+        if topic is None or known is None:
+            return topic is None and known is None
+        topic_id, version = topic
+        return known.topic_id == topic_id and known.version >= version
+
+
+async def _read(zk: "coordination.Client", name: str) -> tuple[bytes, int] | None:
+    """Return the topic's id and the version of its znode, or None if it does not exist."""
+    path = znodes.topic_path(name)
+    try:
+        znodes.check_topic_name(name)
+    except ValueError:
+        return None
+    try:
+        value, stat = await zk.get(path)
+    except coordination.NoNodeError:
+        return None
+    return topic_id_bytes(Topic.decode(value, path).topic_id), stat.version
+
+
+async def read_state(zk: "coordination.Client | None", topic: str, number: int) -> PartitionState | None:
+    """Return a partition's state as of this call or later, or None if the coordination service does not provide it."""
+    path = znodes.state_path(topic, number)
+    if zk is not None:
+        with trio.move_on_after(ANSWER_WITHIN_S), suppress(coordination.CoordinationError, ZnodeValueError):
+            await zk.sync(path)
+            return PartitionState.decode((await zk.get(path))[0], path)
+    return None
+
+
+async def is_current_epoch(zk: "coordination.Client | None", topic: str, number: int, leader_epoch: int) -> bool:
+    """Return True if the coordination service confirms that the partition is still in this leader epoch."""
+    state = await read_state(zk, topic, number)
+    return state is not None and state.leader_epoch == leader_epoch

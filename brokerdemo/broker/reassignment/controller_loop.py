@@ -1,0 +1,305 @@
+"""The controller's I/O: once a broker has won the election, it watches, reads, plans and writes.
+
+`controller_election` elects the controller, and `brokerdemo.controller.controller` makes the decisions.
+
+* Every write checks the version of /master_epoch. If the check fails, another controller has been elected: this one
+  resigns and becomes a candidate again.
+* After a connection loss the outcome of a write is unknown, so the loop reads everything again.
+* A watch event only triggers a read. Plans are based on the data read afterwards.
+* After a large multi, the controller lets its own broker apply the new states before it plans or writes more.
+* A fenced broker plans and writes nothing.
+
+Kafka counterpart: ControllerEventManager.
+"""
+
+import time
+from collections.abc import Awaitable, Callable, Collection
+from dataclasses import replace
+from functools import partial
+
+import trio
+
+import coordination
+from brokerdemo import znodes
+from brokerdemo.broker.config.live_settings import LiveSettings
+from brokerdemo.broker.election.controller_election import ControllerElection
+from brokerdemo.broker.election.controller_epoch import ControllerEpochs
+from brokerdemo.broker.event_channel import Channel
+from brokerdemo.broker.membership.fence import Fence
+from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
+from brokerdemo.broker.metadata.controller_context import ControllerContext, translate
+from brokerdemo.broker.reassignment.lost_brokers import LostBrokers
+from brokerdemo.controller.controller import FEW_PARTITIONS, Controller
+from brokerdemo.controller.model import Fact, Multi, Set
+from brokerdemo.settings.definitions import controller_settings
+from brokerdemo.znodes import PartitionState, Worker, ZnodeValueError
+
+# A single rejected write means that another client wrote in between. Repeated rejections have a cause that the plan
+# cannot see, such as a foreign znode under a topic being deleted. The loop then logs a warning and retries with
+# backoff.
+REJECTIONS_AT_ONCE = 3
+PAUSE_FIRST_S = 0.05
+PAUSE_MAX_S = 5.0
+# Planning visits every partition, so ISR changes made by leaders are batched for this long per partition in the
+# cluster. That keeps planning cheap while thousands of changes arrive.
+ISR_CHANGES_DELAY_S = 0.0001
+# The longest wait for this broker to apply the partition states of a multi.
+APPLY_WITHIN_S = 0.2
+
+
+class ControllerLoop:
+    """Runs for controller during one session, and acts as the controller whenever this broker is elected."""
+
+    def __init__(
+        self,
+        zk: "coordination.Client",
+        *,
+        broker_id: int,
+        worker: Worker,
+        channel: Channel,
+        fence: Fence,
+        live: LiveSettings,
+        known: Callable[[str], Collection[int]],
+    ) -> None:
+        self._zk = zk
+        self._broker_id = broker_id
+        epochs = ControllerEpochs(zk, known, self._rejected)
+        self._election = ControllerElection(zk, broker_id, worker, epochs, self._rejected)
+        self._channel = channel
+        self._fence = fence
+        self._live = live
+        self._known = known
+        self._unread: dict[Callable[[], Awaitable[None]], None] = {}  # the pending reads, as an ordered set
+        self._unread_topics: set[str] = set()
+        self._changed = trio.Event()
+        self._state_changed = trio.Event()
+        self._unapplied: set[tuple[str, int]] = set()  # partitions of the last multi that this broker has yet to read
+        self._applied = trio.Event()
+        self._deposed = ""  # the reason, once this controller has been deposed
+        self._context: ControllerContext | None = None  # set while this broker is the controller
+        self.reason_to_end = "its session ended"
+
+    async def run(self) -> None:
+        """Run until cancelled. Raise `SessionExpiredError` if the session expires."""
+        while True:
+            epoch, version = await self._election.win()
+            await self._fence.until_lifted()
+            fields: dict[str, object] = {}
+            if self._election.vacant_since_ns is not None:
+                fields["vacant_ms"] = round((time.monotonic_ns() - self._election.vacant_since_ns) / 1e6, 3)
+            self._channel.emit("controller_elected", controller_epoch=epoch, **fields)
+            self._deposed = ""
+            try:
+                await self._be_controller(epoch, version)
+            finally:
+                self._context = None
+                reason = self._deposed or self.reason_to_end
+                self._channel.emit("controller_resigned", controller_epoch=epoch, reason=reason)
+            await self._election.resign()
+
+    async def _be_controller(self, epoch: int, version: int) -> None:
+        """Act as the controller until deposed. `version` is the data version of /master_epoch."""
+        controller = Controller(self._broker_id, epoch)
+        context = self._context = ControllerContext(self._zk, self._rejected, self._known, version)
+        lost = LostBrokers(self._zk, version)
+        self._unread, self._unread_topics = {}, set()
+        await context.read_everything(urgent=True)
+        if not await self._write_plans(controller, context, is_watching=False):
+            return
+        async with trio.open_nursery() as nursery:
+            # The first plan completes a failover, so it does not wait for the watches. Each watch starts by
+            # delivering the current state, so no change is missed.
+            nursery.start_soon(self._watch_master)
+            nursery.start_soon(self._watch_workers, nursery, context)
+            nursery.start_soon(self._watch_children, znodes.DELETE_TOPICS, context.read_requests)
+            nursery.start_soon(self._watch_children, znodes.STOPPING, context.read_requests)
+            nursery.start_soon(self._watch_children, znodes.DATA_DIRECTORIES, context.read_joined)
+            nursery.start_soon(self._watch_children, znodes.DRAINING, context.read_draining)
+            nursery.start_soon(self._watch_request, znodes.REASSIGN_PARTITIONS, context)
+            nursery.start_soon(self._watch_request, znodes.PREFERRED_REPLICA_ELECTION, context)
+            nursery.start_soon(self._watch_topics, context)
+            nursery.start_soon(self._watch_settings)
+            nursery.start_soon(self._watch_states, context)
+            controller.replica_moves.remember_lost(await lost.since_ms())
+            nursery.start_soon(lost.run)
+            while True:
+                await self._read_changes(context)
+                if not await self._write_plans(controller, context):
+                    nursery.cancel_scope.cancel()
+                    return
+                lost.keep(controller.replica_moves.lost_since_ms.keys())
+                deadline_ms = controller.next_deadline()
+                with trio.move_on_at(float("inf") if deadline_ms is None else deadline_ms / 1000):
+                    await self._changed.wait()
+
+    def _read_soon(self, read: Callable[[], Awaitable[None]]) -> None:
+        """Queue `read` for the main loop, which runs it and then plans again."""
+        self._unread[read] = None
+        self._changed.set()
+
+    async def _watch_workers(self, nursery: trio.Nursery, context: ControllerContext) -> None:
+        """Watch the list of registered brokers and each registration, because a broker's rack can change."""
+        watched: set[str] = set()
+        async with self._zk.watch_children(znodes.WORKERS) as changes:
+            async for names in changes:
+                self._read_soon(context.read_workers)
+                for name in sorted(set(names or ()) - watched):
+                    watched.add(name)
+                    nursery.start_soon(self._watch_worker, name, context)
+
+    async def _watch_worker(self, name: str, context: ControllerContext) -> None:
+        async with self._zk.watch_exists(f"{znodes.WORKERS}/{name}") as changes:
+            async for stat in changes:
+                # The watch on /workers reports deletions. A second read would delay the leader elections.
+                if stat is not None and stat.mzxid != context.worker_mzxids.get(name):
+                    self._read_soon(context.read_workers)
+
+    async def _watch_topics(self, context: ControllerContext) -> None:
+        scopes: dict[str, trio.CancelScope] = {}
+        async with trio.open_nursery() as nursery, self._zk.watch_children(znodes.TOPICS) as changes:
+            async for names in changes:
+                present = set(names or ())
+                for name in sorted(present - scopes.keys()):
+                    scopes[name] = trio.CancelScope()
+                    nursery.start_soon(self._watch_topic, name, scopes[name], context)
+                for name in scopes.keys() - present:
+                    scopes.pop(name).cancel()
+                    self._read_soon(context.read_all_topics)
+
+    async def _watch_topic(self, name: str, scope: trio.CancelScope, context: ControllerContext) -> None:
+        with scope:
+            async with self._zk.watch_exists(znodes.topic_path(name)) as changes:
+                async for stat in changes:
+                    known = context.topic_stats.get(name)
+                    if stat is not None and (known is None or stat.mzxid != known.mzxid):
+                        self._unread_topics.add(name)
+                        self._changed.set()
+
+    async def _watch_children(self, path: str, read: Callable[[], Awaitable[None]]) -> None:
+        async with self._zk.watch_children(path) as changes:
+            async for _ in changes:
+                self._read_soon(read)
+
+    async def _watch_request(self, path: str, context: ControllerContext) -> None:
+        async with self._zk.watch_exists(path) as changes:
+            async for stat in changes:
+                if stat is not None:
+                    self._read_soon(context.read_requests)
+
+    async def _watch_settings(self) -> None:
+        while True:
+            changed = self._live.changed
+            self._changed.set()
+            await changed.wait()
+
+    async def _watch_states(self, context: ControllerContext) -> None:
+        while True:
+            await self._state_changed.wait()
+            await trio.sleep(ISR_CHANGES_DELAY_S * sum(len(topic.states) for topic in context.view.topics.values()))
+            self._state_changed = trio.Event()
+            self._changed.set()
+
+    async def _watch_master(self) -> None:
+        async with self._zk.watch_exists(znodes.MASTER) as changes:
+            async for stat in changes:
+                if stat is None or stat.ephemeral_owner != self._zk.session_id:
+                    self._deposed = f"{znodes.MASTER} is not its own any more"
+                    self._changed.set()
+                    return
+
+    def state_read(self, topic: str, partition: int, state: PartitionState, version: int) -> None:
+        """Take note of a partition state read by the broker's metadata watch, such as a leader's ISR change."""
+        self._unapplied.discard((topic, partition))
+        if not self._unapplied:
+            self._applied.set()
+        if self._context is not None and self._context.state_read(topic, partition, state, version):
+            self._state_changed.set()
+
+    async def _read_changes(self, context: ControllerContext) -> None:
+        await self._fence.until_lifted()
+        self._changed = trio.Event()
+        while self._unread or self._unread_topics:
+            reads, self._unread = self._unread, {}
+            topics, self._unread_topics = self._unread_topics, set()
+            for read in reads:
+                await read()
+            await context.read_topics(sorted(topics))
+
+    async def _write_plans(
+        self, controller: Controller, context: ControllerContext, *, is_watching: bool = True
+    ) -> bool:
+        """Plan and write until nothing is left to do. Return False if this controller has been deposed.
+
+        Until the watches are set, read the brokers after each large plan, and return after the first small one.
+        Otherwise the controller would keep removing a broker that has registered meanwhile from the ISRs to which
+        the leaders keep adding it.
+        """
+        rejections = 0
+        while True:
+            view = replace(context.view, settings=controller_settings(self._live.present))
+            # Round instead of truncating: at a deadline of 33.154 s the clock may read 33153.9999 ms, and a simulated
+            # clock would then never reach the deadline.
+            plan = controller.step(view, round(trio.current_time() * 1000))
+            for fact in plan.facts:
+                self._emit(fact)
+            if not plan.multis:
+                return not self._deposed
+            for multi in plan.multis:
+                written = await self._write(multi, context)
+                if self._deposed:
+                    return False
+                if not written:
+                    rejections += 1
+                    break
+                rejections = 0
+            if rejections > REJECTIONS_AT_ONCE:
+                self._channel.log("warning", "plan_refused_again", times=rejections)
+                # Any change in the cluster ends the backoff, so that a failing plan never delays a failover.
+                with trio.move_on_after(min(PAUSE_FIRST_S * 2 ** (rejections - REJECTIONS_AT_ONCE), PAUSE_MAX_S)):
+                    await self._changed.wait()
+            if not is_watching:
+                if sum(len(multi.operations) for multi in plan.multis) <= FEW_PARTITIONS:
+                    return not self._deposed
+                self._unread[context.read_workers] = None
+            await self._read_changes(context)
+
+    async def _write(self, multi: Multi, context: ControllerContext) -> bool:
+        """Write one multi. Brokers learn of the new partition states through their own watches (`metadata_watch`).
+
+        Return False if it was rejected or its outcome is unknown. The rest of the plan must then be discarded.
+        """
+        paths = [operation.path for operation in multi.operations if isinstance(operation, Set)]
+        self._unapplied, self._applied = set(filter(None, map(znodes.partition_of_state_path, paths))), trio.Event()
+        is_large = len(self._unapplied) > FEW_PARTITIONS
+        try:
+            results = await self._zk.multi([translate(operation) for operation in multi.operations])
+        except coordination.MultiError as rejected:
+            if rejected.index == 0:
+                self._deposed = f"another controller was elected: {znodes.MASTER_EPOCH} moved on"
+            else:
+                self._channel.log("info", "plan_refused", index=rejected.index, error=str(rejected.error))
+                self._unread[partial(context.read_after_rejection, multi.operations)] = None
+            return False
+        except OUTCOME_UNKNOWN:
+            self._unread[context.read_everything] = None
+            return False
+        zxid = max((r.mzxid for r in results if isinstance(r, coordination.Stat)), default=None)
+        if not context.wrote(multi.operations, results):
+            self._unread |= {context.read_all_topics: None, context.read_requests: None}
+        with self._channel.batch():
+            for fact in multi.facts:
+                if fact.event == "assignment_written" and zxid is not None:
+                    fact = Fact(fact.event, {**fact.fields, "zxid": zxid})
+                self._emit(fact)
+        if is_large:
+            # Otherwise the partitions that this broker now leads would be served last, after all further plans.
+            with trio.move_on_after(APPLY_WITHIN_S):
+                await self._applied.wait()
+        return True
+
+    def _emit(self, fact: Fact) -> None:
+        self._channel.emit(fact.event, **dict(fact.fields))
+
+    def _rejected(self, error: ZnodeValueError) -> None:
+        shown = error.value if isinstance(error.value, str | int | float) else repr(error.value)
+        self._channel.emit("config_rejected", znode=error.znode, key=error.key, value=shown, reason=error.reason)

@@ -1,0 +1,97 @@
+"""A replica hosted by this broker, and the interface of the manager that owns it."""
+
+from collections import deque
+from typing import NamedTuple, Protocol
+
+from brokerdemo.broker.event_channel import Channel
+from brokerdemo.broker.metadata.metadata_cache import MetadataCache
+from brokerdemo.internal_topics import INTERNAL_TOPICS
+from brokerdemo.replication.fetch_session import Key, WaitingFetch
+from brokerdemo.replication.partition import Acknowledge, IsrChange, Partition
+from brokerdemo.storage.partition_log import PartitionLog
+from brokerdemo.znodes import PartitionState, ReplicaAssignment
+
+
+class FlushWaiter(NamedTuple):
+    """An append with acks=1 that is acknowledged once the log is synced up to `end_offset`."""
+
+    end_offset: int
+    acknowledge: Acknowledge
+
+
+class Replica:
+    """This broker's replica of partition `number` of `topic`: its replication state, log and waiting fetches."""
+
+    __slots__ = (
+        "consumers",
+        "flush_waiters",
+        "follower_starts",
+        "is_acknowledging",
+        "log",
+        "notified_high_watermark",
+        "number",
+        "partition",
+        "topic",
+        "topic_id",
+    )
+
+    def __init__(self, topic: str, topic_id: bytes, number: int, partition: Partition, log: PartitionLog) -> None:
+        self.topic = topic
+        self.topic_id = topic_id
+        self.number = number
+        self.partition = partition
+        self.log = log
+        self.consumers: set[WaitingFetch] = set()
+        self.follower_starts: dict[int, int] = {}
+        """Log start offset of each follower, as of its last fetch."""
+        self.notified_high_watermark = partition.high_watermark
+        self.flush_waiters: deque[FlushWaiter] = deque()
+        self.is_acknowledging = False
+        """True while the replica manager is calling this replica's acknowledgements."""
+
+    def has_log_start(self, follower: int) -> bool:
+        """Return True if a follower has deleted the records that this leader has deleted.
+
+        A coordinator's log is exempt: its deleted records have copies, so they do no harm if they return.
+        """
+        return self.topic in INTERNAL_TOPICS or self.follower_starts.get(follower, 0) >= self.log.log_start_offset
+
+    def answer_waiting_consumers(self) -> None:
+        for fetch in tuple(self.consumers):
+            fetch.answer_if_enough()
+
+    @property
+    def where(self) -> tuple[str, int]:
+        return self.topic, self.number
+
+    @property
+    def key(self) -> Key:
+        return self.topic_id, self.number
+
+
+class Replicas(Protocol):
+    """The part of the replica manager that its fetchers and its ISR writer use."""
+
+    broker_id: int
+    broker_epoch: int
+    channel: Channel
+    metadata: MetadataCache
+    replicas: dict[tuple[str, int], Replica]
+
+    def copied(self, replica: Replica, leader_high_watermark: int) -> None: ...
+
+    def delete_records(self, replica: Replica, offset: int) -> None: ...
+
+    def isr_written(self, replica: Replica, change: IsrChange) -> None: ...
+
+    def check_followers(self) -> None: ...
+
+    def become_leader_or_follower(
+        self,
+        topic: str,
+        topic_id: bytes,
+        number: int,
+        assignment: ReplicaAssignment,
+        state: PartitionState,
+        version: int,
+    ) -> None: ...

@@ -1,0 +1,363 @@
+"""A client connection: reads requests, dispatches them to handlers, and sends the responses in request order.
+
+A handler may respond immediately or later, from any task. The task that completes a response also sends it, so an
+acks=all response leaves as soon as the follower's fetch allows it, without a task switch. A separate sending task runs
+only while the socket buffer is full. A delayed request (acks=all, or a fetch at the log end) does not keep later
+requests from being read and handled.
+
+Kafka counterpart: KafkaChannel, RequestChannel.
+"""
+
+import fcntl
+import socket
+import traceback
+from collections import deque
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+import trio
+
+from brokerdemo.broker.event_channel import Channel
+from brokerdemo.broker.serving.request_log import RequestLog
+from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.frames import Chunk
+from brokerdemo.kafka.server_connection import Answer, Event, Request, ServerConnection, Violation
+from brokerdemo.listeners import PLAINTEXT
+from brokerdemo.storage.segment import LogSlice
+from coordination.errors import SessionExpiredError
+from coordination.exception_groups import first_leaf
+from coordination.faults.sockets import TcpSocket, network
+
+# Reading from a client pauses while it has more than this many pending responses.
+UNANSWERED_MAX = 1000
+# Log slices up to this size are copied instead of sent with sendfile: one system call instead of three.
+COPIED_BYTES_MAX = 32 * 1024
+# The most that one sendfile call sends, so that other clients get their turn.
+SENDFILE_BYTES_MAX = 1 << 20
+# Connections from other brokers get file descriptors from this number up; see `Connection.mark_as_broker`.
+BROKER_FDS_FROM = 512
+# Tells the kernel that more bytes of the same response follow (Linux).
+_MORE = getattr(socket, "MSG_MORE", 0)
+
+
+class PendingResponse:
+    """A slot in a connection's response queue. The request's handler fills it, immediately or later."""
+
+    __slots__ = ("connection", "end_wait", "frame", "intercept", "request")
+
+    def __init__(self, connection: "Connection", request: Request | None) -> None:
+        self.connection = connection
+        self.request = request
+        self.frame: list[Chunk] | None = None
+        self.end_wait: Callable[[], None] | None = None
+        """If set, called when a later request arrives on the connection, to end this request's wait early."""
+        self.intercept: Callable[[Any], None] | None = None
+        """If set by an injected request fault, called once with the response instead of sending it to the client."""
+
+    @property
+    def client_host(self) -> str:
+        return self.connection.client_host
+
+    @property
+    def listener(self) -> str:
+        """The listener through which the client has connected. A response names the brokers' addresses for it."""
+        return self.connection.listener
+
+    def answer(self, response: Any) -> None:
+        """Encode the response, and send it once all earlier responses on the connection have been sent."""
+        assert self.request is not None
+        if self.intercept is None:
+            self.complete(self.request.frame(response))
+        else:
+            intercept, self.intercept, self.end_wait = self.intercept, None, None
+            intercept(response)
+
+    def complete(self, frame: list[Chunk]) -> None:
+        """Fill the slot with an encoded frame. Pass an empty list for a request that gets no response."""
+        assert self.frame is None, "a request has one response"
+        self.frame = frame
+        self.end_wait = None
+        self.connection.send_ready()
+
+    def disconnect(self, reason: str) -> None:
+        """Close the connection, as Kafka does when it cannot report an error in a response."""
+        self.connection.end(reason)
+
+
+Handler = Callable[[Any, Request, PendingResponse], Awaitable[None] | None]
+"""A request handler. It responds through the `PendingResponse`; an awaitable that it returns runs in its own task."""
+H = TypeVar("H", bound=Handler)
+HANDLERS: dict[Api[Any, Any], Handler] = {}
+"""The handler of each API, as registered with `@handles`."""
+
+
+def handles(api: Api[Any, Any]) -> Callable[[H], H]:
+    """Register the decorated function as the handler of `api`. `listener` imports all handler modules."""
+
+    def register(handler: H) -> H:
+        HANDLERS[api] = handler
+        return handler
+
+    return register
+
+
+class RequestFaultHook:
+    """The hook through which request faults intercept requests.
+
+    `request_interceptor.py` sets `serve` while a fault is armed. It then decides whether and when each handler runs.
+    """
+
+    serve: Callable[[Any, Request, PendingResponse, Callable[[], None]], None] | None = None
+
+
+REQUEST_FAULTS = RequestFaultHook()
+
+
+class Apis(Protocol):
+    """The part of `KafkaApis` that a connection uses."""
+
+    channel: Channel
+    request_log: RequestLog | None
+
+
+class Connection:
+    """Serves the Kafka protocol on one accepted socket, which it owns."""
+
+    def __init__(
+        self,
+        client: TcpSocket,
+        address: str,
+        apis: Apis,
+        protocol: ServerConnection,
+        nursery: trio.Nursery,
+        listener: str = PLAINTEXT,
+    ) -> None:
+        self.listener = listener
+        self._socket = client
+        self._address = address
+        self._apis = apis
+        self._protocol = protocol
+        self._nursery = nursery
+        self._pending_responses: deque[PendingResponse] = deque()
+        self._unsent: deque[Chunk] = deque()
+        self._sent_bytes = 0  # of the first unsent chunk
+        self._blocked = False
+        self._scope = trio.CancelScope()
+        self._room = trio.Event()
+        self._discards_requests = False
+        self._muted_until_s = 0.0
+        self._held: list[Event] | None = None
+        self.requests = 0
+        """The number of requests received so far."""
+        self.is_open = True
+
+    @property
+    def address(self) -> str:
+        """The client's `host:port`."""
+        return self._address
+
+    @property
+    def client_host(self) -> str:
+        return self._address.rpartition(":")[0]
+
+    @property
+    def client_software(self) -> str:
+        """The name and version of the client's library; empty if it has not sent them."""
+        return self._protocol.client_software
+
+    async def run(self) -> None:
+        """Serve requests until the client disconnects or `end` is called, then close the socket."""
+        try:
+            with self._scope:
+                await self._read()
+        except OSError:
+            pass  # the client is gone
+        finally:
+            self._blocked, self.is_open = True, False
+            self._unsent.clear()
+            trio.lowlevel.notify_closing(self._socket)
+            self._socket.close()
+
+    def end(self, reason: str = "") -> None:
+        """Close the connection."""
+        if reason:
+            self._apis.channel.log("info", "connection_ended", client=self._address, reason=reason)
+        self.discard_requests()
+        self._scope.cancel()
+
+    def discard_requests(self) -> None:
+        """Ignore all further requests, including those already received."""
+        self._discards_requests = True
+
+    def hold_requests(self) -> None:
+        """Queue further requests until `release_requests`, because Kafka serves a connection's requests in order."""
+        self._held = []
+
+    def release_requests(self) -> None:
+        held, self._held = self._held, None
+        self._serve(held or [])
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._pending_responses and not self._unsent
+
+    def start_soon(self, task: Callable[[], Awaitable[None]], request: Request) -> None:
+        """Run a task for a request. If it raises an exception, only this connection is closed."""
+        self._nursery.start_soon(self._answer_later, request, task())
+
+    def mute(self, seconds: float) -> None:
+        """Stop reading from the socket for a while. Kafka counterpart: KafkaChannel.mute."""
+        self._muted_until_s = trio.current_time() + seconds
+
+    async def _read(self) -> None:
+        while True:
+            await self._wait_readable()
+            if self._muted_until_s:
+                await trio.sleep_until(self._muted_until_s)
+                self._muted_until_s = 0.0
+            # The rest of a large frame has usually arrived already, so try a second read.
+            self._serve(self._receive() or self._receive())
+            while len(self._pending_responses) > UNANSWERED_MAX:
+                self._room = trio.Event()
+                await self._room.wait()
+
+    def _receive(self) -> list[Event]:
+        try:
+            count = self._socket.recv_into(self._protocol.frames.space())
+        except BlockingIOError:
+            return []
+        if not count:
+            raise ConnectionResetError("the client has closed the connection")
+        return self._protocol.events(self._protocol.frames.received(count))
+
+    def _serve(self, events: list[Event]) -> None:
+        for event in events:
+            if self._discards_requests:
+                return
+            if self._held is not None:
+                self._held.append(event)
+                continue
+            self.requests += 1
+            for waiting in tuple(self._pending_responses):
+                if waiting.end_wait is not None:
+                    waiting.end_wait()
+            if isinstance(event, Violation):
+                self.end(event.reason)
+            elif isinstance(event, Answer):
+                self._begin_response(None).complete(event.frame)
+            else:
+                self._handle(event)
+
+    async def _wait_readable(self) -> None:
+        await network.wait_readable(self._socket)
+
+    def _begin_response(self, request: Request | None) -> PendingResponse:
+        pending = PendingResponse(self, request)
+        self._pending_responses.append(pending)
+        return pending
+
+    def _handle(self, request: Request) -> None:
+        try:
+            if self._apis.request_log is not None:
+                request = self._apis.request_log.logged(request, self._address, self._protocol.client_software)
+            pending = self._begin_response(request)
+            if (serve := REQUEST_FAULTS.serve) is None:
+                self._call_handler(request, pending)
+            else:
+                serve(self._apis, request, pending, partial(self._call_handler, request, pending))
+        except Exception as error:
+            self._failed(request, error)
+
+    def _call_handler(self, request: Request, pending: PendingResponse) -> None:
+        try:
+            later = HANDLERS[request.api](self._apis, request, pending)
+            if later is not None:
+                self._nursery.start_soon(self._answer_later, request, later)
+        except Exception as error:
+            self._failed(request, error)
+
+    async def _answer_later(self, request: Request, later: Any) -> None:
+        try:
+            await later
+        except Exception as error:
+            self._failed(request, error)
+
+    def _failed(self, request: Request, error: Exception) -> None:
+        """Close only this connection after a handler has raised an exception. Log it if it is unexpected."""
+        if isinstance(first_leaf(error), SessionExpiredError):
+            self.end("this broker's session expired during the request")  # the client will try another broker
+            return
+        self._apis.channel.log("error", "request_failed", request=str(request.api), traceback=traceback.format_exc())
+        self.end()
+
+    def mark_as_broker(self) -> None:
+        """Mark the peer as a broker, so that it notices this process's death before clients do.
+
+        Linux closes the files of a killed process from the highest number down, and this takes some milliseconds. A
+        client would use them to ask another broker for the new leader. If that broker does not know of the death yet,
+        it names the old leader, and librdkafka asks again only after 0.3 s or more.
+        """
+        if self._socket.fileno() < BROKER_FDS_FROM and self._socket.held is None:
+            try:
+                higher = fcntl.fcntl(self._socket, fcntl.F_DUPFD_CLOEXEC, BROKER_FDS_FROM)
+            except OSError:
+                return  # the open file limit is too low
+            with self._socket as before:
+                self._socket = network.add(TcpSocket(fileno=higher), before.peer)
+
+    # --- sending
+
+    def send_ready(self) -> None:
+        """Send the completed responses at the head of the queue."""
+        replies = self._pending_responses
+        while replies and replies[0].frame is not None:
+            self._unsent.extend(replies.popleft().frame or ())
+        if len(replies) <= UNANSWERED_MAX:
+            self._room.set()
+        if not self._blocked:
+            self._send()
+
+    def _send(self) -> None:
+        unsent = self._unsent
+        try:
+            while unsent:
+                sent = self._send_some(unsent[0], len(unsent) > 1)
+                self._sent_bytes += sent
+                if self._sent_bytes == len(unsent[0]):
+                    unsent.popleft()
+                    self._sent_bytes = 0
+        except BlockingIOError:
+            self._blocked = True
+            self._nursery.start_soon(self._send_when_writable)
+        except OSError as error:
+            self._blocked = True
+            self.end(str(error) if isinstance(error, EOFError) else "")
+
+    def _send_some(self, chunk: Chunk, more: bool) -> int:
+        begin = self._sent_bytes
+        if not isinstance(chunk, LogSlice):
+            data = chunk if isinstance(chunk, bytes) and not begin else memoryview(chunk)[begin:]  # type: ignore[arg-type]
+            return self._socket.send(data, _MORE if more else 0)
+        if chunk.length <= COPIED_BYTES_MAX and not begin:
+            data = chunk.read_bytes()
+            if len(data) == chunk.length:
+                self._unsent[0] = data
+                return self._socket.send(data, _MORE if more else 0)
+        length = min(chunk.length - begin, SENDFILE_BYTES_MAX)
+        sent = self._socket.send_file(chunk.fd, chunk.position + begin, length)
+        if not sent:
+            raise TruncatedError("the log was truncated while a response was being sent")
+        return sent
+
+    async def _send_when_writable(self) -> None:
+        try:
+            await trio.lowlevel.wait_writable(self._socket)
+        except (OSError, trio.ClosedResourceError):
+            return
+        self._blocked = False
+        self._send()
+
+
+class TruncatedError(OSError, EOFError):
+    """A log file was truncated while a response was being sent from it."""

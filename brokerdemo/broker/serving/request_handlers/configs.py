@@ -1,0 +1,358 @@
+"""Handlers for the config APIs, and for the ACL APIs, which report that there is no authorizer.
+
+A change writes the /config znodes, as `brokerdemo config set` does. Kafka counterparts: ConfigHelper, ZkAdminManager.
+"""
+
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import trio
+
+from brokerdemo import znodes
+from brokerdemo.broker.config.config_znodes import change_config, read_config
+from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
+from brokerdemo.broker.metadata.metadata_cache import MetadataCache
+from brokerdemo.broker.serving.connection import PendingResponse, handles
+from brokerdemo.broker.serving.kafka_apis import KafkaApis, errors_in
+from brokerdemo.kafka.api.configs import (
+    ALTER_CONFIGS,
+    CREATE_ACLS,
+    DELETE_ACLS,
+    DESCRIBE_ACLS,
+    DESCRIBE_CONFIGS,
+    INCREMENTAL_ALTER_CONFIGS,
+    UPDATE_FEATURES,
+    UPGRADE,
+    AclCreationResult,
+    AlterConfigsResourceResponse,
+    ConfigChange,
+    ConfigOperation,
+    ConfigResource,
+    ConfigSource,
+    ConfigType,
+    CreateAclsResponse,
+    DeleteAclsFilterResult,
+    DeleteAclsResponse,
+    DescribeAclsResponse,
+    DescribeConfigsResource,
+    DescribeConfigsResourceResult,
+    DescribeConfigsResponse,
+    DescribeConfigsResult,
+    DescribeConfigsSynonym,
+    UpdatableFeatureResult,
+    UpdateFeaturesRequest,
+    UpdateFeaturesResponse,
+)
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.kafka.server_connection import FEATURE_LEVELS_MAX, Request
+from brokerdemo.settings.definitions import (
+    DEFAULT_REPLICATION_FACTOR,
+    INTERNAL_REPLICATION_FACTORS,
+    MIN_INSYNC_REPLICAS,
+    REASSIGN_DELAY_MS,
+    SETTINGS,
+    TRANSACTION_VERSION,
+    TRANSACTIONS_TOPIC_MIN_ISR,
+    check_listeners,
+)
+from brokerdemo.settings.group_timing import check_timing
+from brokerdemo.settings.legacy import check_legacy, is_removed
+from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Setting, Settings, Values, as_text
+
+SETTINGS_WITHIN_S = 1.0
+TOPIC_WITHIN_S = 1.0
+SOURCES = {
+    TOPIC: ConfigSource.TOPIC,
+    GROUP: ConfigSource.GROUP,
+    BROKER: ConfigSource.BROKER,
+    CLUSTER: ConfigSource.ALL_BROKERS,
+    "start": ConfigSource.BROKER_FILE,
+    "default": ConfigSource.DEFAULT,
+}
+REPLICA_COUNTS = (
+    MIN_INSYNC_REPLICAS, TRANSACTIONS_TOPIC_MIN_ISR, DEFAULT_REPLICATION_FACTOR, *INTERNAL_REPLICATION_FACTORS.values(),
+)  # fmt: skip
+"""The settings that are capped in effect. Health checks compare them with the number of brokers or replicas."""
+UNSUPPORTED_RESOURCES: dict[int, str] = {
+    ConfigResource.BROKER_LOGGER: "broker loggers are not supported; set log.level for the broker instead",
+    ConfigResource.CLIENT_METRICS: "client metrics subscriptions (KIP-714) are not supported",
+}
+
+
+@handles(DESCRIBE_CONFIGS)
+async def describe_configs(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Describe the current settings. Catch up with the znodes first, since another broker may have changed them."""
+    results = []
+    for asked in request.body.resources:
+        result = DescribeConfigsResult(
+            error_message="", resource_type=asked.resource_type, resource_name=asked.resource_name, configs=[]
+        )
+        results.append(result)
+        with errors_in(result):
+            scope, znode = await scope_of(apis, asked.resource_type, asked.resource_name)
+            await _refresh(apis, CLUSTER, znodes.CONFIG_CLUSTER)
+            if scope != CLUSTER:
+                await _refresh(apis, scope, znode)
+            result.configs = _configs(apis, asked, scope)
+        for config in result.configs:
+            if not request.body.include_synonyms:
+                config.synonyms = []
+            if request.body.include_documentation:
+                config.documentation = SETTINGS[config.name].does
+    pending.answer(DescribeConfigsResponse(results=results))
+
+
+async def scope_of(apis: KafkaApis, resource_type: int, name: str) -> tuple[str, str]:
+    """Return the settings scope and the znode of a config resource. Raise `KafkaError` if it is invalid or unknown."""
+    if resource_type == ConfigResource.TOPIC:
+        try:
+            znodes.check_topic_name(name)
+        except ValueError as error:
+            raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, str(error)) from None
+        if not await topic_exists(apis, name):
+            raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
+        return TOPIC, znodes.topic_config_path(name)
+    if resource_type == ConfigResource.GROUP:  # as in Kafka, the group need not exist yet
+        if not name:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, "the group name is empty; defaults are in group.consumer.*")
+        return GROUP, znodes.group_config_path(name)
+    if resource_type != ConfigResource.BROKER:
+        unknown = f"resource type {resource_type} is unknown; topics, brokers and groups have settings"
+        raise KafkaError(ErrorCode.INVALID_REQUEST, UNSUPPORTED_RESOURCES.get(resource_type, unknown))
+    if not name:
+        return CLUSTER, znodes.CONFIG_CLUSTER
+    if name != str(apis.live.broker_id):
+        raise KafkaError(
+            ErrorCode.INVALID_REQUEST, f"this is broker {apis.live.broker_id}: ask broker {name} for its settings"
+        )
+    return BROKER, znodes.broker_config_path(apis.live.broker_id)
+
+
+def check_config(apis: KafkaApis, scope: str, config: Mapping[str, str]) -> Values:
+    """Parse and return the settings. Raise a `KafkaError` that names all those which are invalid in this scope."""
+    values, rejected = SETTINGS.check(scope, config)
+    rejected += check_listeners(values, apis.live.start) + check_legacy(values, apis.live.present)
+    if rejected:
+        raise KafkaError(ErrorCode.INVALID_CONFIG, "; ".join(map(str, rejected)))
+    return values
+
+
+async def topic_exists(apis: KafkaApis, name: str) -> bool:
+    """Return True if the topic exists. Check the znode too, since the cache may not have a new topic yet."""
+    if name not in apis.metadata.topics and apis.session is not None:
+        with suppress(*OUTCOME_UNKNOWN):
+            if await apis.session.exists(znodes.topic_path(name)) is not None:
+                await apis.metadata.until(lambda: name in apis.metadata.topics, TOPIC_WITHIN_S)
+    return name in apis.metadata.topics
+
+
+async def settings_applied(apis: KafkaApis, scope: str, znode: str, config: Mapping[str, str]) -> None:
+    """Wait briefly until this broker has applied a znode's settings, so that a client can read its own write."""
+    with trio.move_on_after(SETTINGS_WITHIN_S):
+        await apis.live.applied(znode, SETTINGS.check(scope, config)[0])
+
+
+async def _refresh(apis: KafkaApis, scope: str, znode: str) -> None:
+    if apis.session is not None:
+        with suppress(*OUTCOME_UNKNOWN):
+            config, _ = await read_config(apis.session, znode)
+            await settings_applied(apis, scope, znode, config.config)
+
+
+def _configs(apis: KafkaApis, asked: DescribeConfigsResource, scope: str) -> list[DescribeConfigsResourceResult]:
+    names = asked.configuration_keys
+    if scope == TOPIC:
+        topic = apis.metadata.topics.get(asked.resource_name)
+        partitions = topic.partitions.values() if topic is not None else ()
+        replication_factor = min((len(partition.assignment.replicas) for partition in partitions), default=1)
+        configs = describe_topic(apis.live.present, asked.resource_name, replication_factor, names or ())
+    elif scope == GROUP:
+        of_groups = [setting for setting in SETTINGS.all() if GROUP in setting.scopes]
+        configs = [_describe(apis.live.present, setting, asked.resource_name) for setting in of_groups]
+    elif scope == CLUSTER:
+        # Of the defaults for all brokers, Kafka lists those that were set.
+        cluster = Settings(cluster=apis.live.present.cluster)
+        configs = [_describe(cluster, setting) for setting in SETTINGS.all() if setting.name in cluster.cluster]
+    else:
+        size = _cluster_size(apis.metadata)
+        configs = [
+            _describe(apis.live.present, _capped(setting, size))
+            for setting in SETTINGS.all()
+            if setting.scopes not in ({TOPIC}, {GROUP}) and not is_removed(setting.name, apis.live.present)
+        ]
+    return [one for one in configs if not names or one.name in names]
+
+
+def _cluster_size(cache: MetadataCache) -> int:
+    """Return the number of brokers, including those that are down but still have replicas."""
+    partitions = (partition for topic in cache.topics.values() for partition in topic.partitions.values())
+    return len({*cache.brokers, *(broker for partition in partitions for broker in partition.assignment.replicas)})
+
+
+def _capped(setting: Setting[Any], replicas: int) -> Setting[Any]:
+    """Return the setting with the default that is in effect where a partition can have only so many replicas."""
+    return replace(setting, default=min(setting.default, max(replicas, 1))) if setting in REPLICA_COUNTS else setting
+
+
+def describe_topic(
+    settings: Settings, topic: str, replication_factor: int, names: Collection[str] = ()
+) -> list[DescribeConfigsResourceResult]:
+    """Describe all settings of a topic.
+
+    The setting that Apache Kafka lacks is omitted unless it is set or listed in `names`, because tools that mirror a
+    topic to another cluster copy every setting they see.
+    """
+    found = [
+        _describe(settings, _capped(setting, replication_factor), topic)
+        for setting in SETTINGS.all()
+        if TOPIC in setting.scopes and not is_removed(setting.name, settings)
+    ]
+    return [one for one in found if one.name != REASSIGN_DELAY_MS.name or not one.is_default or one.name in names]
+
+
+def _describe(settings: Settings, setting: Setting[object], topic: str = "") -> DescribeConfigsResourceResult:
+    synonyms = [
+        DescribeConfigsSynonym(name=name, value=as_text(value), source=SOURCES[scope])
+        for name, value, scope in settings.sources(setting, topic)
+    ]
+    return DescribeConfigsResourceResult(
+        name=setting.name,
+        value=synonyms[0].value,
+        read_only=not setting.scopes,
+        is_default=synonyms[0].source == ConfigSource.DEFAULT,
+        config_source=synonyms[0].source,
+        is_sensitive=False,
+        synonyms=synonyms,
+        config_type=setting.parse.type,
+    )
+
+
+Config = Mapping[str, str]
+
+
+@handles(ALTER_CONFIGS)
+async def alter_configs(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Replace all settings of each resource. Settings that the request omits revert to their defaults."""
+    await _alter(apis, request, pending, lambda asked, _: {one.name: _text(one.name, one.value) for one in asked})
+
+
+@handles(INCREMENTAL_ALTER_CONFIGS)
+async def incremental_alter_configs(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Change the given settings of each resource, and keep the others."""
+    await _alter(apis, request, pending, _changed)
+
+
+def _changed(operations: list[ConfigChange], present: Config) -> Config:
+    config = dict(present)
+    for one in operations:
+        if one.config_operation == ConfigOperation.DELETE:
+            config.pop(one.name, None)
+            continue
+        text = _text(one.name, one.value)
+        if one.config_operation in (ConfigOperation.APPEND, ConfigOperation.SUBTRACT):
+            if one.name not in SETTINGS or SETTINGS[one.name].parse.type is not ConfigType.LIST:
+                raise KafkaError(ErrorCode.INVALID_CONFIG, f"{one.name} is not a list: set its value as a whole")
+            changed = text.split(",")
+            words = config.get(one.name, SETTINGS[one.name].default).split(",")
+            kept = [word for word in words if word and word not in changed]
+            text = ",".join([*kept, *changed] if one.config_operation == ConfigOperation.APPEND else kept)
+        elif one.config_operation != ConfigOperation.SET:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, f"there is no operation {one.config_operation} on a setting")
+        config[one.name] = text
+    return config
+
+
+def _text(name: str, value: str | None) -> str:
+    if value is None:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, f"{name} needs a value")
+    return value
+
+
+async def _alter(
+    apis: KafkaApis, request: Request, pending: PendingResponse, change: Callable[[list[Any], Config], Config]
+) -> None:
+    """Replace each resource's settings with `change(requested, current)`, and respond."""
+    responses = []
+    for asked in request.body.resources:
+        result = AlterConfigsResourceResponse(resource_type=asked.resource_type, resource_name=asked.resource_name)
+        responses.append(result)
+        with errors_in(result):
+            names = [one.name for one in asked.configs]
+            if len(set(names)) < len(names):
+                raise KafkaError(ErrorCode.INVALID_REQUEST, "the request contains the same setting twice")
+            scope, znode = await scope_of(apis, asked.resource_type, asked.resource_name)
+            await _write(apis, scope, znode, partial(change, asked.configs), write=not request.body.validate_only)
+    pending.answer(request.api.response(responses=responses))
+
+
+async def _write(apis: KafkaApis, scope: str, znode: str, change: Callable[[Config], Config], *, write: bool) -> None:
+    changed: Config = {}
+
+    def checked(present: Config) -> Config:
+        nonlocal changed
+        changed = change(present)
+        # Validate only what this request changes: hand-written values in the znode may be invalid.
+        check_config(apis, scope, {name: text for name, text in changed.items() if present.get(name) != text})
+        different = {name for name, _ in changed.items() ^ present.items()}
+        if scope == GROUP and (conflicts := check_timing(scope, changed, different, apis.live.present.cluster)):
+            raise KafkaError(ErrorCode.INVALID_CONFIG, conflicts[0].reason)
+        return changed
+
+    zk = apis.session_for_writes()
+    if scope == GROUP:
+        await _refresh(apis, CLUSTER, znodes.CONFIG_CLUSTER)
+    if write:
+        await change_config(zk, znode, checked)
+        await settings_applied(apis, scope, znode, changed)
+    else:
+        checked((await read_config(zk, znode))[0].config)
+
+
+@handles(UPDATE_FEATURES)
+async def update_features(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Change `transaction.version`, which is a cluster setting here. No other feature can change."""
+    body: UpdateFeaturesRequest = request.body
+    response = UpdateFeaturesResponse(results=[])
+    with errors_in(response):
+        await _refresh(apis, CLUSTER, znodes.CONFIG_CLUSTER)
+        levels, changes = apis.features().levels, {}
+        for update in body.feature_updates:
+            name, level = update.feature, update.max_version_level
+            if name == TRANSACTION_VERSION.name and 0 <= level <= FEATURE_LEVELS_MAX[name]:
+                changes[name] = str(level)
+            elif level != levels.get(name, 0):
+                raise KafkaError(ErrorCode.INVALID_UPDATE_VERSION, f"level {level} of {name} is not supported")
+            if level < levels.get(name, 0) and update.upgrade_type == UPGRADE and not update.allow_downgrade:
+                raise KafkaError(ErrorCode.INVALID_UPDATE_VERSION, f"level {level} of {name} would be a downgrade")
+        write = bool(changes) and not body.validate_only
+        await _write(apis, CLUSTER, znodes.CONFIG_CLUSTER, lambda present: {**present, **changes}, write=write)
+        response.results = [UpdatableFeatureResult(feature=update.feature) for update in body.feature_updates]
+    pending.answer(response)
+
+
+# ACL requests get the responses of a Kafka broker without an authorizer.
+DISABLED = ErrorCode.SECURITY_DISABLED
+REASON = "there are no ACLs: every client may do everything"
+
+
+@handles(DESCRIBE_ACLS)
+def describe_acls(_apis: KafkaApis, _request: Request, pending: PendingResponse) -> None:
+    pending.answer(DescribeAclsResponse(error_code=DISABLED, error_message=REASON, resources=[]))
+
+
+@handles(CREATE_ACLS)
+def create_acls(_apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    results = [AclCreationResult(error_code=DISABLED, error_message=REASON) for _ in request.body.creations]
+    pending.answer(CreateAclsResponse(results=results))
+
+
+@handles(DELETE_ACLS)
+def delete_acls(_apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    results = [
+        DeleteAclsFilterResult(error_code=DISABLED, error_message=REASON, matching_acls=[])
+        for _ in request.body.filters
+    ]
+    pending.answer(DeleteAclsResponse(filter_results=results))

@@ -1,0 +1,327 @@
+"""The Fetch handler: consumers read up to the high watermark, and followers up to the log end.
+
+Consumers with read_committed read only up to the last stable offset, where the first open transaction begins. They
+also get a list of aborted transactions, whose records they skip.
+
+A fetch that finds fewer than `min_bytes` waits until there is enough data, its timeout expires, or another request
+arrives on its connection. Followers use incremental fetch sessions (`brokerdemo/replication/fetch_session.py`).
+Consumers are declined a session, which every client accepts, so each of their requests lists all partitions.
+
+Kafka counterpart: KafkaApis.handleFetchRequest, ReplicaManager.readFromLog, DelayedFetch.
+"""
+
+from collections.abc import Callable
+from functools import partial
+
+import trio
+
+from brokerdemo.broker.replicas.replica import Replica
+from brokerdemo.broker.serving.connection import PendingResponse, handles
+from brokerdemo.broker.serving.kafka_apis import KafkaApis
+from brokerdemo.broker.timers import Timer, monotonic_ms
+from brokerdemo.internal_topics import INTERNAL_TOPICS
+from brokerdemo.kafka.api.fetch import (
+    FETCH,
+    READ_COMMITTED,
+    AbortedTransaction,
+    EpochEndOffset,
+    FetchableTopicResponse,
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    FetchTopic,
+    PartitionData,
+)
+from brokerdemo.kafka.api.metadata import NodeEndpoint
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.kafka.message_set import from_batches
+from brokerdemo.kafka.record_batch import batches
+from brokerdemo.kafka.schema import NO_UUID
+from brokerdemo.kafka.server_connection import Request
+from brokerdemo.replication.fetch_session import FetchSession, Key, session_of
+from brokerdemo.replication.leader_epochs import EpochEnd, diverging
+from brokerdemo.storage.segment import LogSlice
+
+# The magic byte for each Fetch version that needs legacy message sets. Conversion blocks the event loop, so it is
+# capped.
+MESSAGE_SETS = {0: 0, 1: 0, 2: 1, 3: 1}
+CONVERTED_BYTES_MAX = 100_000
+HINTED = (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH)
+
+
+@handles(FETCH)
+def fetch(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Respond with records, immediately or as soon as `min_bytes` are available."""
+    _Fetch(apis, request, pending).run()
+
+
+def _message_set(found: LogSlice, magic: int, offset: int, read: Callable[[int], LogSlice | None]) -> bytes:
+    """Convert the records from `offset` on to a message set. If `found` has none, `read` the batches after it.
+
+    A message set cannot hold markers or compacted offsets, so after an empty one the consumer asks for the same offset.
+    """
+    while True:
+        stored = found.read_bytes()
+        if converted := from_batches(stored, magic, offset):
+            return converted
+        next_offset = max((header.last_offset + 1 for header, _ in batches(stored)), default=offset)
+        if next_offset <= offset or (following := read(next_offset)) is None:
+            return b""
+        found, offset = following, next_offset
+
+
+def _may_have_lost_copies(replica: Replica, follower: int, asked: FetchPartition) -> bool:
+    """Return True if a follower of a coordinator's log may lack records that only this leader still has.
+
+    A follower deletes old records once it has their copies at the end of its log. An unclean election can discard those
+    copies. If the follower kept its higher log start offset, the records would be lost as soon as it became leader.
+    """
+    has_deleted_more = asked.log_start_offset > replica.log.log_start_offset
+    return replica.topic in INTERNAL_TOPICS and has_deleted_more and replica.partition.predates_loss(follower)
+
+
+class _Fetch:
+    def __init__(self, apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+        body: FetchRequest = request.body
+        self._apis = apis
+        self._body = body
+        self._magic = MESSAGE_SETS.get(request.version)
+        self._pending = pending
+        self._follower = body.replica.replica_id
+        self._read_committed = body.isolation_level == READ_COMMITTED
+        self._found_bytes = 0
+        self._urgent = False  # respond without waiting, for example to report an error
+        self._endpoints: dict[int, NodeEndpoint] = {}
+        self._session: FetchSession | None = None  # only for a follower
+        self._up_to_date: list[Key] = []  # partitions in which this response fully updates the follower
+        self._watched: list[Replica] = []  # only for a consumer
+        self._timer: Timer | None = None
+
+    def run(self) -> None:
+        if self._follower >= 0:
+            self._pending.connection.mark_as_broker()
+            try:
+                self._session = session_of(self._apis.replica_manager.sessions, self._body)
+            except KafkaError as error:
+                self._pending.answer(FetchResponse(error_code=error.code, responses=[]))
+                return
+            self._advance_high_watermarks(self._session)
+        response = self._read()
+        body = self._body
+        asks = body.topics if self._session is None else self._session.partitions
+        if self._urgent or self._found_bytes >= body.min_bytes or body.max_wait_ms <= 0 or not asks:
+            self._answer(response)
+            return
+        if self._session is not None:
+            self._session.waiting = self
+        else:
+            self._watched = [r for t in body.topics for p in t.partitions if (r := self._replica(t, p)) is not None]
+            for replica in self._watched:
+                replica.consumers.add(self)
+        self._pending.end_wait = self._end_wait
+        self._timer = self._apis.timers.call_at(trio.current_time() + body.max_wait_ms / 1000, self._end_wait)
+
+    def answer_if_enough(self) -> None:
+        if self._pending.frame is None:
+            response = self._read()
+            if self._urgent or self._found_bytes >= self._body.min_bytes:
+                self._finish(response)
+
+    def _end_wait(self) -> None:
+        if self._pending.frame is None:
+            self._finish(self._read())
+
+    def _finish(self, response: FetchResponse) -> None:
+        assert self._timer is not None
+        self._timer.cancel()
+        if self._session is not None:
+            self._session.waiting = None
+        for replica in self._watched:
+            replica.consumers.discard(self)
+        self._answer(response)
+
+    def _answer(self, response: FetchResponse) -> None:
+        if self._session is not None:
+            response.session_id = self._session.id
+            for key in self._up_to_date:
+                self._session.unmark(key)
+        self._pending.answer(response)
+
+    # --- reading
+
+    def _topic_name(self, topic: FetchTopic) -> str | None:
+        return topic.topic if topic.topic_id == NO_UUID else self._apis.metadata.names.get(topic.topic_id)
+
+    def _replica(self, topic: FetchTopic, asked: FetchPartition) -> Replica | None:
+        return self._apis.replica_manager.replicas.get((self._topic_name(topic) or "", asked.partition))
+
+    def _advance_high_watermarks(self, session: FetchSession) -> None:
+        """Record the follower's fetch offsets, which may advance high watermarks and acknowledge records."""
+        epoch = self._body.replica.replica_epoch
+        self._apis.replica_manager.heard_ms[self._follower] = monotonic_ms()
+        for topic in session.news():
+            for asked in topic.partitions:
+                replica = self._replica(topic, asked)
+                if replica is None or replica.partition.leader_error(asked.current_leader_epoch) is not ErrorCode.NONE:
+                    continue
+                if asked.log_start_offset != replica.follower_starts.get(self._follower):
+                    replica.follower_starts[self._follower] = asked.log_start_offset
+                    self._apis.metadata.notify()
+                is_prefix = self._diverging(replica, asked) is None and not self._follower_error(replica, asked)
+                if is_prefix and asked.fetch_offset <= replica.log.log_end_offset:
+                    self._apis.replica_manager.follower_fetched(
+                        replica, self._follower, epoch, asked.fetch_offset, asked.topic_version
+                    )
+
+    def _diverging(self, replica: Replica, asked: FetchPartition) -> EpochEnd | None:
+        log = replica.log
+        own = EpochEnd(*log.leader_epochs.end_offset_for(asked.last_fetched_epoch, log.log_end_offset))
+        return diverging(asked.last_fetched_epoch, asked.fetch_offset, own)
+
+    def _follower_error(self, replica: Replica, asked: FetchPartition) -> ErrorCode:
+        """Return OFFSET_OUT_OF_RANGE if a follower must start over, because epochs cannot prove that its log matches.
+
+        An empty log has no epoch to compare, and this log may have been rewritten below its end. A log that is left
+        over from an earlier assignment, or that has lost its end, may have a key whose tombstone has been compacted
+        away. A follower of a coordinator's log may have deleted records whose copies have since been lost.
+        """
+        partition, log, broker_epoch = replica.partition, replica.log, self._body.replica.replica_epoch
+        if asked.fetch_offset <= log.log_start_offset:
+            return ErrorCode.NONE
+        is_compacted = log.settings.compact or log.was_compacted
+        is_unproven = asked.last_fetched_epoch < 0 or (is_compacted and partition.is_new_follower(self._follower))
+        if is_unproven and self._follower not in partition.maximal_isr:
+            return ErrorCode.OFFSET_OUT_OF_RANGE
+        if _may_have_lost_copies(replica, self._follower, asked) and self._follower not in partition.maximal_isr:
+            return self._sync_error(replica) or ErrorCode.OFFSET_OUT_OF_RANGE
+        if is_compacted and self._follower not in partition.assignment.replicas:
+            return ErrorCode.REPLICA_NOT_AVAILABLE  # compaction has not kept any tombstone for it
+        if is_compacted and partition.is_first_fetch(self._follower, broker_epoch):
+            return self._lost_tombstone_error(replica, asked.fetch_offset)
+        return ErrorCode.NONE
+
+    def _lost_tombstone_error(self, replica: Replica, fetch_offset: int) -> ErrorCode:
+        """Return OFFSET_OUT_OF_RANGE if the follower may have lost a tombstone that this log no longer has.
+
+        This log was either compacted here, which syncs it, or copied from a compacted one. The follower retries any
+        other error. Whether it may have lost its end is known once its broker's registration has been read.
+        """
+        partition, log = replica.partition, replica.log
+        broker = self._apis.metadata.brokers.get(self._follower)
+        if broker is not None and broker.epoch != self._body.replica.replica_epoch:
+            broker = None
+        if broker is not None and broker.intact_since <= partition.last_in_sync_epoch(self._follower):
+            return ErrorCode.NONE
+        is_cleaned_here = fetch_offset < log.clean_offset
+        try:
+            if not is_cleaned_here and log.has_every_offset(fetch_offset, partition.epoch_start_offset):
+                return ErrorCode.NONE
+        except KafkaError as failure:
+            return failure.code
+        if broker is None:
+            return ErrorCode.BROKER_NOT_AVAILABLE
+        if not is_cleaned_here and (error := self._sync_error(replica)):
+            return error
+        return ErrorCode.OFFSET_OUT_OF_RANGE
+
+    def _sync_error(self, replica: Replica) -> ErrorCode:
+        """Start a sync and return a retriable error, unless this log is synced up to the current leader epoch.
+
+        Call it before a response that makes a follower start over, because its records may be the only synced ones.
+        """
+        if replica.log.flushed_offset < replica.partition.epoch_start_offset:
+            self._apis.replica_manager.flush(replica)
+            return ErrorCode.REPLICA_NOT_AVAILABLE
+        return ErrorCode.NONE
+
+    def _read(self) -> FetchResponse:
+        self._found_bytes = 0
+        self._urgent = False
+        self._up_to_date.clear()
+        topics = []
+        for topic in self._body.topics if self._session is None else self._session.news():
+            name = self._topic_name(topic)
+            partitions = [self._read_partition(name, asked) for asked in topic.partitions]
+            topics.append(FetchableTopicResponse(topic=topic.topic, topic_id=topic.topic_id, partitions=partitions))
+        return FetchResponse(responses=topics, node_endpoints=list(self._endpoints.values()))
+
+    def _read_partition(self, topic: str | None, asked: FetchPartition) -> PartitionData:
+        if topic is None:
+            return self._reject(asked, ErrorCode.UNKNOWN_TOPIC_ID)
+        replica = self._apis.replica_manager.replicas.get((topic, asked.partition))
+        if replica is None:
+            return self._reject(asked, self._apis.absence_error(topic, asked.partition), topic)
+        partition, log = replica.partition, replica.log
+        error = partition.leader_error(asked.current_leader_epoch)
+        if error is ErrorCode.NONE and self._follower < 0 and not self._apis.may_serve():
+            error = ErrorCode.NOT_LEADER_OR_FOLLOWER
+        if error is not ErrorCode.NONE:
+            return self._reject(asked, error, topic)
+        data = PartitionData(
+            partition_index=asked.partition,
+            high_watermark=partition.high_watermark,
+            last_stable_offset=log.last_stable_offset(partition.high_watermark),
+            log_start_offset=log.log_start_offset,
+            aborted_transactions=[] if self._read_committed else None,
+            records=b"",
+        )
+        if (parted := self._diverging(replica, asked)) is not None:
+            if self._follower >= 0 and partition.predates_loss(self._follower):
+                data.error_code = self._sync_error(replica)  # the follower starts over if its log was compacted
+            if not data.error_code:
+                data.diverging_epoch = EpochEndOffset(epoch=parted.epoch, end_offset=parted.end_offset)
+            self._urgent = True
+            return data
+        try:
+            self._read_records(replica, asked, data)
+        except KafkaError as failure:
+            data.error_code = failure.code
+            if self._follower >= 0:
+                data.log_start_offset = log.first_offset
+            self._urgent = True
+        return data
+
+    def _read_records(self, replica: Replica, asked: FetchPartition, data: PartitionData) -> None:
+        """Add to `data` the records that the sender may read from its fetch offset on. May raise `KafkaError`."""
+        log, at_least_one = replica.log, not self._found_bytes
+        if self._follower >= 0:
+            if error := self._follower_error(replica, asked):
+                raise KafkaError(error)
+            end = log.log_end_offset
+            # Report a new log start offset promptly, so that the follower deletes the same records.
+            self._urgent |= asked.log_start_offset < log.log_start_offset <= asked.fetch_offset
+            # A follower of a coordinator's log takes an empty response as proof that it has the copies of the deleted
+            # records, so the size limit must not cause one.
+            at_least_one |= asked.log_start_offset < log.log_start_offset and replica.topic in INTERNAL_TOPICS
+        else:
+            end = data.last_stable_offset if self._read_committed else data.high_watermark
+            if asked.fetch_offset < log.log_start_offset:
+                raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE)
+        max_bytes = min(asked.partition_max_bytes, self._body.max_bytes - self._found_bytes)
+        if self._magic is not None:
+            max_bytes = min(max_bytes, CONVERTED_BYTES_MAX)
+        found = log.read(asked.fetch_offset, max_bytes, end, at_least_one)
+        if found is None:
+            if self._follower >= 0 and replica.partition.is_level(self._follower):
+                self._up_to_date.append(replica.key)
+            return
+        if self._magic is None:
+            data.records = found
+        else:
+            read = partial(log.read, max_bytes=max_bytes, up_to_offset=end, at_least_one=at_least_one)
+            data.records = _message_set(found, self._magic, asked.fetch_offset, read)
+        if self._read_committed:
+            data.aborted_transactions = [
+                AbortedTransaction(producer_id=aborted.producer_id, first_offset=aborted.first_offset)
+                for aborted in log.aborted_transactions(asked.fetch_offset, end)
+            ]
+        self._found_bytes += len(found)
+
+    def _reject(self, asked: FetchPartition, error: ErrorCode, topic: str = "") -> PartitionData:
+        self._urgent = True
+        data = PartitionData(partition_index=asked.partition, error_code=error, high_watermark=-1, records=b"")
+        if error in HINTED:
+            data.current_leader, endpoint = self._apis.leader_hint(topic, asked.partition, self._pending.listener)
+            if endpoint is not None:
+                self._endpoints[endpoint.node_id] = endpoint
+        return data

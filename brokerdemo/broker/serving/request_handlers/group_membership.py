@@ -1,0 +1,190 @@
+"""Handlers for FindCoordinator and for group membership: joining, syncing, heartbeats and leaving."""
+
+import uuid
+
+from brokerdemo.broker.metadata.metadata_cache import PartitionMetadata
+from brokerdemo.broker.serving.connection import PendingResponse, handles
+from brokerdemo.broker.serving.kafka_apis import ELECTION_WAIT_S, KafkaApis
+from brokerdemo.broker.serving.request_handlers.topics import create_internal_topic
+from brokerdemo.broker.timers import monotonic_ms
+from brokerdemo.coordinator.group.consumer_group import ConsumerHeartbeat, check_heartbeat, rejected_heartbeat
+from brokerdemo.coordinator.group.group import Join, rejected_join
+from brokerdemo.coordinator.group.group_metadata_manager import GroupMetadataManager
+from brokerdemo.coordinator.group.mixed_group import MixedGroup
+from brokerdemo.coordinator.records import ID_BYTES_MAX, is_storable
+from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.kafka.api.group_membership import (
+    CONSUMER_GROUP_HEARTBEAT,
+    FIND_COORDINATOR,
+    GROUP,
+    HEARTBEAT,
+    JOIN,
+    JOIN_GROUP,
+    LEAVE_GROUP,
+    SYNC_GROUP,
+    TRANSACTION,
+    ConsumerGroupHeartbeatRequest,
+    Coordinator,
+    FindCoordinatorResponse,
+    HeartbeatRequest,
+    HeartbeatResponse,
+    JoinGroupRequest,
+    LeaveGroupRequest,
+    LeaveGroupResponse,
+    MemberResponse,
+    SyncGroupRequest,
+    SyncGroupResponse,
+)
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.kafka.server_connection import Request
+from brokerdemo.settings.definitions import GROUP_INITIAL_REBALANCE_DELAY_MS
+
+MEMBERS_LISTED_SINCE = 3  # version of LeaveGroup
+
+
+@handles(FIND_COORDINATOR)
+async def find_coordinator(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Respond with the coordinator of each key. Create its internal topic or wait for an election if necessary."""
+    if await apis.disconnect_if_fenced(pending):
+        return
+    keys, key_type = request.body.all_keys, request.body.key_type
+
+    def rejected(key: str, error: ErrorCode, message: str) -> Coordinator:
+        return Coordinator(key=key, node_id=-1, host="", port=-1, error_code=error, error_message=message)
+
+    if key_type not in (GROUP, TRANSACTION):
+        message = "brokers coordinate consumer groups (0) and transactions (1)"
+        found = [rejected(key, ErrorCode.INVALID_REQUEST, message) for key in keys]
+        pending.answer(FindCoordinatorResponse.of(found))
+        return
+    await create_internal_topic(apis, OFFSETS_TOPIC if key_type == GROUP else TRANSACTIONS_TOPIC)
+
+    def partition_of(key: str) -> PartitionMetadata | None:
+        where = (apis.groups if key_type == GROUP else apis.transactions).partition_of(key)
+        return apis.metadata.partition(*where) if where is not None else None
+
+    def find(key: str) -> Coordinator:
+        if not is_storable(key):
+            return rejected(key, ErrorCode.INVALID_REQUEST, f"an id can have at most {ID_BYTES_MAX} bytes")
+        partition = partition_of(key)
+        address = None if partition is None else apis.metadata.address_of(partition.leader, pending.listener)
+        if partition is None or address is None or partition.leader in apis.metadata.unreachable:
+            return rejected(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, "its partition has no leader at the moment")
+        return Coordinator(key=key, node_id=partition.leader, host=address[0], port=address[1])
+
+    def elected() -> bool:
+        return not any(found is not None and apis.metadata.awaits_election(found) for found in map(partition_of, keys))
+
+    await apis.metadata.until(elected, ELECTION_WAIT_S)
+    pending.answer(FindCoordinatorResponse.of([find(key) for key in keys]))
+
+
+@handles(JOIN_GROUP)
+def join_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Add the member to the group, and respond when the next generation starts."""
+    body: JoinGroupRequest = request.body
+
+    def join(shard: GroupMetadataManager) -> None:
+        # A join with an unknown member id must not create a group.
+        group = shard.known_group(body.group_id) if body.member_id else shard.group(body.group_id)
+        if isinstance(group, MixedGroup) and not group.members:
+            group = shard.classic_group(group, monotonic_ms())
+        client_id = request.client_id or ""
+        asked = Join(
+            body,
+            request.version,
+            client_id,
+            f"/{pending.client_host}",
+            f"{body.group_instance_id or client_id}-{uuid.uuid4()}",
+            pending.answer,
+        )
+        group.join(asked, monotonic_ms(), apis.live.present.get(GROUP_INITIAL_REBALANCE_DELAY_MS))
+        apis.groups.process_outputs(shard, group)
+
+    def reject(error: ErrorCode) -> None:
+        pending.answer(rejected_join(body.member_id, error))
+
+    if body.group_id:
+        apis.groups.when_ready(body.group_id, join, reject)
+    else:
+        reject(ErrorCode.INVALID_GROUP_ID)
+
+
+@handles(SYNC_GROUP)
+def sync_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Respond with the member's assignment once the group leader's assignment has been stored."""
+    body: SyncGroupRequest = request.body
+
+    def sync(shard: GroupMetadataManager) -> None:
+        group = shard.known_group(body.group_id)
+        group.sync(body, pending.answer, monotonic_ms())
+        apis.groups.process_outputs(shard, group)
+
+    apis.groups.when_ready(
+        body.group_id, sync, lambda error: pending.answer(SyncGroupResponse(error_code=error, assignment=b""))
+    )
+
+
+@handles(HEARTBEAT)
+def heartbeat(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Keep the member's session alive, and tell it whether it must rejoin."""
+    body: HeartbeatRequest = request.body
+
+    def answer(error: ErrorCode) -> None:
+        pending.answer(HeartbeatResponse(error_code=error))
+
+    def beat(shard: GroupMetadataManager) -> None:
+        error = shard.known_group(body.group_id).heartbeat(body, monotonic_ms())
+        if error in (ErrorCode.NONE, ErrorCode.REBALANCE_IN_PROGRESS):
+            apis.groups.member_served(shard, body.group_id)
+        answer(error)
+
+    apis.groups.when_ready(body.group_id, beat, answer)
+
+
+@handles(LEAVE_GROUP)
+def leave_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Remove the members from their group immediately, which starts a rebalance."""
+    body: LeaveGroupRequest = request.body
+
+    def leave(shard: GroupMetadataManager) -> None:
+        group = shard.known_group(body.group_id)
+        members = [
+            MemberResponse(
+                member_id=identity.member_id,
+                group_instance_id=identity.group_instance_id,
+                error_code=group.leave(identity, monotonic_ms()),
+            )
+            for identity in body.all_members
+        ]
+        before = request.version < MEMBERS_LISTED_SINCE
+        pending.answer(LeaveGroupResponse(error_code=members[0].error_code if before else 0, members=members))
+        apis.groups.process_outputs(shard, group)
+
+    apis.groups.when_ready(body.group_id, leave, lambda error: pending.answer(LeaveGroupResponse(error_code=error)))
+
+
+@handles(CONSUMER_GROUP_HEARTBEAT)
+def consumer_group_heartbeat(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Handle a KIP-848 heartbeat. Respond once the epoch and assignment in the response have been stored."""
+    body: ConsumerGroupHeartbeatRequest = request.body
+
+    def beat(shard: GroupMetadataManager) -> None:
+        before = shard.groups.get(body.group_id)
+        try:
+            check_heartbeat(body, request.version)
+            group = shard.consumer_group(body.group_id, monotonic_ms(), joins=body.member_epoch == JOIN)
+        except KafkaError as error:
+            pending.answer(rejected_heartbeat(error.code, str(error)))
+            return
+        if not body.member_id:
+            body.member_id = str(uuid.uuid4())  # before version 1, the coordinator chooses it
+        asked = ConsumerHeartbeat(body, request.client_id or "", f"/{pending.client_host}", pending.answer)
+        group.consumer_heartbeat(asked, monotonic_ms())
+        if body.member_id in group.members:
+            apis.groups.member_served(shard, body.group_id)
+        if before is not None and before is not group:
+            apis.groups.process_outputs(shard, before)  # its members are told to join again
+        apis.groups.process_outputs(shard, group)
+
+    apis.groups.when_ready(body.group_id, beat, lambda error: pending.answer(rejected_heartbeat(error)))

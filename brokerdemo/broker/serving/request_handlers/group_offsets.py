@@ -1,0 +1,318 @@
+"""Handlers for the committed offsets of groups: OffsetCommit, TxnOffsetCommit, OffsetFetch and OffsetDelete."""
+
+from collections.abc import Awaitable
+from functools import partial
+
+from brokerdemo.broker.coordinators.coordinator_runtime import outcome
+from brokerdemo.broker.serving.connection import PendingResponse, handles
+from brokerdemo.broker.serving.kafka_apis import KafkaApis
+from brokerdemo.broker.timers import monotonic_ms, wall_ms
+from brokerdemo.coordinator.group.classic_group import ClassicGroup
+from brokerdemo.coordinator.group.group_metadata_manager import GroupMetadataManager
+from brokerdemo.coordinator.group.records import Key, OffsetKey, OffsetValue
+from brokerdemo.coordinator.transaction import NO_PRODUCER, Producer
+from brokerdemo.kafka.api.group_offsets import (
+    OFFSET_COMMIT,
+    OFFSET_DELETE,
+    OFFSET_FETCH,
+    TXN_OFFSET_COMMIT,
+    OffsetCommitRequest,
+    OffsetCommitRequestPartition,
+    OffsetCommitResponsePartition,
+    OffsetCommitResponseTopic,
+    OffsetDeleteRequest,
+    OffsetDeleteResponse,
+    OffsetDeleteResponsePartition,
+    OffsetDeleteResponseTopic,
+    OffsetFetchRequestGroup,
+    OffsetFetchResponse,
+    OffsetFetchResponseGroup,
+    OffsetFetchResponsePartition,
+    OffsetFetchResponseTopic,
+    TxnOffsetCommitRequest,
+    TxnOffsetCommitRequestPartition,
+)
+from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.server_connection import Request
+from brokerdemo.replication.leader_epochs import NO_EPOCH
+
+METADATA_LENGTH_MAX = 4096
+MEMBER_EPOCHS_SINCE = 9  # version of OffsetCommit
+
+AnyCommit = OffsetCommitRequest | TxnOffsetCommitRequest
+
+
+@handles(OFFSET_COMMIT)
+def offset_commit(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awaitable[None] | None:
+    """Store the offsets, and respond when every in-sync replica has them."""
+
+    async def commit_later() -> None:
+        _commit(apis, request, pending, await _learn_topics(apis, request.body))
+
+    waits = apis.commits.waits(pending.connection) or isinstance(apis.groups.now(request.body.group_id), ErrorCode)
+    if waits or _doubtful_topics(apis, request.body):
+        return apis.commits.serve(pending.connection, commit_later)
+    _commit(apis, request, pending, ErrorCode.NONE)
+    return None
+
+
+@handles(TXN_OFFSET_COMMIT)
+def txn_offset_commit(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awaitable[None] | None:
+    """Store offsets that take effect when the producer's transaction commits. Respond once they are replicated."""
+    body: TxnOffsetCommitRequest = request.body
+    producer = Producer(body.producer_id, body.producer_epoch)
+
+    async def commit() -> None:
+        error = await _learn_topics(apis, body)
+        where = apis.groups.partition_of(body.group_id)
+        if error is ErrorCode.NONE and where is not None and not apis.verifier.is_open(producer, where):
+            error = await apis.verifier.verify(request, producer, {where})
+            error = ErrorCode.COORDINATOR_NOT_AVAILABLE if error is ErrorCode.NOT_ENOUGH_REPLICAS else error
+        _commit(apis, request, pending, error, producer)
+
+    return apis.commits.serve(pending.connection, commit)
+
+
+def _doubtful_topics(apis: KafkaApis, body: AnyCommit) -> set[str]:
+    """Return the topics in a commit that may have been recreated without this broker knowing yet.
+
+    A recreated topic continues with higher leader epochs, so a known leader epoch identifies the topic.
+    """
+
+    def is_known(topic: str, number: int, leader_epoch: int) -> bool:
+        partition = apis.metadata.partition(topic, number)
+        if partition is None or partition.state is None:
+            return False
+        return apis.metadata.topics[topic].first_leader_epoch <= leader_epoch <= partition.state.leader_epoch
+
+    return {
+        topic.name
+        for topic in body.topics
+        for asked in topic.partitions
+        if not is_known(topic.name, asked.partition_index, asked.committed_leader_epoch)
+    }
+
+
+async def _learn_topics(apis: KafkaApis, body: AnyCommit) -> ErrorCode:
+    """Wait for the group's shard and for current metadata of the committed topics. Return NONE or an error code."""
+    shard = await apis.groups.ready(body.group_id)
+    if isinstance(shard, ErrorCode):
+        return shard
+    known = await apis.groups.topics.learn(_doubtful_topics(apis, body))
+    return ErrorCode.NONE if known else ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+
+
+def _commit(
+    apis: KafkaApis, request: Request, pending: PendingResponse, error: ErrorCode, producer: Producer = NO_PRODUCER
+) -> None:
+    """Validate the sender and the topics, and append the offsets.
+
+    This function is deliberately synchronous: during any wait, the member could be expelled or a topic deleted.
+    """
+    body: AnyCommit = request.body
+    shard = apis.groups.now(body.group_id)
+    if error is ErrorCode.NONE:
+        error = shard if isinstance(shard, ErrorCode) else _group_error(apis, shard, request)
+    now_ms = wall_ms()
+    topics: list[OffsetCommitResponseTopic] = []
+    stored: list[OffsetCommitResponsePartition] = []
+    offsets: list[tuple[Key, OffsetValue]] = []
+    for topic in body.topics:
+        topics.append(OffsetCommitResponseTopic(name=topic.name, partitions=[]))
+        for asked in topic.partitions:
+            rejection = error or _offset_error(apis, body, topic.name, asked)
+            result = OffsetCommitResponsePartition(partition_index=asked.partition_index, error_code=rejection)
+            topics[-1].partitions.append(result)
+            if rejection is ErrorCode.NONE:
+                known = apis.metadata.topics[topic.name]
+                # A consumer that fetched an epoch from before the topic's first would assume that the log is truncated.
+                epoch = asked.committed_leader_epoch
+                value = OffsetValue(
+                    offset=asked.committed_offset,
+                    leader_epoch=NO_EPOCH if 0 <= epoch < known.first_leader_epoch else epoch,
+                    metadata=asked.committed_metadata or "",
+                    commit_timestamp_ms=now_ms,
+                    topic_id=known.topic_id,
+                )
+                offsets.append(
+                    (OffsetKey(group=body.group_id, topic=topic.name, partition=asked.partition_index), value)
+                )
+                stored.append(result)
+
+    def done(error: ErrorCode) -> None:
+        for result in stored:
+            result.error_code = error
+        pending.answer(request.api.response(topics=topics))
+
+    if offsets and not isinstance(shard, ErrorCode):
+        apis.groups.commit(shard, offsets, done, producer)
+    else:
+        done(ErrorCode.NONE)
+
+
+def _group_error(apis: KafkaApis, shard: GroupMetadataManager, request: Request) -> ErrorCode:
+    """Return NONE if the sender may commit offsets for the group, otherwise the error code."""
+    body, group = request.body, shard.known_group(request.body.group_id)
+    known = apis.metadata.topics
+    partitions = [
+        (known[topic.name].topic_id, asked.partition_index)
+        for topic in body.topics
+        for asked in topic.partitions
+        if asked.partition_index in apis.metadata.partitions_of(topic.name)
+    ]
+    if request.api is TXN_OFFSET_COMMIT:
+        return group.txn_commit_error(body.member_id, body.group_instance_id, body.generation_id, partitions)
+    epoch = body.generation_id_or_member_epoch
+    if epoch >= 0 and body.group_id not in shard.groups:
+        return ErrorCode.GROUP_ID_NOT_FOUND if request.version >= MEMBER_EPOCHS_SINCE else ErrorCode.ILLEGAL_GENERATION
+    # A client that does not use group membership creates the group with its first commit.
+    return group.commit_error(body.member_id, body.group_instance_id, epoch, monotonic_ms(), partitions)
+
+
+def _offset_error(
+    apis: KafkaApis, body: AnyCommit, name: str, asked: OffsetCommitRequestPartition | TxnOffsetCommitRequestPartition
+) -> ErrorCode:
+    topic = apis.metadata.topics.get(name)
+    if topic is None or asked.partition_index not in topic.partitions:
+        return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    epoch, deleted_ms = asked.committed_leader_epoch, apis.metadata.deleted_ms.get(name)
+    is_of_deleted_topic = deleted_ms is not None and 0 <= epoch < topic.first_leader_epoch
+    if is_of_deleted_topic and (epoch > 0 or _may_have_read_deleted_topic(apis, body, name)):
+        return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    too_long = len(asked.committed_metadata or "") > METADATA_LENGTH_MAX
+    return ErrorCode.OFFSET_METADATA_TOO_LARGE if too_long else ErrorCode.NONE
+
+
+def _may_have_read_deleted_topic(apis: KafkaApis, body: AnyCommit, name: str) -> bool:
+    """Return True if a commit with leader epoch 0 may hold an offset of the deleted topic `name`.
+
+    The epoch alone proves nothing, because some clients, such as sarama, always send 0. Clients of the consumer
+    protocol do not. A member of a classic group is in doubt if its assignment is older than the deletion. That group
+    starts a rebalance, after which its members have fetched their positions again and may commit.
+    """
+    shard = apis.groups.now(body.group_id)
+    if isinstance(shard, ErrorCode) or not body.member_id:
+        return False
+    group = shard.known_group(body.group_id)
+    if not isinstance(group, ClassicGroup):
+        return body.member_id in group.members and group.members[body.member_id].classic is None
+    if group.changed_ms > apis.metadata.deleted_ms[name]:
+        return False
+    group.prepare_rebalance(monotonic_ms())
+    apis.groups.process_outputs(shard, group)
+    return True
+
+
+@handles(OFFSET_FETCH)
+async def offset_fetch(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Respond with the committed offsets, or -1 for a partition that has none.
+
+    With `require_stable`, a partition whose offset is part of an open transaction gets UNSTABLE_OFFSET_COMMIT, and the
+    consumer retries (KIP-447).
+    """
+    groups: list[OffsetFetchRequestGroup] = request.body.all_groups
+    names: set[str] = set()
+    for group in groups:
+        shard = await apis.groups.ready(group.group_id)
+        if not isinstance(shard, ErrorCode):
+            names.update(topic for topic, _ in shard.offsets.get(group.group_id, ()))
+    known = await apis.groups.topics.learn(names)
+    found = [
+        _fetch(
+            apis,
+            group,
+            _shard_after_lookup(apis, group.group_id, names) if known else ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+            request,
+        )
+        for group in groups
+    ]
+    pending.answer(OffsetFetchResponse.of(found))
+
+
+def _shard_after_lookup(apis: KafkaApis, group_id: str, looked_up: set[str]) -> GroupMetadataManager | ErrorCode:
+    """Return the group's shard, or a retriable error if the group has an offset whose topic still needs a lookup.
+
+    Such an offset was loaded or committed while the request waited. Its topic may be new to this broker, not deleted.
+    """
+    shard = apis.groups.now(group_id)
+    offsets = {} if isinstance(shard, ErrorCode) else shard.offsets.get(group_id, {})
+    if any(topic not in looked_up and apis.groups.is_lost(topic, offset) for (topic, _), offset in offsets.items()):
+        return ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    return shard
+
+
+def _fetch(
+    apis: KafkaApis, group: OffsetFetchRequestGroup, shard: GroupMetadataManager | ErrorCode, request: Request
+) -> OffsetFetchResponseGroup:
+    """Return one group's committed offsets.
+
+    A group error is repeated per partition, since aiokafka reads only those.
+    """
+    stored, unstable = {}, set()
+    if isinstance(shard, ErrorCode):
+        error = shard
+    else:
+        offsets = shard.offsets.get(group.group_id, {})
+        stored = {(t, p): offset for (t, p), offset in offsets.items() if not apis.groups.is_lost(t, offset)}
+        unstable = shard.unstable(group.group_id) if request.body.require_stable else set()
+        error = shard.known_group(group.group_id).fetch_error(group.member_id, group.member_epoch)
+    wanted: dict[str, list[int]] = {}
+    if group.topics is not None:
+        wanted = {topic.name: topic.partition_indexes for topic in group.topics}
+    elif error is ErrorCode.NONE:
+        for topic, partition in stored:
+            wanted.setdefault(topic, []).append(partition)
+
+    def fetch(topic: str, partition: int) -> OffsetFetchResponsePartition:
+        found = OffsetFetchResponsePartition(partition_index=partition, error_code=error)
+        committed = stored.get((topic, partition))
+        if error is not ErrorCode.NONE:
+            return found
+        if (topic, partition) in unstable:
+            found.error_code = ErrorCode.UNSTABLE_OFFSET_COMMIT
+        elif committed is not None:
+            found.committed_offset, found.committed_leader_epoch = committed.offset, committed.leader_epoch
+            found.metadata = committed.metadata
+        elif request.version == 0:
+            found.error_code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION  # how version 0 reports a missing offset
+        return found
+
+    topics = [
+        OffsetFetchResponseTopic(name=name, partitions=[fetch(name, number) for number in numbers])
+        for name, numbers in wanted.items()
+    ]
+    return OffsetFetchResponseGroup(group_id=group.group_id, topics=topics, error_code=error)
+
+
+@handles(OFFSET_DELETE)
+async def offset_delete(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Delete a group's offsets for topics that no member subscribes to. The group is kept even if it is empty."""
+    body: OffsetDeleteRequest = request.body
+    shard = await apis.groups.ready(body.group_id)
+    error, read = ErrorCode.NONE, set[str]()
+    if isinstance(shard, ErrorCode):
+        error = shard
+    elif (group := shard.groups.get(body.group_id)) is None:
+        error = ErrorCode.GROUP_ID_NOT_FOUND
+    elif group.members and group.protocol_type != "consumer":
+        error = ErrorCode.NON_EMPTY_GROUP
+    else:
+        read.update(group.subscriptions())
+        keys: list[Key] = [
+            OffsetKey(group=body.group_id, topic=topic.name, partition=asked.partition_index)
+            for topic in body.topics
+            for asked in topic.partitions
+            if topic.name not in read
+        ]
+        if keys:
+            error = await outcome(partial(apis.groups.remove, shard, keys))
+
+    def result(topic: str, partition: int) -> OffsetDeleteResponsePartition:
+        error = ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC if topic in read else ErrorCode.NONE
+        return OffsetDeleteResponsePartition(partition_index=partition, error_code=error)
+
+    topics = [
+        OffsetDeleteResponseTopic(name=t.name, partitions=[result(t.name, p.partition_index) for p in t.partitions])
+        for t in body.topics
+    ]
+    pending.answer(OffsetDeleteResponse(error_code=error, topics=[] if error else topics))

@@ -1,0 +1,263 @@
+"""Handlers that describe the cluster: its brokers, partition leaders and log directories.
+
+Kafka counterpart: KafkaApis.handleTopicMetadataRequest, AutoTopicCreationManager.
+"""
+
+import os
+import re
+import shutil
+from collections.abc import Awaitable, Iterator
+
+import coordination
+from brokerdemo import znodes
+from brokerdemo.broker.metadata.metadata_cache import PartitionMetadata, TopicMetadata
+from brokerdemo.broker.serving.connection import PendingResponse, handles
+from brokerdemo.broker.serving.kafka_apis import ELECTION_WAIT_S, KafkaApis
+from brokerdemo.broker.serving.request_handlers.topics import check_topic, create_topic
+from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.kafka.api.metadata import (
+    ALTER_REPLICA_LOG_DIRS,
+    BROKERS,
+    CONTROLLERS,
+    DESCRIBE_CLUSTER,
+    DESCRIBE_LOG_DIRS,
+    METADATA,
+    NOT_ASKED,
+    ON_CLUSTER,
+    ON_TOPIC,
+    AlterReplicaLogDirPartitionResult,
+    AlterReplicaLogDirsRequest,
+    AlterReplicaLogDirsResponse,
+    AlterReplicaLogDirTopicResult,
+    DescribeClusterBroker,
+    DescribeClusterRequest,
+    DescribeClusterResponse,
+    DescribeLogDirsPartition,
+    DescribeLogDirsRequest,
+    DescribeLogDirsResponse,
+    DescribeLogDirsResult,
+    DescribeLogDirsTopic,
+    MetadataRequest,
+    MetadataResponse,
+    MetadataResponseBroker,
+    MetadataResponsePartition,
+    MetadataResponseTopic,
+)
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.kafka.schema import NO_UUID
+from brokerdemo.kafka.server_connection import Request
+from brokerdemo.settings.definitions import AUTO_CREATE_TOPICS
+from brokerdemo.znodes import NO_LEADER
+
+LIBRDKAFKA = re.compile("rdkafka|confluent-kafka")
+LISTENER_NOT_FOUND_SINCE = 6  # version of Metadata
+
+
+@handles(METADATA)
+def metadata(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awaitable[None] | None:
+    """Respond from the metadata cache. Wait first if it is stale, or for a pending election or topic creation."""
+    if apis.knows_cluster() and not _missing(apis, request.body):
+        # Clients often ask because their leader just died, before this broker's fetcher has noticed the death.
+        apis.replica_manager.notice_deaths()
+        if not _awaits_election(apis, request.body):
+            pending.answer(_response(apis, request, pending, {}))
+            return None
+    return _answer_later(apis, request, pending)
+
+
+def _missing(apis: KafkaApis, body: MetadataRequest) -> list[str]:
+    """Return the requested topics that should be auto-created, if the client and the settings allow that."""
+    if not (body.allow_auto_topic_creation and apis.live.present.get(AUTO_CREATE_TOPICS)):
+        return []
+    names = [topic.name for topic in body.topics or () if topic.name is not None and topic.topic_id == NO_UUID]
+    return [name for name in names if name not in apis.metadata.topics]
+
+
+def _awaits_election(apis: KafkaApis, body: MetadataRequest) -> bool:
+    cache = apis.metadata
+    topics = cache.topics.values() if body.topics is None else [cache.topics.get(t.name or "") for t in body.topics]
+    return any(cache.awaits_election(p) for topic in topics if topic is not None for p in topic.partitions.values())
+
+
+async def _answer_later(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    if await apis.disconnect_if_fenced(pending):
+        return
+    errors: dict[str, ErrorCode] = {}
+    for name in _missing(apis, request.body):
+        try:
+            if await _is_reserved(apis, name):
+                raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"topic {name} is about to be created")
+            await create_topic(apis, name, check_topic(apis, name))
+        except KafkaError as error:
+            # The client should retry if the topic has no leaders yet, or another broker has just created it.
+            exists = error.code in (ErrorCode.TOPIC_ALREADY_EXISTS, ErrorCode.REQUEST_TIMED_OUT)
+            errors[name] = ErrorCode.LEADER_NOT_AVAILABLE if exists else error.code
+    # A response that names a dead leader would cost the client another 100 ms.
+    await apis.metadata.until(lambda: not _awaits_election(apis, request.body), ELECTION_WAIT_S)
+    pending.answer(_response(apis, request, pending, errors))
+
+
+async def _is_reserved(apis: KafkaApis, name: str) -> bool:
+    """Return True if `brokerdemo up` is about to create this topic with its own number of partitions."""
+    try:
+        znodes.check_topic_name(name)
+        return await apis.session_for_writes().exists(znodes.reserved_topic_path(name)) is not None
+    except (ValueError, coordination.CoordinationError):
+        return False  # the attempt to create the topic reports the error
+
+
+def _response(
+    apis: KafkaApis, request: Request, pending: PendingResponse, errors: dict[str, ErrorCode]
+) -> MetadataResponse:
+    cache = apis.metadata
+    body: MetadataRequest = request.body
+    everything = body.topics is None or (request.version == 0 and not body.topics)
+    # A broker that has just left is still listed for clients that look for leaders, because librdkafka then fails over
+    # faster. Admin clients, which request no topics, would send requests to every listed broker and wait for the dead
+    # one.
+    looks_for_leaders = LIBRDKAFKA.search(pending.connection.client_software) if everything else body.topics
+    topics = [_topic(apis, topic) for topic in cache.topics.values()] if everything else [*_topics(apis, body, errors)]
+    if body.include_topic_authorized_operations:
+        for topic in topics:
+            topic.topic_authorized_operations = ON_TOPIC
+    brokers = cache.listed_brokers(pending.listener, with_departed=bool(looks_for_leaders))
+    if unlisted := cache.brokers.keys() - {broker_id for broker_id, _, _ in brokers}:
+        _hide_leaders(topics, unlisted, request.version)
+    return MetadataResponse(
+        brokers=[
+            MetadataResponseBroker(node_id=broker_id, host=host, port=port, rack=rack)
+            for broker_id, (host, port), rack in brokers
+        ],
+        cluster_id=cache.cluster_id,
+        controller_id=cache.controller,
+        topics=topics,
+        cluster_authorized_operations=ON_CLUSTER if body.include_cluster_authorized_operations else NOT_ASKED,
+    )
+
+
+def _hide_leaders(topics: list[MetadataResponseTopic], unlisted: set[int], version: int) -> None:
+    """Report no leader for the partitions of brokers that lack the client's listener, as Kafka does."""
+    error = ErrorCode.LISTENER_NOT_FOUND if version >= LISTENER_NOT_FOUND_SINCE else ErrorCode.LEADER_NOT_AVAILABLE
+    for topic in topics:
+        for partition in topic.partitions:
+            if partition.leader_id in unlisted:
+                partition.error_code, partition.leader_id = error, NO_LEADER
+
+
+def _topics(apis: KafkaApis, body: MetadataRequest, errors: dict[str, ErrorCode]) -> Iterator[MetadataResponseTopic]:
+    cache = apis.metadata
+    for asked in body.topics or ():
+        by_id = asked.topic_id != NO_UUID
+        name = cache.names.get(asked.topic_id) if by_id else asked.name
+        topic = cache.topics.get(name or "")
+        if topic is not None:
+            yield _topic(apis, topic)
+            continue
+        error = ErrorCode.UNKNOWN_TOPIC_ID if by_id else errors.get(name or "") or _why_unknown(name or "")
+        yield MetadataResponseTopic(error_code=error, name=name, topic_id=asked.topic_id, partitions=[])
+
+
+def _why_unknown(name: str) -> ErrorCode:
+    """Return the error for a missing topic.
+
+    Consumers keep waiting for an unknown topic, but not for an invalid name.
+    """
+    try:
+        znodes.check_topic_name(name)
+    except ValueError:
+        return ErrorCode.INVALID_TOPIC_EXCEPTION
+    return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+
+
+def _topic(apis: KafkaApis, topic: TopicMetadata) -> MetadataResponseTopic:
+    return MetadataResponseTopic(
+        name=topic.name,
+        topic_id=topic.topic_id,
+        is_internal=topic.name in OWN_TOPICS,
+        partitions=[_partition(apis, number, partition) for number, partition in topic.partitions.items()],
+    )
+
+
+def _partition(apis: KafkaApis, number: int, partition: PartitionMetadata) -> MetadataResponsePartition:
+    live = apis.metadata.brokers
+    state, leader = partition.state, partition.leader
+    led = leader != NO_LEADER and leader in live
+    return MetadataResponsePartition(
+        error_code=ErrorCode.NONE if led else ErrorCode.LEADER_NOT_AVAILABLE,
+        partition_index=number,
+        leader_id=leader if led else NO_LEADER,
+        leader_epoch=state.leader_epoch if state is not None else -1,
+        replica_nodes=list(partition.replicas),
+        isr_nodes=list(state.isr) if state is not None else [],
+        offline_replicas=[broker for broker in partition.replicas if broker not in live],
+    )
+
+
+@handles(DESCRIBE_CLUSTER)
+def describe_cluster(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Respond with the cluster id, the controller and the live brokers."""
+    body: DescribeClusterRequest = request.body
+    if body.endpoint_type != BROKERS:
+        error, message = ErrorCode.UNSUPPORTED_ENDPOINT_TYPE, f"there is no endpoint type {body.endpoint_type}"
+        if body.endpoint_type == CONTROLLERS:
+            error, message = ErrorCode.MISMATCHED_ENDPOINT_TYPE, "this is a broker endpoint, not a controller endpoint"
+        pending.answer(DescribeClusterResponse(error_code=error, error_message=message, cluster_id="", brokers=[]))
+        return
+    metadata = apis.metadata
+    brokers = [
+        DescribeClusterBroker(broker_id=broker_id, host=host, port=port, rack=rack)
+        for broker_id, (host, port), rack in metadata.listed_brokers(pending.listener)
+    ]
+    pending.answer(
+        DescribeClusterResponse(
+            cluster_id=metadata.cluster_id,
+            controller_id=metadata.controller,
+            brokers=brokers,
+            cluster_authorized_operations=ON_CLUSTER if body.include_cluster_authorized_operations else NOT_ASKED,
+        )
+    )
+
+
+@handles(DESCRIBE_LOG_DIRS)
+def describe_log_dirs(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Describe the broker's only log directory and the size of each replica in it."""
+    body: DescribeLogDirsRequest = request.body
+    wanted = None if body.topics is None else {(t.topic, number) for t in body.topics for number in t.partitions}
+    topics: dict[str, list[DescribeLogDirsPartition]] = {}
+    for (topic, number), replica in sorted(apis.replica_manager.replicas.items()):
+        if wanted is None or (topic, number) in wanted:
+            lag = max(0, replica.partition.high_watermark - replica.log.log_end_offset)
+            partition = DescribeLogDirsPartition(
+                partition_index=number, partition_size=replica.log.size_bytes, offset_lag=lag, is_future_key=False
+            )
+            topics.setdefault(topic, []).append(partition)
+    disk = shutil.disk_usage(apis.replica_manager.data_dir)
+    result = DescribeLogDirsResult(
+        log_dir=apis.replica_manager.data_dir,
+        topics=[DescribeLogDirsTopic(name=name, partitions=partitions) for name, partitions in topics.items()],
+        total_bytes=disk.total,
+        usable_bytes=disk.free,
+    )
+    pending.answer(DescribeLogDirsResponse(results=[result]))
+
+
+@handles(ALTER_REPLICA_LOG_DIRS)
+def alter_replica_log_dirs(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Accept a move to the broker's only log directory as a no-op. Rollback plans of Kafka's tool request this.
+
+    As in Kafka, a replica that is not on this broker yet gets REPLICA_NOT_AVAILABLE, and the tool retries later.
+    """
+    body: AlterReplicaLogDirsRequest = request.body
+    manager = apis.replica_manager
+    topics: dict[str, list[AlterReplicaLogDirPartitionResult]] = {}
+    for directory in body.dirs:
+        for topic in directory.topics:
+            for number in topic.partitions:
+                result = AlterReplicaLogDirPartitionResult(partition_index=number)
+                if os.path.normpath(directory.path) != os.path.normpath(manager.data_dir):
+                    result.error_code = ErrorCode.LOG_DIR_NOT_FOUND
+                elif (topic.name, number) not in manager.replicas:
+                    result.error_code = ErrorCode.REPLICA_NOT_AVAILABLE
+                topics.setdefault(topic.name, []).append(result)
+    results = [AlterReplicaLogDirTopicResult(topic_name=name, partitions=found) for name, found in topics.items()]
+    pending.answer(AlterReplicaLogDirsResponse(results=results))

@@ -1,0 +1,482 @@
+"""Handlers that create, grow and delete topics, and that delete records. Kafka counterpart: ZkAdminManager.
+
+Any broker can create or delete a topic: it writes the znodes, and the controller reacts to them.
+"""
+
+import os
+import uuid
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+
+import trio
+
+import coordination
+from brokerdemo import znodes
+from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
+from brokerdemo.broker.metadata.controller_context import read_draining, translate
+from brokerdemo.broker.replicas.replica import Replica
+from brokerdemo.broker.serving.connection import PendingResponse, handles
+from brokerdemo.broker.serving.kafka_apis import KafkaApis, errors_in
+from brokerdemo.broker.serving.request_handlers.configs import (
+    check_config,
+    describe_topic,
+    settings_applied,
+    topic_exists,
+)
+from brokerdemo.controller.limits import check_partitions
+from brokerdemo.controller.model import ANY_VERSION
+from brokerdemo.controller.placement import assign_new_topic
+from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.kafka.api.topics import (
+    CREATE_PARTITIONS,
+    CREATE_TOPICS,
+    DELETE_RECORDS,
+    DELETE_TOPICS,
+    CreatableTopic,
+    CreatableTopicConfigs,
+    CreatableTopicResult,
+    CreatePartitionsRequest,
+    CreatePartitionsResponse,
+    CreatePartitionsTopic,
+    CreatePartitionsTopicResult,
+    CreateTopicsRequest,
+    CreateTopicsResponse,
+    DeletableTopicResult,
+    DeleteRecordsPartitionResult,
+    DeleteRecordsRequest,
+    DeleteRecordsResponse,
+    DeleteRecordsTopicResult,
+    DeleteTopicsRequest,
+    DeleteTopicsResponse,
+)
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.kafka.server_connection import Request
+from brokerdemo.observe.events import some
+from brokerdemo.plurals import plural
+from brokerdemo.replication.leader_epochs import NO_OFFSET
+from brokerdemo.replication.partition import Role
+from brokerdemo.settings.definitions import (
+    CLEANUP_POLICY,
+    NUM_PARTITIONS,
+    OFFSETS_TOPIC_NUM_PARTITIONS,
+    TRANSACTIONS_TOPIC_NUM_PARTITIONS,
+    replication_factor_of,
+)
+from brokerdemo.settings.model import TOPIC
+from brokerdemo.znodes import Config, ReplicaAssignment, Topic, TopicRequest, ZnodeValueError
+
+DEFAULT = -1
+NO_ASSIGNMENT: Mapping[int, tuple[int, ...]] = {}
+INTERNAL_NUM_PARTITIONS = {
+    OFFSETS_TOPIC: OFFSETS_TOPIC_NUM_PARTITIONS,
+    TRANSACTIONS_TOPIC: TRANSACTIONS_TOPIC_NUM_PARTITIONS,
+}
+CREATE_TIMEOUT_S = 3.0
+NO_CONFIG: Mapping[str, str] = {}
+ALL_COMMITTED = -1  # in DeleteRecords, stands for the high watermark
+
+
+def check_new_name(name: str, others: Iterable[str], data_dir: str | os.PathLike[str]) -> None:
+    """Raise ValueError if the topic name is invalid or collides with one of `others`.
+
+    Log directories are named after their topic, so on a case-insensitive file system, as on macOS, `orders` and
+    `Orders` would share them. `data_dir` must belong to a running broker.
+    """
+    znodes.check_topic_name(name, others)
+    if os.path.exists(os.path.join(data_dir, ".LOCK")):  # the broker's file is `.lock`, so case is ignored
+        for other in others:
+            if other != name and other.lower() == name.lower():
+                raise ValueError(f"topic {name} cannot be stored beside {other}: this file system ignores case")
+
+
+def check_topic(
+    apis: KafkaApis,
+    name: str,
+    partitions: int = DEFAULT,
+    replication_factor: int = DEFAULT,
+    assignment: Mapping[int, tuple[int, ...]] = NO_ASSIGNMENT,
+) -> Topic:
+    """Validate a new topic and return the value for its znode. -1 selects a default. May raise `KafkaError`."""
+    try:
+        check_new_name(name, apis.metadata.topics, apis.replica_manager.data_dir)
+    except ValueError as error:
+        raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, str(error)) from None
+    if name in apis.metadata.topics:
+        raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"topic {name} exists")
+    live, absent = apis.metadata.placement_candidates()
+    if assignment:
+        if partitions != DEFAULT or replication_factor != DEFAULT:
+            raise KafkaError(
+                ErrorCode.INVALID_REQUEST,
+                "give either replica assignments or a partition count and replication factor, not both",
+            )
+        _check_size(apis, name, len(assignment), max(map(len, assignment.values())))
+        _check_assignment(apis, assignment)
+        return Topic(str(uuid.uuid4()), {p: ReplicaAssignment(r) for p, r in sorted(assignment.items())})
+    present = apis.live.present
+    if partitions == DEFAULT:
+        partitions = present.get(INTERNAL_NUM_PARTITIONS.get(name, NUM_PARTITIONS))
+    if replication_factor == DEFAULT:
+        # Cap the default at the cluster's size instead of rejecting the request.
+        replication_factor = min(replication_factor_of(present, name), max(1, len(live)))
+    if 1 <= replication_factor <= len(live):
+        _check_size(apis, name, partitions, replication_factor)
+        return Topic(str(uuid.uuid4()), request=TopicRequest(partitions, replication_factor))
+    _check_size(apis, name, partitions, min(replication_factor, len(live) + len(absent)))
+    placed = _place(apis, partitions, replication_factor)  # rejects a replication factor that is too high
+    topic = Topic(str(uuid.uuid4()), {p: ReplicaAssignment(replicas) for p, replicas in placed.items()})
+    return topic.leaving_out(absent)
+
+
+def _size_of(topic: Topic) -> TopicRequest:
+    return topic.request or TopicRequest(len(topic.partitions), len(topic.partitions[0].replicas))
+
+
+def _check_size(apis: KafkaApis, name: str, partitions: int, replication_factor: int) -> None:
+    existing = {
+        topic.name: len(topic.partitions) for topic in apis.metadata.topics.values()
+    } | apis.metadata.being_created
+    try:
+        check_partitions(name, partitions, replication_factor, existing)
+    except ValueError as error:
+        raise KafkaError(ErrorCode.INVALID_PARTITIONS, str(error)) from None
+
+
+def _place(apis: KafkaApis, partitions: int, replication_factor: int) -> dict[int, tuple[int, ...]]:
+    """Choose the replicas of new partitions. Raises `KafkaError` if the cluster has too few brokers."""
+    metadata = apis.metadata
+    existing = {
+        (one.name, p): found.replicas for one in metadata.topics.values() for p, found in one.partitions.items()
+    }
+    racks, absent = metadata.placement_candidates()
+    try:
+        return assign_new_topic(partitions, replication_factor, racks, existing, absent)
+    except ValueError as error:
+        raise KafkaError(ErrorCode.INVALID_REPLICATION_FACTOR, str(error)) from None
+
+
+def _check_assignment(apis: KafkaApis, assignment: Mapping[int, tuple[int, ...]], first: int = 0) -> None:
+    """Raise `KafkaError` if this is not a valid assignment for new partitions numbered from `first`."""
+    problem = ""
+    live = apis.metadata.brokers.keys()
+    known = {*live, *apis.metadata.absent_brokers()}
+    for partition, replicas in assignment.items():
+        check_replicas(partition, replicas, known, apis.metadata.draining.brokers)
+    if sorted(assignment) != list(range(first, first + len(assignment))):
+        problem = f"the partitions are {some(sorted(assignment), 10)}; number them from {first} without gaps"
+    elif len({len(replicas) for replicas in assignment.values()}) > 1:
+        problem = "all partitions need the same number of replicas"
+    elif leaderless := [partition for partition, replicas in assignment.items() if live.isdisjoint(replicas)]:
+        problem = f"partition {leaderless[0]} needs a replica on a live broker ({', '.join(map(str, sorted(live)))})"
+    if problem:
+        raise KafkaError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, problem)
+
+
+def check_replicas(
+    partition: int, replicas: tuple[int, ...], known: Collection[int], draining: Collection[int]
+) -> None:
+    """Raise `KafkaError` if a partition's replica list is invalid.
+
+    `known` holds all brokers, live or not, and `draining` those that must not receive a replica.
+    """
+    problem = ""
+    if not replicas or len(set(replicas)) != len(replicas):
+        problem = f"partition {partition} needs replicas on different brokers, not {list(replicas)}"
+    elif unknown := [broker for broker in replicas if broker not in known]:
+        problem = f"partition {partition}: there is no broker {unknown[0]}; use {', '.join(map(str, sorted(known)))}"
+    elif leaving := [broker for broker in replicas if broker in draining]:
+        problem = f"partition {partition}: broker {leaving[0]} is being drained; use another broker"
+    if problem:
+        raise KafkaError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, problem)
+
+
+async def create_topic(
+    apis: KafkaApis, name: str, topic: Topic, config: Mapping[str, str] = NO_CONFIG, timeout_s: float = CREATE_TIMEOUT_S
+) -> None:
+    """Create the topic's znodes and wait until every partition has a leader. May raise `KafkaError`."""
+    zk = apis.session_for_writes()
+    operations = [translate(check) for check in apis.metadata.draining.checks]
+    if config:
+        operations.append(coordination.Create(znodes.topic_config_path(name), Config(config).encode()))
+    operations.append(coordination.Create(znodes.topic_path(name), topic.encode()))
+    apis.metadata.being_created[name] = _size_of(topic).partitions  # no `await` since the limits were checked
+    try:
+        with suppress(*OUTCOME_UNKNOWN):  # the wait below shows whether it succeeded
+            await zk.multi(operations)
+        topics = apis.metadata.topics
+        if not await apis.metadata.until(lambda: name in topics and topics[name].led, timeout_s):
+            raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"topic {name} has no leaders after {timeout_s:g} s")
+    except coordination.MultiError as rejected:
+        if isinstance(rejected.error, coordination.BadVersionError):
+            apis.metadata.draining = await read_draining(zk)
+            raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, "the drain of a broker has just begun: try again") from None
+        if not isinstance(rejected.error, coordination.NodeExistsError):
+            raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, str(rejected)) from rejected
+        raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"topic {name} exists") from None
+    finally:
+        apis.metadata.being_created.pop(name, None)
+    if config:
+        await settings_applied(apis, TOPIC, znodes.topic_config_path(name), config)
+
+
+async def change_topic(apis: KafkaApis, name: str, change: Callable[[Topic], Topic], *, write: bool = True) -> Topic:
+    """Replace a topic's znode value with `change(topic)`, and return the previous value. May raise `KafkaError`.
+
+    After a version conflict, `change` is called again. With `write=False` the change is only validated.
+    """
+    zk, path = apis.session_for_writes(), znodes.topic_path(name)
+    while True:
+        try:
+            value, stat = await zk.get(path)
+            topic = Topic.decode(value, path)
+            changed = change(topic)
+            if write and changed != topic:
+                checks = map(translate, apis.metadata.draining.checks)
+                await zk.multi([*checks, coordination.Set(path, changed.encode(), stat.version)])
+            return topic
+        except coordination.MultiError as rejected:
+            if not isinstance(rejected.error, coordination.BadVersionError | coordination.NoNodeError):
+                raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, str(rejected)) from rejected
+            apis.metadata.draining = await read_draining(zk)
+        except coordination.NoNodeError:
+            raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}") from None
+        except OUTCOME_UNKNOWN as error:
+            raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, str(error)) from error
+        except ZnodeValueError as error:
+            raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, str(error)) from error
+
+
+async def create_internal_topic(apis: KafkaApis, name: str) -> None:
+    """Create a coordinator's topic if it is missing, and wait up to a few seconds for its leaders."""
+    topics = apis.metadata.topics
+    if name in topics and topics[name].partitions:
+        return
+    try:
+        if name not in topics:
+            await create_topic(apis, name, check_topic(apis, name))
+    except KafkaError as error:
+        if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
+            apis.channel.log("warning", "topic_not_created", topic=name, reason=str(error))
+            return
+    await apis.metadata.until(lambda: name in topics and topics[name].led, CREATE_TIMEOUT_S)
+
+
+# --- requests
+
+
+@handles(CREATE_TOPICS)
+async def create_topics(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Create topics, and respond when each has leaders for all partitions or has failed."""
+    body: CreateTopicsRequest = request.body
+    # A broker that has just started does not know how many others there are.
+    await apis.metadata.until(lambda: apis.metadata.complete, body.timeout_ms / 1000)
+    results = [CreatableTopicResult(name=topic.name) for topic in body.topics]
+    mentions = Counter(topic.name for topic in body.topics)
+    async with trio.open_nursery() as nursery:
+        for topic, result in zip(body.topics, results, strict=True):
+            if mentions[topic.name] > 1:
+                result.error_code, result.error_message = (
+                    ErrorCode.INVALID_REQUEST,
+                    f"topic {topic.name} is named twice",
+                )
+                continue
+            nursery.start_soon(partial(_create, apis, body, topic, result))
+            await trio.lowlevel.checkpoint()  # validating thousands of topics at once would stall the broker
+    pending.answer(CreateTopicsResponse(topics=results))
+
+
+async def _create(
+    apis: KafkaApis, body: CreateTopicsRequest, asked: CreatableTopic, result: CreatableTopicResult
+) -> None:
+    with errors_in(result):
+        assignment = {one.partition_index: tuple(one.broker_ids) for one in asked.assignments}
+        topic = check_topic(apis, asked.name, asked.num_partitions, asked.replication_factor, assignment)
+        config = {one.name: one.value for one in asked.configs if one.value is not None}
+        if empty := [one.name for one in asked.configs if one.value is None]:
+            raise KafkaError(ErrorCode.INVALID_CONFIG, f"{empty[0]} needs a value")
+        values = check_config(apis, TOPIC, config)
+        if not body.validate_only:
+            await create_topic(apis, asked.name, topic, config, body.timeout_ms / 1000)
+        if (created := apis.metadata.topics.get(asked.name)) is not None:
+            result.topic_id = created.topic_id
+        size = _size_of(topic)
+        result.num_partitions, result.replication_factor = size.partitions, size.replication_factor
+        settings = replace(apis.live.present, topics={asked.name: values})
+        result.configs = [
+            CreatableTopicConfigs(
+                name=one.name,
+                value=one.value,
+                read_only=one.read_only,
+                config_source=one.config_source,
+                is_sensitive=one.is_sensitive,
+            )
+            for one in describe_topic(settings, asked.name, size.replication_factor)
+        ]
+
+
+@handles(DELETE_TOPICS)
+async def delete_topics(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Delete topics, and respond when the controller has removed them."""
+    body: DeleteTopicsRequest = request.body
+    results = []
+    async with trio.open_nursery() as nursery:
+        for topic in body.all_topics:
+            name = topic.name if topic.name is not None else apis.metadata.names.get(topic.topic_id)
+            result = DeletableTopicResult(name=name, topic_id=topic.topic_id)
+            results.append(result)
+            if name is None:
+                result.error_code = ErrorCode.UNKNOWN_TOPIC_ID
+            else:
+                nursery.start_soon(partial(_delete, apis, name, body.timeout_ms / 1000, result))
+    pending.answer(DeleteTopicsResponse(responses=results))
+
+
+async def request_deletion(zk: "coordination.Client", name: str) -> None:
+    """Mark a topic for deletion, unless it is marked or gone. A marker without a topic would delete the next one."""
+    is_present = coordination.Check(znodes.topic_path(name), ANY_VERSION)
+    try:
+        await zk.multi([is_present, coordination.Create(znodes.delete_topic_path(name))])
+    except coordination.MultiError as rejected:
+        if not isinstance(rejected.error, coordination.NoNodeError | coordination.NodeExistsError):
+            raise rejected.error from None
+
+
+async def _delete(apis: KafkaApis, name: str, timeout_s: float, result: DeletableTopicResult) -> None:
+    """Ask the controller to delete a topic, and wait until it is gone."""
+    if name in apis.metadata.topics:
+        result.topic_id = apis.metadata.topics[name].topic_id
+    with errors_in(result):
+        zk = apis.session_for_writes()
+        if not await topic_exists(apis, name):
+            raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
+        before = await zk.exists(znodes.topic_path(name))
+        with suppress(*OUTCOME_UNKNOWN):
+            await request_deletion(zk, name)
+        if not await apis.metadata.until(lambda: name not in apis.metadata.topics, timeout_s):
+            raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"topic {name} has not been deleted after {timeout_s:g} s")
+        # A cache that is catching up may only have dropped an earlier topic of the same name.
+        after = await zk.exists(znodes.topic_path(name))
+        if before is not None and after is not None and before.czxid == after.czxid:
+            raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"topic {name} has not been deleted yet")
+
+
+@handles(CREATE_PARTITIONS)
+async def create_partitions(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Add partitions to topics, and respond when each has a leader. The client may specify their replicas."""
+    asked = {topic.name: topic for topic in request.body.topics}
+    results = {name: CreatePartitionsTopicResult(name=name) for name in asked}
+    async with trio.open_nursery() as nursery:
+        for name, topic in asked.items():
+            nursery.start_soon(partial(_add_partitions, apis, request.body, topic, results[name]))
+    pending.answer(CreatePartitionsResponse(results=list(results.values())))
+
+
+async def _add_partitions(
+    apis: KafkaApis, body: CreatePartitionsRequest, asked: CreatePartitionsTopic, result: CreatePartitionsTopicResult
+) -> None:
+    def complete() -> bool:
+        topic = apis.metadata.topics.get(asked.name)
+        return topic is None or (len(topic.partitions) >= asked.count and topic.led)
+
+    with errors_in(result):
+        if [topic.name for topic in body.topics].count(asked.name) > 1:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, f"topic {asked.name} is named twice")
+        await change_topic(apis, asked.name, partial(_grown, apis, asked), write=not body.validate_only)
+        if not body.validate_only and not await apis.metadata.until(complete, body.timeout_ms / 1000):
+            raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"not all partitions of {asked.name} have a leader yet")
+
+
+def _grown(apis: KafkaApis, asked: CreatePartitionsTopic, topic: Topic) -> Topic:
+    """Return the topic with the new partitions. Raises `KafkaError`."""
+    present = len(topic.partitions)
+    added = asked.count - present
+    if added <= 0:
+        raise KafkaError(
+            ErrorCode.INVALID_PARTITIONS,
+            f"topic {asked.name} has {plural(present, 'partition')}: ask for more than that, not for {asked.count}",
+        )
+    if not present:
+        raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"topic {asked.name} is still being created")
+    replication_factor = len(topic.partitions[0].target)
+    _check_size(apis, asked.name, asked.count, replication_factor)
+    if asked.assignments is None:
+        placed = {present + number: replicas for number, replicas in _place(apis, added, replication_factor).items()}
+        topic = topic.leaving_out(apis.metadata.absent_brokers())
+    else:
+        placed = {number: tuple(one.broker_ids) for number, one in enumerate(asked.assignments, present)}
+        if len(placed) != added:
+            raise KafkaError(
+                ErrorCode.INVALID_REPLICA_ASSIGNMENT,
+                f"{added} partitions are being added, but {len(placed)} assignments were given",
+            )
+        _check_assignment(apis, placed, present)
+        if len(placed[present]) != replication_factor:
+            raise KafkaError(
+                ErrorCode.INVALID_REPLICA_ASSIGNMENT,
+                f"partition {present} needs {plural(replication_factor, 'replica')}, as the others have",
+            )
+    new = {number: ReplicaAssignment(replicas) for number, replicas in placed.items()}
+    hashed_partitions = topic.hashed_partitions or (present if asked.name in INTERNAL_TOPICS else 0)
+    return replace(topic, partitions={**topic.partitions, **new}, hashed_partitions=hashed_partitions)
+
+
+@handles(DELETE_RECORDS)
+async def delete_records(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Advance log start offsets. Respond once all in-sync replicas have done so, so no new leader can undo it."""
+    body: DeleteRecordsRequest = request.body
+    topics = []
+    async with trio.open_nursery() as nursery:
+        for topic in body.topics:
+            results = [
+                DeleteRecordsPartitionResult(partition_index=asked.partition_index, low_watermark=NO_OFFSET)
+                for asked in topic.partitions
+            ]
+            topics.append(DeleteRecordsTopicResult(name=topic.name, partitions=results))
+            for asked, result in zip(topic.partitions, results, strict=True):
+                nursery.start_soon(_delete_from, apis, topic.name, asked.offset, body.timeout_ms / 1000, result)
+    pending.answer(DeleteRecordsResponse(topics=topics))
+
+
+async def _delete_from(
+    apis: KafkaApis, topic: str, offset: int, timeout_s: float, result: DeleteRecordsPartitionResult
+) -> None:
+    number = result.partition_index
+    if topic in INTERNAL_TOPICS:
+        result.error_code = ErrorCode.INVALID_TOPIC_EXCEPTION
+        return
+    replica = apis.led_replica(topic, number)
+    if isinstance(replica, ErrorCode):
+        result.error_code = replica
+        return
+    partition = replica.partition
+    offset = partition.high_watermark if offset == ALL_COMMITTED else offset
+    if not 0 <= offset <= partition.high_watermark:
+        result.error_code = ErrorCode.OFFSET_OUT_OF_RANGE
+        return
+    if "delete" not in apis.live.present.get(CLEANUP_POLICY, topic):
+        result.error_code = ErrorCode.POLICY_VIOLATION
+        return
+    try:
+        apis.replica_manager.delete_records(replica, offset)
+    except KafkaError as error:
+        result.error_code = error.code
+        return
+    apis.replica_manager.notify_followers(replica)
+    if not await apis.metadata.until(
+        lambda: partition.role is not Role.LEADER or _low_watermark(replica) >= offset, timeout_s
+    ):
+        result.error_code = ErrorCode.REQUEST_TIMED_OUT
+    elif partition.role is not Role.LEADER:
+        result.error_code = ErrorCode.NOT_LEADER_OR_FOLLOWER
+    else:
+        result.low_watermark = _low_watermark(replica)
+
+
+def _low_watermark(replica: Replica) -> int:
+    """Return the lowest log start offset among the in-sync replicas, including those that are joining the ISR."""
+    partition = replica.partition
+    starts = [replica.follower_starts.get(b, 0) for b in partition.maximal_isr if b != partition.broker_id]
+    return min([replica.log.log_start_offset, *starts])

@@ -1,0 +1,349 @@
+"""Injects request faults in a broker: finds the rule that matches a request, and carries out its action.
+
+The supervisor sends the armed rules through the fault table. With no rules armed, the cost per request is one check.
+
+The broker reports each triggered fault (a strike) as an event. It never kills a process itself. For `kill_broker` it
+stops with SIGSTOP at the exact request and the supervisor kills it, so the kill is an ordinary fault with a timeline.
+For `kill_client` it holds the connection until the client is dead. A request that a fault holds waits until another
+process releases it through the rule's tally.
+"""
+
+import os
+import signal
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import trio
+
+from brokerdemo.broker.serving import fault_states
+from brokerdemo.broker.serving.connection import REQUEST_FAULTS, PendingResponse
+from brokerdemo.broker.serving.kafka_apis import KafkaApis
+from brokerdemo.broker.serving.request_log import content_hash
+from brokerdemo.broker.serving.request_tally import Tally
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.kafka import record_batch
+from brokerdemo.kafka.api.fetch import FetchRequest, FetchResponse
+from brokerdemo.kafka.api.group_membership import TRANSACTION, FindCoordinatorRequest
+from brokerdemo.kafka.api.group_offsets import OffsetFetchRequest
+from brokerdemo.kafka.api.metadata import MetadataResponse
+from brokerdemo.kafka.api.produce import (
+    ACKS_ALL,
+    PartitionProduceData,
+    PartitionProduceResponse,
+    ProduceRequest,
+    ProduceResponse,
+)
+from brokerdemo.kafka.error_responses import error_response, reject_metadata
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.kafka.request_faults import (
+    IMPLICIT_ADDS,
+    REBALANCE_ERRORS,
+    Action,
+    Point,
+    RequestFacts,
+    Rule,
+    unmet_condition,
+)
+from brokerdemo.kafka.server_connection import Request
+
+Serve = Callable[[], None]
+"""A callback that runs the request's normal handler."""
+_RESPOND_AT_ONCE = (Action.THROTTLE, Action.KILL_LEADER_AHEAD, Action.DISCONNECT)
+RELEASE_POLL_MS = 10
+
+
+class _ArmedRule(NamedTuple):
+    name: str
+    rule: Rule
+    tally: Tally
+
+
+def apply(rows: list[Mapping[str, Any]] | None) -> None:
+    """Replace the armed rules of this process. Called by the thread that follows the fault table."""
+    armed = [
+        _ArmedRule(
+            row["rule"],
+            Rule(Point.parse(row["at"]), row["group"], row["client"], row["times"]),
+            Tally(Path(row["tally"])),
+        )
+        for row in rows or ()
+    ]
+    REQUEST_FAULTS.serve = partial(_serve, armed) if armed else None
+
+
+def _serve(armed: list[_ArmedRule], apis: KafkaApis, request: Request, pending: PendingResponse, serve: Serve) -> None:
+    """Count the request against every armed rule, then apply the oldest rule that is due, or serve it normally."""
+    if isinstance(request.body, FetchRequest) and request.body.replica.replica_id >= 0:
+        serve()  # faults apply to clients, not to replication
+        return
+    facts = _facts(apis, request)
+    strike: _Strike | None = None
+    for one in armed:
+        _, rule, tally = one
+        if not rule.watches(facts.client_id):
+            continue
+        entry = facts._asdict()
+        if rule.selects(facts):
+            if lacks := unmet_condition(rule.point, facts) or fault_states.missing_state(
+                apis, rule.point, request.body
+            ):
+                entry["lacks"] = lacks
+            # A rule whose request was taken by an older rule keeps its strike for the next request.
+            elif tally.count() >= rule.point.nth and strike is None:
+                if tally.claim(rule.times):
+                    strike = _Strike(apis, request, pending, serve, one, facts)
+                    continue
+                if (record := _persisting(one, request.body)) is not None:
+                    strike = _Strike(apis, request, pending, serve, one, facts, repeats_for=record)
+        tally.record(entry)
+    if strike is None:
+        serve()
+    else:
+        strike.begin()
+
+
+def _persisting(armed: _ArmedRule, body: Any) -> str | None:
+    """If an error with a duration applies to this request too, return the record that it belongs to, or else ""."""
+    first = armed.tally.first_strike if armed.rule.point.error else None
+    if first is None or time.monotonic_ns() > first[0] + armed.rule.point.ms * NS_PER_MS:
+        return None
+    has_record = not first[1] or any(first[1] in _records(t.name, d) for t in body.topic_data for d in t.partition_data)
+    return first[1] if has_record else None
+
+
+def _records(topic: str, data: PartitionProduceData) -> list[str]:
+    """Identify the records of one partition in a Produce request by their topic, key and value."""
+    with suppress(KafkaError):
+        records = (one for _, batch in record_batch.batches(data.records or b"") for one in record_batch.records(batch))
+        return [f"{topic} {content_hash(record)}" for record in records]
+    return []
+
+
+def _facts(apis: KafkaApis, request: Request) -> RequestFacts:
+    body = request.body
+    groups = [body.group_id] if getattr(body, "group_id", "") else []
+    topics = getattr(body, "topics", None) or []
+    transactional = bool(getattr(body, "transactional_id", None))
+    match body:
+        case ProduceRequest():
+            topics = body.topic_data
+        case OffsetFetchRequest():
+            groups = [group.group_id for group in body.all_groups]
+            topics = [topic for group in body.all_groups for topic in group.topics or ()]
+        case FindCoordinatorRequest():
+            transactional = body.key_type == TRANSACTION
+            groups = [] if transactional else body.all_keys
+    names = [fault_states.topic_name(apis, topic) for topic in topics] + (getattr(body, "topic_names", None) or [])
+    acks = getattr(body, "acks", None)
+    client_id = request.client_id or ""
+    return RequestFacts(request.api.name, client_id, tuple(names), tuple(groups), acks, transactional, request.version)
+
+
+@dataclass(slots=True)
+class _Strike:
+    """Carries out one fault on one request."""
+
+    apis: KafkaApis
+    request: Request
+    pending: PendingResponse
+    serve: Serve
+    armed: _ArmedRule
+    facts: RequestFacts
+    repeats_for: str | None = None
+    """Set if an error that persists is being returned again: to the record that it belongs to, or else to ""."""
+    is_reported: bool = False
+
+    @property
+    def _point(self) -> Point:
+        return self.armed.rule.point
+
+    def begin(self) -> None:
+        """Apply the fault now or, for an "after" rule, serve the request and apply it when the response is ready."""
+        point, acks = self._point, self.facts.acks
+        if not point.after and not self.is_reported and self.armed.tally.holds:
+            self._report()
+            self.pending.connection.hold_requests()
+            self._when_released(partial(self._resume, self.begin))
+        elif point.action is Action.ERROR and isinstance(self.request.body, ProduceRequest):
+            self._reject_records(self.request.body)
+        elif not point.after:
+            self._strike(self.serve)
+        elif acks == 0 or (point.action is Action.KILL_LEADER_AHEAD and acks == ACKS_ALL):
+            # Do not wait for the response: there is none, or it would have to wait for the followers.
+            self.serve()
+            self._strike(lambda: None)
+        else:
+            self.pending.intercept = self._strike_response
+            self.serve()
+
+    def _strike_response(self, response: Any) -> None:
+        if self.apis.request_log is not None and self._point.action not in _RESPOND_AT_ONCE:
+            self.apis.request_log.withheld(self.request, response)
+        if self._point.action is Action.THROTTLE:
+            response.throttle_time_ms = self._point.ms
+            if isinstance(response, FetchResponse):
+                response.responses = []  # as in Kafka, a throttled fetch returns no records
+        self._strike(partial(self.pending.answer, response))
+
+    def _strike(self, proceed: Callable[[], None]) -> None:
+        """Carry out the action. `proceed` does what would have happened next without the fault."""
+        point, connection = self._point, self.pending.connection
+        self._report()
+        match point.action:
+            case Action.DROP:
+                connection.end()
+            case Action.ERROR:
+                self._reject()
+            case Action.DELAY if point.after:
+                self._after(point.ms, proceed)
+            case Action.DELAY:
+                connection.hold_requests()
+                self._after(point.ms, partial(self._resume, proceed))
+            case Action.THROTTLE:
+                connection.mute(point.ms / 1000)
+                proceed()
+            case Action.DISCONNECT:
+                proceed()
+                self._after(point.duration_ms, partial(self._close_if_idle, connection.requests))
+            case Action.KILL_CLIENT:
+                connection.discard_requests()
+            case Action.KILL_BROKER:
+                self._stop_process()
+            case Action.KILL_LEADER_AHEAD:
+                proceed()  # Followers are answered by another task, which never runs again.
+                self._stop_process()
+            case Action.EXPEL:
+                fault_states.expel(self.apis, self.request.body)
+                proceed()
+            case Action.EXPIRE if point.request in IMPLICIT_ADDS:
+                connection.hold_requests()
+                connection.start_soon(partial(self._resume_after_timeout, proceed), self.request)
+            case Action.EXPIRE:
+                fault_states.expire(self.apis, self.request.body.transactional_id)
+                proceed()
+            case _:
+                self._when_released(proceed)
+
+    def _after(self, ms: int, callback: Callable[[], None]) -> None:
+        self.apis.timers.call_at(trio.current_time() + ms / 1000, callback)
+
+    def _when_released(self, callback: Callable[[], None]) -> None:
+        """Call back once the fault holds nothing. A request that is still held when its connection closes is lost."""
+        if not self.pending.connection.is_open:
+            return
+        if self.armed.tally.holds:
+            self._after(RELEASE_POLL_MS, partial(self._when_released, callback))
+        else:
+            callback()
+
+    def _resume(self, proceed: Callable[[], None]) -> None:
+        proceed()
+        self.pending.connection.release_requests()
+
+    async def _resume_after_timeout(self, proceed: Callable[[], None]) -> None:
+        await self.apis.verifier.time_out(self.request)
+        self._resume(proceed)
+
+    def _close_if_idle(self, requests_before: int) -> None:
+        connection = self.pending.connection
+        if connection.is_idle and connection.requests == requests_before:
+            connection.end()
+        elif connection.is_open:
+            self._after(self._point.duration_ms, partial(self._close_if_idle, connection.requests))
+
+    def _report(self) -> None:
+        facts, point = self.facts, self._point
+        if self.is_reported:
+            return
+        self.is_reported = True
+        if self.apis.request_log is not None:
+            self.apis.request_log.struck(self.request, self.pending.connection.address, point)
+        if self.repeats_for is None:
+            self.armed.tally.record({**facts._asdict(), "struck": True})
+            self.apis.channel.emit(
+                "request_fault_struck", rule=self.armed.name, at=str(point),
+                client_id=facts.client_id, topics=facts.topics, groups=facts.groups,
+            )  # fmt: skip
+
+    def _reject(self) -> None:
+        """Bring about the state that the error describes, if any, and respond with the error."""
+        point, body, error = self._point, self.request.body, ErrorCode[self._point.error]
+
+        def respond() -> None:
+            self.pending.answer(error_response(self.request, error))
+
+        if point.ms:
+            self.armed.tally.note_first_strike(time.monotonic_ns(), "")
+        if point.error in REBALANCE_ERRORS:
+            fault_states.start_rebalance(self.apis, point, body)
+            respond()
+        elif error is ErrorCode.STALE_MEMBER_EPOCH:
+            fault_states.bump_group_epoch(self.apis, body)
+            respond()
+        elif error is ErrorCode.OFFSET_OUT_OF_RANGE:
+            fault_states.delete_next_record(self.apis, point, body)
+            self.serve()
+        elif error is ErrorCode.FENCED_LEADER_EPOCH:
+            self.pending.connection.start_soon(self._serve_after_election, self.request)
+        elif point.request == "Metadata":
+            self.pending.intercept = self._reject_topics
+            self.serve()
+        else:
+            respond()
+
+    async def _serve_after_election(self) -> None:
+        """Let the handler find the error by itself, so that it names the new leader and spares other partitions."""
+        await fault_states.elect_followers(self.apis, self._point, self.request.body)
+        self.serve()
+
+    def _reject_topics(self, response: MetadataResponse) -> None:
+        for topic in response.topics:
+            if self._point.concerns(topic.name or ""):
+                reject_metadata(topic, ErrorCode[self._point.error])
+        self.pending.answer(response)
+
+    def _reject_records(self, body: ProduceRequest) -> None:
+        """Return the error for the selected partitions of a Produce request, and serve its other partitions."""
+        point, error = self._point, ErrorCode[self._point.error]
+        selected = [
+            (topic.name, data)
+            for topic in body.topic_data
+            for data in topic.partition_data
+            if point.concerns(topic.name) and (not self.repeats_for or self.repeats_for in _records(topic.name, data))
+        ]
+        partitions = {(name, data.index) for name, data in selected}
+        if point.ms:
+            records = (record for one in selected for record in _records(*one) if point.persists_for_records)
+            self.armed.tally.note_first_strike(time.monotonic_ns(), next(records, ""))
+
+        def respond(response: ProduceResponse) -> None:
+            for topic in response.responses:
+                served = [one for one in topic.partition_responses if (topic.name, one.index) not in partitions]
+                rejected = [index for name, index in sorted(partitions) if name == topic.name]
+                topic.partition_responses = served + [
+                    PartitionProduceResponse(index=i, error_code=error) for i in rejected
+                ]
+            self._report()
+            self.pending.answer(response)
+
+        if not point.after:
+            for topic in body.topic_data:
+                topic.partition_data = [
+                    one for one in topic.partition_data if (topic.name, one.index) not in partitions
+                ]
+            for name, data in selected:
+                # Remember the rejection, so that batches in flight behind this one fail too, as with a real error.
+                if replica := self.apis.replica_manager.replicas.get((name, data.index)):
+                    self.apis.rejected.note(name, data.index, data.records or b"", error, replica.log.producers)
+        self.pending.intercept = respond
+        self.serve()
+
+    def _stop_process(self) -> None:
+        """Stop this process until the supervisor kills it, so that nothing after the faulted request takes effect."""
+        self.apis.channel.send_now()
+        os.kill(os.getpid(), signal.SIGSTOP)

@@ -1,0 +1,103 @@
+"""Reads the brokers' request logs and partition logs from disk, and passes them to the judge."""
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import trio
+
+from brokerdemo.client import real_time as time
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.harness.clients.request_log_tail import RequestLogTail
+from brokerdemo.harness.observation.observer import ClusterObserver
+from brokerdemo.judge.expectations import Expectation, WrongExpectationError
+from brokerdemo.judge.findings import Findings, Judge
+from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.judge.records import Log, SentBatch
+from brokerdemo.kafka.request_log_entry import TopicPartition
+
+POLL_S = 0.05
+OUTPUT_WITHIN_S = 1.5
+"""How long to wait for the output of a committed input, or for the append of a batch with `acks=0`."""
+
+
+class RequestLogs:
+    """Follows the request logs of all brokers and judges them. `positions` and `copy` go to `RequestLogTail`."""
+
+    def __init__(
+        self,
+        cluster: ClusterObserver,
+        expectations: Sequence[Expectation] = (),
+        *,
+        start_ns: int,
+        positions: Mapping[str, int] | None = None,
+        copy: Path | None = None,
+    ) -> None:
+        self.history = ProgramHistory(time.time_ns() - time.monotonic_ns(), start_ns)
+        self.judge = Judge(self.history, expectations)
+        self._cluster = cluster
+        self._logs: dict[TopicPartition, Log] = {}
+        self._tail = RequestLogTail(cluster.place, positions, copy)
+
+    def read(self) -> None:
+        """Add the new request log entries to the history."""
+        for entry in self._tail.read():
+            self.history.add(entry)
+
+    async def look(self) -> None:
+        """Sleep for one polling interval, then read the new request log entries."""
+        await trio.sleep(POLL_S)
+        self.read()
+
+    async def findings(self, may_retry: Callable[[SentBatch], bool], *, runs: bool = True) -> Findings:
+        """Return the losses since the previous call. Raises ClusterError (usage) for a wrong expectation.
+
+        A batch that was never stored counts as given up, unless `may_retry` returns true for it. Pass `runs=False` if
+        the program has exited, so that no late output can arrive.
+        """
+        until_ns = time.monotonic_ns()
+        deadline = trio.current_time() + OUTPUT_WITHIN_S
+        while True:
+            is_last = trio.current_time() >= deadline
+            findings = await self._findings(until_ns, may_retry)
+            is_late = runs and any(comparison.gone for comparison in findings.comparisons)
+            if is_last or not (is_late or any(not batch.acks for batch in findings.lost)):
+                break
+            await trio.sleep(OUTPUT_WITHIN_S / 5)
+        self.judge.mark_reported(findings)
+        self.history.note_open_waits(findings.given_up, until_ns, runs=runs)
+        return findings
+
+    async def partition_logs(self) -> dict[TopicPartition, Log]:
+        """Read the logs of the partitions that the clients have used, and bring the history up to date with them."""
+        await self._cluster.refresh()
+        self.read()
+        self._logs = await trio.to_thread.run_sync(self._partition_logs, self.judge.topics)
+        self.read()  # the requests that wrote the last batches of these logs
+        return self._logs
+
+    async def _findings(self, until_ns: int, may_retry: Callable[[SentBatch], bool]) -> Findings:
+        logs = await self.partition_logs()
+        pending = [batch for batch in self.history.writes.unsettled(until_ns) if may_retry(batch)]
+        try:
+            return await trio.to_thread.run_sync(self.judge.findings, logs, until_ns, pending)
+        except WrongExpectationError as error:
+            do = "name the topic that the service writes, then the one that it reads: invoices=orders"
+            raise ClusterError(Code.USAGE, str(error), "", do) from None
+
+    def _partition_logs(self, topics: Collection[str]) -> dict[TopicPartition, Log]:
+        """Read every partition of the given topics from its leader's data directory."""
+        view = self._cluster.view
+        return {
+            key: _log(key, Path(view.broker(row["leader"])["data_dir"]), self._logs.get(key))
+            for topic in view.status["topics"]
+            for row in topic["partitions"]
+            if (key := (topic["name"], row["partition"]))[0] in topics and row["leader"] >= 0
+        }
+
+
+def _log(partition: TopicPartition, data_dir: Path, previous: Log | None) -> Log:
+    while True:
+        paths = sorted((data_dir / "{}-{}".format(*partition)).glob("*.log"))
+        with suppress(FileNotFoundError):  # retention or compaction has just replaced a segment
+            return Log(partition, [path.read_bytes() for path in paths], int(paths[-1].stem) if paths else 0, previous)

@@ -1,0 +1,287 @@
+"""Checks whether a cluster's clients lose or duplicate records during part of a test.
+
+with brokers.watch() as seen:
+    ...
+assert seen.lost == 0
+"""
+
+from collections.abc import Collection, Mapping
+from contextlib import AbstractAsyncContextManager
+from dataclasses import asdict, dataclass
+from functools import partial
+from typing import Any
+
+import trio
+
+from brokerdemo.client import real_time as time
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.external.commands import only_here
+from brokerdemo.harness.clients.request_log_reader import RequestLogs
+from brokerdemo.harness.clients.request_log_tail import request_log_sizes
+from brokerdemo.harness.observation.observer import ClusterObserver
+from brokerdemo.judge.advice import Advice, advise, portability_warnings
+from brokerdemo.judge.expectations import Expectation
+from brokerdemo.judge.findings import Findings
+from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.judge.verdict import Evidence
+
+SETTLED_WITHIN_S = 15.0
+"""How long the end of a watch waits for writes that are still in flight."""
+
+
+@dataclass(frozen=True, slots=True)
+class WatchStart:
+    """The starting point of a watch. It can be serialised, so that another process on this host can end the watch."""
+
+    t_ns: int
+    seq: int
+    """The sequence number of the most recent cluster event."""
+    request_logs: Mapping[str, int]
+    """The size of each request log, by its path."""
+
+    @classmethod
+    async def now(cls, cluster: ClusterObserver) -> "WatchStart":
+        await cluster.refresh()
+        positions = {} if cluster.external else request_log_sizes(cluster.place)
+        return cls(time.monotonic_ns(), await cluster.now(), positions)
+
+    def as_json(self) -> dict[str, Any]:
+        return asdict(self)
+
+    @classmethod
+    def from_json(cls, fields: Mapping[str, Any]) -> "WatchStart":
+        return cls(fields["t_ns"], fields["seq"], fields["request_logs"])
+
+
+class Seen:
+    """The result of `watch()`: what the cluster's clients wrote, read and lost inside the block.
+
+    All counts are in records. If no client wrote or read a record, there is no verdict: `lost`, `gone` and `at_risk`
+    are None, so that `assert seen.lost == 0` fails.
+
+    Attributes:
+        advice: Suggested fixes, each with a `setting` (possibly empty) and the evidence in `why`.
+        warnings: Client behaviour that this cluster accepts but Apache Kafka rejects by default.
+
+    Raises:
+        RuntimeError: If a count or the verdict is read before the block has ended.
+    """
+
+    def __init__(self) -> None:
+        self._findings: Findings | None = None
+        self._is_observed = False
+        self.advice: list[Advice] = []
+        self.warnings: list[Advice] = []
+
+    @property
+    def is_known(self) -> bool:
+        """True once the block has ended and the results are available."""
+        return self._findings is not None
+
+    @property
+    def _known(self) -> Findings:
+        if self._findings is None:
+            raise RuntimeError("what clients did is known at the end of the block: assert it after `with`")
+        return self._findings
+
+    def _count(self, records: int) -> int | None:
+        return records if self._is_observed else None
+
+    @property
+    def verdict(self) -> str:
+        """The overall result: "passed", "failed", or "not judged" if no client wrote or read a record."""
+        lost, is_observed = self._known.lost_records, self._is_observed
+        return Evidence(is_triggered=True, is_finished=True, is_compared=is_observed, lost=lost).verdict.value
+
+    @property
+    def written(self) -> int:
+        """The number of records that the brokers acknowledged."""
+        return self._known.activity.acked
+
+    @property
+    def read(self) -> int:
+        """The number of records that clients fetched, including repeats but not transaction markers."""
+        return self._known.activity.read
+
+    @property
+    def lost(self) -> int | None:
+        """The sum of `gone` and `at_risk`, or None if no client wrote or read a record."""
+        return self._count(self._known.lost_records)
+
+    @property
+    def gone(self) -> int | None:
+        """The number of records that are provably missing, or None if no client wrote or read a record.
+
+        This counts records that were acknowledged but are not in the log, that a producer gave up on, that a consumer
+        group skipped, or that were committed without an expected output.
+        """
+        return self._count(len(self._known.gone))
+
+    @property
+    def at_risk(self) -> int | None:
+        """The number of input records that were committed before their expected output was acknowledged.
+
+        A crash at that moment would have lost them. None if no client wrote or read a record.
+        """
+        return self._count(len(self._known.at_risk))
+
+    @property
+    def gone_records(self) -> list[TopicRecord]:
+        """The records counted in `gone`, each with its `topic`, `partition`, `offset` and `key`."""
+        return self._known.gone
+
+    @property
+    def at_risk_records(self) -> list[TopicRecord]:
+        """The records counted in `at_risk`, each with its `topic`, `partition`, `offset` and `key`."""
+        return self._known.at_risk
+
+    @property
+    def stored_twice(self) -> int:
+        """The number of records that a producer's retry stored a second time."""
+        return self._known.stored_twice
+
+    @property
+    def read_twice(self) -> int:
+        """The number of records that a consumer group fetched again, for example after a rebalance."""
+        return self._known.activity.read_twice
+
+    @property
+    def longest_wait_ms(self) -> float:
+        """The longest time that a record waited to be written or read, in milliseconds."""
+        wait = self._known.activity.longest_wait
+        return 0.0 if wait is None else wait.ms
+
+    def lines(self) -> list[str]:
+        """Format the result for people.
+
+        Returns:
+            The verdict with its counts, followed by one indented line for each finding, advice and warning.
+        """
+        counts = f"{self.written} written, {self.read} read, {self.lost} lost"
+        return [f"{self.verdict}: {counts}" if self._is_observed else self.verdict, *(f"  {x}" for x in self._notes())]
+
+    def _notes(self) -> list[str]:
+        unobserved = [] if self._is_observed else ["no client wrote or read a record: had the service started?"]
+        notes = [*unobserved, *self._known.lines(), *self.advice, *self._known.comparisons]
+        return [*map(str, notes), *(f"warning: {warning}" for warning in self.warnings)]
+
+    def as_json(self) -> dict[str, Any]:
+        """Convert the result for JSON output.
+
+        Returns:
+            The fields that `brokerdemo watch end --json` prints.
+        """
+        return {
+            "verdict": self.verdict,
+            **self._known.as_json(),
+            "lost": self.lost,
+            "gone": self.gone,
+            "at_risk": self.at_risk,
+            "advice": [advice._asdict() for advice in self.advice],
+            "warnings": [warning._asdict() for warning in self.warnings],
+            "lines": self.lines(),
+        }
+
+    def __repr__(self) -> str:
+        if self._findings is None:
+            return "Seen(the block has not ended)"
+        return f"Seen({'; '.join([f'written={self.written}, read={self.read}, lost={self.lost}', *self._notes()])})"
+
+
+def expectations(expect: Collection[tuple[str, str]], id_field: str | None, group: str | None) -> list[Expectation]:
+    """Build expectations from (output topic, input topic) pairs. Raises ClusterError for invalid combinations."""
+    if not expect and (id_field or group):
+        what = f"the {'id field' if id_field else 'group'} belongs to an expectation, and there is none"
+        raise ClusterError(Code.USAGE, what, "", "expect invoices=orders")
+    for outputs, inputs in expect:
+        if inputs in outputs.split(","):
+            raise ClusterError(Code.USAGE, f"expect {outputs}={inputs} names one topic twice", "", "invoices=orders")
+    return [Expectation(outputs, inputs, id_field or None, group or None) for outputs, inputs in dict.fromkeys(expect)]
+
+
+def parse_expect(text: str) -> tuple[str, str]:
+    """Parse `invoices=orders` or `invoices,rejected=orders` into its two sides. Raises ClusterError if malformed."""
+    outputs, _, inputs = text.partition("=")
+    if not all(outputs.split(",")) or not inputs or "=" in inputs:
+        do = "--expect invoices=orders: an invoice for each order"
+        raise ClusterError(Code.USAGE, f"--expect {text!r} does not name two topics", "", do)
+    return outputs, inputs
+
+
+def follow(cluster: ClusterObserver, start: WatchStart, expected: list[Expectation]) -> RequestLogs:
+    """Return a reader of the request logs that has read all requests since `start`."""
+    logs = RequestLogs(cluster, expected, start_ns=start.t_ns, positions=start.request_logs)
+    logs.history.begin(start.t_ns)
+    logs.read()
+    return logs
+
+
+async def judge(
+    cluster: ClusterObserver,
+    start: WatchStart,
+    expect: Mapping[str, str] | None = None,
+    *,
+    id_field: str | None = None,
+    group: str | None = None,
+    settled_within_s: float = SETTLED_WITHIN_S,
+    seen: Seen | None = None,
+) -> Seen:
+    """Wait for writes in flight, then check what the clients have done since `start`.
+
+    The result is stored in `seen`, if that is given. Raises ClusterError (usage) for a wrong expectation.
+    """
+    await cluster.led(within="30s")  # a partition without a leader shows no records
+    end_ns = time.monotonic_ns()
+    logs = follow(cluster, start, expectations((expect or {}).items(), id_field, group))
+    history = logs.history
+    with trio.move_on_after(settled_within_s):
+        while any(batch.sent_ns[0] <= end_ns for batch in history.writes.unsettled(time.monotonic_ns())):
+            await logs.look()
+    seen = seen or Seen()
+    seen._findings = await logs.findings(may_retry=lambda batch: batch.sent_ns[0] > end_ns)
+    seen._is_observed = bool(history.writes.batches or history.reads.topics)
+    seen.advice = advise(seen._findings, history, await cluster.events(since=start.seq))
+    seen.warnings = portability_warnings(history)
+    return seen
+
+
+class Watch(AbstractAsyncContextManager[Seen]):
+    """An async context manager that checks the clients inside its block for lost and duplicated records.
+
+    Entering it returns a `Seen`, which is filled in when the block ends without an exception. It may be entered and
+    exited in different event loops.
+
+    Args:
+        cluster: The cluster whose clients are watched.
+        expect: Maps each output topic to its input topic. Every committed input record must have an output. A key
+            such as `"invoices,rejected"` accepts an output in either topic.
+        id_field: The JSON field that links an output record to its input record. Inferred by default.
+        group: The consumer group of the service under test. Inferred by default.
+
+    Raises:
+        ClusterError: If the cluster is external, or `id_field` or `group` is given without `expect`. At the end of
+            the block, if an expected topic does not exist, nobody read the input, or the two topics are swapped.
+    """
+
+    def __init__(
+        self,
+        cluster: ClusterObserver,
+        expect: Mapping[str, str] | None = None,
+        *,
+        id_field: str | None = None,
+        group: str | None = None,
+    ) -> None:
+        expectations((expect or {}).items(), id_field, group)  # validate the arguments before the block runs
+        self.seen = Seen()
+        self._cluster = cluster
+        self._judge = partial(judge, cluster, expect=expect, id_field=id_field, group=group, seen=self.seen)
+
+    async def __aenter__(self) -> Seen:
+        self._start = await WatchStart.now(self._cluster)
+        if self._cluster.external:
+            raise only_here("the request logs of the brokers")
+        return self.seen
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_error: object) -> None:
+        if kind is None:  # else the test has failed already
+            await self._judge(self._start)

@@ -1,0 +1,631 @@
+"""`Cluster`: the API with which a scenario injects faults into a running cluster and waits for their effects.
+
+The pytest fixture offers the same methods, blocking as `brokers` and async as `brokers.aio`. Each new public method
+needs a blocking wrapper in `synchronous_cluster.py`. Context managers must be classes, not generators, because the
+fixture enters and exits them in separate calls of `trio.run`.
+
+`"random"` targets are chosen by the run's random generator, so a seed reproduces them. Restarts and settings changes
+are recorded as built-in metrics immediately. Recovery metrics are read after the run, because clients may still be
+waiting when the new leaders are already serving.
+"""
+
+import random
+import uuid
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, cast
+
+import trio
+
+from brokerdemo.cluster import targets
+from brokerdemo.cluster.control_socket.client import AsyncControlClient
+from brokerdemo.cluster.replies import ConfigGetReply, ConfigSetReply, FaultsReply
+from brokerdemo.cluster.up_options import parse_load
+from brokerdemo.durations import parse_ms
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.harness.clients.watch import Watch
+from brokerdemo.harness.control.selected_request import RequestFault, SelectedRequest
+from brokerdemo.harness.observation.checker import problems_of, shown
+from brokerdemo.harness.observation.observer import WITHIN, ClusterObserver
+from brokerdemo.harness.observation.view import (
+    HEAL_WITHIN_MS,
+    Checked,
+    ConfigChange,
+    Fault,
+    FaultBlock,
+    Recovery,
+    Restarted,
+    View,
+)
+from brokerdemo.harness.observation.waiting import Event, NotInTime, NotRecovered
+from brokerdemo.kafka.request_faults import Rule
+from brokerdemo.observe import event_types
+from brokerdemo.observe.event_types import RecordsChecked
+from brokerdemo.observe.fault_kinds import damage_of, kind_of
+from brokerdemo.observe.metrics import MOMENTS, of_moments
+
+Record = Callable[[str, float, str], None]
+# Timeout for each restart attempt of `heal`. It retries, because a restarted broker may depend on another broker
+# that was still exiting.
+HEAL_STEP_MS = 3_000
+
+
+class Cluster(ClusterObserver):
+    """A running cluster: inject faults, wait for their effects, and inspect the state.
+
+    Each scenario receives a `Cluster`. In pytest it is available as `brokers.aio`.
+
+    A `target` is a broker id, or a string such as `"controller"`, `"leader:orders/0"`, `"follower:orders/0"`,
+    `"coordinator:GROUP"`, `"random"` or `"coordination"`. A duration is a string such as `"500ms"` or `"2s"`.
+
+    Methods raise `ClusterError` if the cluster rejects the request, for example because the target does not exist.
+    They raise `NotInTime` if the timeout `within` expires.
+    """
+
+    def __init__(
+        self,
+        client: AsyncControlClient,
+        *,
+        rng: random.Random | None = None,
+        record: Record = lambda metric, value, fault: None,  # the pytest fixture collects no metrics
+        patience_ms: float = 0,
+        client_settings: Mapping[str, str] | None = None,
+    ) -> None:
+        super().__init__(client, patience_ms=patience_ms, client_settings=client_settings)
+        self._record = record
+        self.awaited: dict[str, None] = {}
+        """The ids of the faults that were passed to `recovered`, in order. Used as an ordered set."""
+        self.watches: list[Watch] = []
+        """The watches that `watch` has created. The report of a failed test shows their verdicts."""
+        self.unique_topics: list[str] = []
+        """The unique topic names that `topic` has generated."""
+        self.random = rng or random.Random()
+        """The seeded random generator that chooses `"random"` targets. Use it to make your own choices reproducible."""
+        self.config = Config(self)
+        """Reads and changes dynamic settings."""
+
+    # --- faults
+
+    async def kill(
+        self, target: int | str, *, signal: str = "KILL", lose_disk: bool = False, power_cut: bool = False
+    ) -> Fault:
+        """Send a signal to one process. Returns immediately; use `recovered` to wait for the failover.
+
+        Args:
+            target: The broker or coordination server to signal.
+            signal: `"KILL"`, `"TERM"`, `"INT"` or `"STOP"`.
+            lose_disk: Also delete the broker's data. Requires `"KILL"`.
+            power_cut: Also discard the records that the broker has not synced to disk. Requires `"KILL"`.
+
+        Returns:
+            The injected fault.
+
+        Raises:
+            ClusterError: If `target` does not exist, or can match several processes.
+        """
+        _check_names_one("kill", target)
+        (fault,) = await self.kill_together(target, signal=signal, lose_disk=lose_disk, power_cut=power_cut)
+        return fault
+
+    async def kill_together(
+        self, *targets: int | str, signal: str = "KILL", lose_disk: bool = False, power_cut: bool = False
+    ) -> tuple[Fault, ...]:
+        """Send a signal to several processes at once. The keyword arguments are the same as for `kill`.
+
+        Returns:
+            One fault for each process.
+        """
+        damage = damage_of(lose_disk=lose_disk, power_cut=power_cut)
+        chosen = [await self._choose(target) for target in targets]
+        return await self._inject("kill", targets=chosen, signal=signal, wait=False, damage=damage)
+
+    async def terminate(self, target: int | str) -> Fault:
+        """Stop a broker gracefully with SIGTERM: it hands over its leaderships, closes its session and exits.
+
+        Returns:
+            The injected fault. The method does not wait for the broker to exit.
+        """
+        return await self.kill(target, signal="TERM")
+
+    async def pause(self, target: int | str, *, for_: str | None = None) -> Fault:
+        """Pause a process with SIGSTOP. Its connections stay open, but it stops responding.
+
+        Args:
+            target: The broker or coordination server to pause.
+            for_: Resume the process after this duration. By default it stays paused until `resume` or `heal`.
+
+        Returns:
+            The injected fault. The method does not wait for a failover.
+        """
+        _check_names_one("pause", target)
+        (fault,) = await self._inject(
+            "pause", targets=[await self._choose(target)], for_ms=parse_ms(for_) if for_ else None, wait=False
+        )
+        return fault
+
+    async def resume(self, target: int | str) -> None:
+        """Resume a paused process with SIGCONT. If a broker's session has expired, wait until it registers again."""
+        await self._do("resume", targets=[target], within_ms=parse_ms(WITHIN))
+
+    def paused(self, target: int | str) -> FaultBlock:
+        """Return a context manager that pauses a process on entry, yields the `Fault`, and resumes it on exit."""
+
+        async def begin() -> tuple[Fault, ...]:
+            return (await self.pause(target),)
+
+        async def end(faults: tuple[Fault, ...]) -> None:
+            await self.resume(faults[0].target)
+
+        return FaultBlock(begin, end, "paused")
+
+    def cut(self, target: int | str, peer: int | str | None = None, *, one_way: bool = False) -> FaultBlock:
+        """Return a context manager that cuts network links on entry, yields the `Fault`, and heals them on exit.
+
+        Args:
+            target: One end of the link: a target, or `"clients"` for all external Kafka clients.
+            peer: The other end. By default, all links of `target` are cut.
+            one_way: Block only the traffic that `target` sends.
+        """
+        return self._lasting("cut", target, peers=peer, one_way=one_way)
+
+    def slow(
+        self, target: int | str, peer: int | str | None, delay: str, *, jitter: str = "0ms", one_way: bool = False
+    ) -> FaultBlock:
+        """Return a context manager that adds latency to network links, yields the `Fault`, and heals them on exit.
+
+        Args:
+            target: One end of the link: a target, or `"clients"` for all external Kafka clients.
+            peer: The other end, or None for all links of `target`.
+            delay: The added latency in each direction, such as `"50ms"`.
+            jitter: The maximum random variation of the latency. Must not exceed `delay`.
+            one_way: Delay only the traffic that `target` sends.
+        """
+        delays = {"delay_ms": parse_ms(delay), "jitter_ms": parse_ms(jitter)}
+        return self._lasting("slow", target, peers=peer, one_way=one_way, **delays)
+
+    def disk(self, target: int | str, kind: str, delay: str | None = None) -> FaultBlock:
+        """Return a context manager that injects a disk fault on entry, yields the `Fault`, and heals it on exit.
+
+        A process with a full or failing disk exits at its next write. Start it again with `restart` or `heal`.
+
+        Args:
+            target: The broker or coordination server whose disk is affected.
+            kind: `"slow"`, `"full"` or `"failing"`.
+            delay: The added latency of each write, such as `"200ms"`. Required for `"slow"`, and invalid otherwise.
+        """
+        return self._lasting("disk", target, kind=kind, delay_ms=parse_ms(delay) if delay else None)
+
+    def on(
+        self, request: str, *, topic: str = "", group: str = "", client: str = "", nth: int = 1, times: int = 1
+    ) -> SelectedRequest:
+        """Select a Kafka request for a fault. Call a method of the result to choose the fault.
+
+        For example: `with brokers.on("Produce", topic="orders", nth=3).drop_reply(): ...`. Matching requests are
+        counted
+        across all brokers from the start of the block. The block raises `NotStruck` if the fault was never triggered.
+
+        Args:
+            request: The name of the Kafka request, such as `"Produce"` or `"OffsetCommit"`.
+            topic: Match only requests for this topic.
+            group: Match only requests for this consumer group.
+            client: Match only requests with this client id.
+            nth: The first matching request that triggers the fault, counting from 1.
+            times: The number of consecutive matching requests that trigger it.
+        """
+        return SelectedRequest(request, topic, group, client, nth, times, self)
+
+    async def struck(self, fault: RequestFault, *, within: str = WITHIN) -> Fault:
+        """Wait until a request fault has been triggered.
+
+        Returns:
+            The `Fault` for the first affected request, which can be passed to `recovered`.
+
+        Raises:
+            NotInTime: If the fault is not triggered before `within` expires.
+        """
+        strikes = await self._ask("strikes", rule=fault.id, at_least=1, within_ms=parse_ms(within))
+        if not strikes["faults"]:
+            raise NotInTime(f"the fault {fault.rule} to strike", parse_ms(within), await self.events())
+        return Fault.of(strikes["faults"][0], strikes["faults"][0]["seq"])
+
+    async def _arm(self, rule: Rule, pid: int | None) -> dict[str, Any]:
+        self._since = await self.now()
+        selection = {"group": rule.group, "client": rule.client, "times": rule.times}
+        return dict(await self._ask("on", at=str(rule.point), pid=pid, **selection))
+
+    async def _disarm(self, fault: RequestFault) -> None:
+        within_ms = HEAL_WITHIN_MS + fault.rule.point.ms
+        with trio.CancelScope(shield=True, deadline=trio.current_time() + within_ms / 1000):
+            await self._ask("heal", faults=[fault.id])
+            strikes = await self._ask("strikes", rule=fault.id, at_least=fault.struck, within_ms=within_ms)
+            fault.faults = tuple(Fault.of(raw, raw["seq"]) for raw in strikes["faults"])
+
+    def _lasting(self, verb: str, target: int | str, **args: Any) -> FaultBlock:
+        return FaultBlock(partial(self.begin, verb, target, **args), self.end, verb)
+
+    async def begin(self, /, verb: str, target: int | str, **args: Any) -> tuple[Fault, ...]:
+        """Inject a network or disk fault that lasts until `end` is called. Prefer `cut`, `slow` and `disk`.
+
+        Args:
+            verb: `"cut"`, `"slow"` or `"disk"`.
+            target: The affected process.
+            **args: Further arguments of the control request: `peers`, `one_way`, `delay_ms`, `jitter_ms` or `kind`.
+
+        Returns:
+            One fault for each affected process. The faults are already in effect.
+        """
+        return await self._inject(verb, targets=await self._choose(target), **args)
+
+    async def end(self, faults: tuple[Fault, ...]) -> None:
+        """Heal the faults that `begin` returned."""
+        await self._do("heal", faults=[fault.id for fault in faults])
+
+    async def restart(
+        self, target: int | str, *, rolling: bool = False, clean: bool = False, within: str = "20s"
+    ) -> tuple[Restarted, ...]:
+        """Restart running brokers or start dead ones, and wait until they are registered and in sync.
+
+        Args:
+            target: The brokers or coordination servers to restart, such as `2`, `"1-3"` or `"all"`.
+            rolling: Restart one broker at a time, and wait until it is in sync before restarting the next.
+            clean: Delete each broker's data before starting it.
+            within: The timeout.
+
+        Returns:
+            One result for each restarted process.
+        """
+        found = await self._do(
+            "restart", targets=[await self._choose(target)], rolling=rolling, clean=clean, within_ms=parse_ms(within)
+        )
+        done = tuple(Restarted.of(raw) for raw in found.get("restarted", ()))
+        for one in done:
+            for metric, ms in (("rejoin_ms", one.registered_ms), ("in_sync_ms", one.in_sync_ms)):
+                if ms is not None:
+                    self._record(metric, ms, "")
+        return done
+
+    async def heal(self, *, within: str = "20s") -> None:
+        """Undo all faults, resume paused processes, restart dead brokers, and wait for the steady state.
+
+        Args:
+            within: The timeout.
+
+        Raises:
+            NotInTime: If the cluster does not reach the steady state in time.
+        """
+        within_ms = parse_ms(within)
+        await self._ask("heal")
+        await self.refresh()
+        if not self.external:
+            # This includes the coordination servers, which brokers need in order to register again.
+            await self._ask("resume", targets=["all"], within_ms=within_ms)
+
+        async def look() -> list[str]:
+            rows = (await self.refresh()).status.get("brokers", ())
+            if paused := [b["id"] for b in rows if b["state"] == "paused"]:
+                await self._ask("resume", targets=paused, within_ms=within_ms)
+            # Go by the process table: the coordination service may take a session timeout to notice a dead broker.
+            if gone := [b["id"] for b in rows if b.get("pid") is None and b.get("local", True)]:
+                with suppress(NotInTime):
+                    await self._ask("restart", targets=gone, within_ms=min(within_ms / 2, HEAL_STEP_MS))
+            return (await self.refresh()).not_steady()
+
+        # Repeat after every event, because the last signal may not have taken effect yet.
+        await self._waiter.view(look, since=self._since, within_ms=within_ms)
+
+    async def recovered(self, fault: Fault, *, within: str = WITHIN) -> Recovery:
+        """Wait until new leaders serve every partition that a fault affected.
+
+        If a load is running, also wait until the acknowledged records have been read back. The new leaders may still
+        reject writes, because too few replicas are in sync. `writable` waits for that, too.
+
+        Args:
+            fault: The result of `kill`, `pause` or another method that injects a fault.
+            within: The timeout.
+
+        Returns:
+            The timings of the recovery.
+
+        Raises:
+            NotRecovered: If the timeout expires. The message shows the stages that were completed.
+        """
+        within_ms = parse_ms(within)
+        self.awaited[fault.id] = None
+        try:
+            over = await self._waiter.event(
+                lambda event: event.get("event") == "fault_recovered" and event.get("fault") == fault.id,
+                since=fault.seq, within_ms=within_ms, waited_for=lambda: f"{fault.kind} of {fault.target} to be over",
+            )  # fmt: skip
+            if over.get("checking"):
+                await self._waiter.event(
+                    lambda event: (
+                        (event.get("event") == "records_checked" and event.get("fault") == fault.id)
+                        or (event.get("event") == "process_exited" and event.get("process") == "prober")
+                    ),
+                    since=over["seq"], within_ms=within_ms, waited_for=lambda: "the records to be read back",
+                )  # fmt: skip
+        except NotInTime as late:
+            raw = await self.timeline(fault.id)
+            raise NotRecovered(str(late), raw) from None
+        recovery = Recovery.of(await self.timeline(fault.id))
+        await self.refresh()
+        return recovery
+
+    async def writable(self, fault: Fault, *, within: str = "20s") -> Recovery:
+        """Wait until clients can write to every partition again with `acks=all`.
+
+        On an external cluster, only wait until every partition has a leader.
+
+        Args:
+            fault: The result of `kill`, `pause` or another method that injects a fault.
+            within: The timeout. The default is longer than `reassign.delay.ms`, after which replicas move.
+
+        Returns:
+            The timings of the recovery, including `writable_ms`.
+
+        Raises:
+            NotRecovered: If the timeout expires. The message says which partitions take no writes, and why.
+        """
+        return await self._reach(fault, "writable_ms", View.not_led, within)
+
+    async def replicated(self, fault: Fault, *, within: str = "20s") -> Recovery:
+        """Wait until all replicas are in sync again, because the broker has returned or its replicas have moved.
+
+        Args:
+            fault: The result of `kill`, `pause` or another method that injects a fault.
+            within: The timeout. The default is longer than `reassign.delay.ms`, after which replicas move.
+
+        Returns:
+            The timings of the recovery, including `writable_ms` and `replicated_ms`.
+
+        Raises:
+            NotRecovered: If the timeout expires.
+        """
+        return await self._reach(fault, "replicated_ms", View.not_in_sync, within)
+
+    async def _reach(self, fault: Fault, metric: str, unmet: Callable[[View], list[str]], within: str) -> Recovery:
+        """Wait until the fault's report has a value for `metric`, which is `writable_ms` or `replicated_ms`.
+
+        These metrics are not measured for an external cluster or a request fault. In that case, wait until `unmet`
+        returns an empty list for the current view of the cluster.
+        """
+        self.awaited[fault.id] = None
+        # A broker that is cut from the coordination service takes writes at first, so its outage has yet to begin.
+        servers = (await self.refresh()).status.get("coordination", {}).get("members") or [targets.COORDINATION]
+        is_isolated = fault.kind == "cut" and set(servers) <= set(fault.raw.get("peers", ()))
+        if is_isolated or kind_of(fault.raw).ends_process or not kind_of(fault.raw).part:
+            await self.recovered(fault, within=within)
+
+        async def look() -> list[str]:
+            report = await self.timeline(fault.id)
+            if "moments" not in report:
+                return unmet(await self.refresh())
+            return [f"the moment when {MOMENTS[metric]}"] if isinstance(of_moments(report)[metric], str) else []
+
+        try:
+            await self._waiter.view(look, since=fault.seq, within_ms=parse_ms(within))
+        except NotInTime as late:
+            raise NotRecovered(str(late), await self.timeline(fault.id)) from None
+        await self.refresh()
+        return Recovery.of(await self.timeline(fault.id))
+
+    # --- topics and settings
+
+    async def create_topic(
+        self,
+        name: str,
+        *,
+        partitions: int = 6,
+        rf: int | None = None,
+        config: Mapping[str, str] | None = None,
+        within: str = WITHIN,
+    ) -> None:
+        """Create a topic, and wait until every partition has a leader.
+
+        Args:
+            name: The topic name.
+            partitions: The number of partitions.
+            rf: The replication factor. The default is 3, or the number of brokers if there are fewer.
+            config: Topic settings, such as `{"cleanup.policy": "compact"}`.
+            within: The timeout.
+
+        Raises:
+            ClusterError: If the topic already exists, or an argument is invalid.
+        """
+        if rf is None:
+            rf = min(3, len((await self.refresh()).brokers))
+        await self._do(
+            "topics_create",
+            name=name, partitions=partitions, rf=rf, configs=dict(config or {}), within_ms=parse_ms(within),
+        )  # fmt: skip
+
+    async def topic(
+        self,
+        name: str,
+        *,
+        partitions: int = 3,
+        rf: int | None = None,
+        config: Mapping[str, str] | None = None,
+        exact: bool = False,
+    ) -> str:
+        """Create a topic with a unique name, and wait until every partition has a leader.
+
+        Args:
+            name: The prefix of the topic name. A random suffix is appended.
+            partitions: The number of partitions.
+            rf: The replication factor. The default is 3, or the number of brokers if there are fewer.
+            config: Topic settings, such as `{"cleanup.policy": "compact"}`.
+            exact: Use `name` without a suffix.
+
+        Returns:
+            The name of the new topic.
+        """
+        if not exact:
+            name = f"{name}-{uuid.uuid4().hex[:8]}"
+            self.unique_topics.append(name)
+        await self.create_topic(name, partitions=partitions, rf=rf, config=config)
+        return name
+
+    async def delete_topic(self, name: str, *, within: str = WITHIN) -> None:
+        """Delete a topic, and wait until the deletion is complete."""
+        await self._do("topics_delete", name=name, within_ms=parse_ms(within))
+
+    async def configure(self, scope: str, settings: Mapping[str, str]) -> ConfigChange:
+        """Change settings, and wait until every live broker has applied or rejected them.
+
+        Each rejected setting causes a `UserWarning`.
+
+        Args:
+            scope: `"cluster"`, `"broker:ID"`, `"topic:NAME"` or `"group:ID"`.
+            settings: The new values, by setting name.
+
+        Returns:
+            How long each broker took to apply the change, and the rejected settings.
+        """
+        change = await self.config.set(scope, settings)
+        change.warn_if_rejected()
+        return change
+
+    # --- clients and measurements
+
+    def watch(
+        self, expect: Mapping[str, str] | None = None, *, id_field: str | None = None, group: str | None = None
+    ) -> Watch:
+        """Return a context manager that checks the clients inside the block for lost and duplicated records.
+
+        It yields a `Seen` object, whose results are available after the block.
+
+        Args:
+            expect: Maps output topics to input topics. `{"invoices": "orders"}` requires a record in `invoices` for
+                each record that was consumed from `orders`.
+            id_field: The JSON field that links an output record to its input record. Inferred by default.
+            group: The consumer group of the service under test. Inferred by default.
+        """
+        self.watches.append(Watch(self, expect, id_field=id_field, group=group))
+        return self.watches[-1]
+
+    async def load(self, rate: str = "200/s", *, topic: str | None = None) -> None:
+        """Start, change or stop the write load of the prober, the built-in client that measures outages.
+
+        Unless the load is stopped, wait for the first acknowledgement.
+
+        Args:
+            rate: Writes per second, such as `"200/s"`. `"0"` stops the load.
+            topic: An existing topic to write to. By default the prober uses its own topic.
+        """
+        await self._do("load", rate_per_s=parse_load(rate), topic=topic)
+
+    async def check(self) -> Checked:
+        """Read back the prober's records, and verify the brokers' logs and leader epochs.
+
+        Requires a running `load`. Call `steady` first, so that every acknowledged record is readable.
+
+        Returns:
+            The numbers of acknowledged, lost and duplicated records.
+
+        Raises:
+            AssertionError: If records are lost, duplicated, reordered or unreadable, if in-sync replicas differ, or if
+                two brokers led a partition in the same epoch.
+            ClusterError: If no load is running.
+        """
+        found: RecordsChecked = await self._ask("check")
+        view, events = await self.refresh(), cast("list[event_types.Event]", await self.events(since=0))
+        problems = await trio.to_thread.run_sync(problems_of, found, view.status, events)
+        assert not problems, shown(problems)
+        return Checked(found["acked"], found["lost"], found["duplicates"], found["unavailable_ms"], found)
+
+    async def last_check(self, since_ns: int, *, within_ms: float) -> RecordsChecked:
+        """Wait until the prober has no pending writes and has read back its records. Unlike `check`, assert nothing.
+
+        Args:
+            since_ns: The start of the period to report on, as a value of `time.monotonic_ns()`.
+            within_ms: After this many milliseconds, return the results so far.
+
+        Returns:
+            The prober's `records_checked` event.
+
+        Raises:
+            ClusterError: If no load is running.
+        """
+        found: RecordsChecked = await self._ask("check", since_ns=since_ns, within_ms=within_ms)
+        return found
+
+    async def mark(self, label: str) -> None:
+        """Add a `mark` event with this label to the event log. By default, later waits ignore earlier events."""
+        self._since = await self.now()
+        await self.emit({"event": "mark", "label": label})
+
+    async def emit(self, event: Event) -> None:
+        """Add a custom event to the event log. Its `"event"` key holds the name of the event."""
+        await self._ask("emit", event=dict(event))
+
+    def metric(self, name: str, value: float) -> None:
+        """Record a sample of a custom metric, declared with `@scenario(metrics=...)`."""
+        self._record(name, value, "")
+
+    # --- requests to the supervisor
+
+    async def _do(self, verb: str, **args: Any) -> Any:
+        """Send a request that changes the cluster, then refresh the view. Later waits ignore earlier events."""
+        self._since = await self.now()
+        found = await self._ask(verb, **args)
+        await self.refresh()
+        return found
+
+    async def _inject(self, verb: str, **args: Any) -> tuple[Fault, ...]:
+        self._since = await self.now()
+        found: FaultsReply = await self._ask(verb, **args)
+        return tuple(Fault.of(raw, self._since) for raw in found["faults"])
+
+    async def _choose(self, target: int | str) -> int | str:
+        if target != "random":
+            return target
+        await self.refresh()
+        assert self.live, "no live broker to choose from: await cluster.steady() first"
+        return self.random.choice(sorted(self.live))
+
+
+def _check_names_one(verb: str, target: int | str) -> None:
+    """Raise ClusterError if `target` can match several processes, for methods that return a single `Fault`."""
+    parts = [part for part in targets.parse(target) if not part.excluded]
+    if len(parts) > 1 or parts[0].kind == "all" or len(parts[0].ids) > 1:
+        do = f'kill_together("{target}")' if verb == "kill" else f"{verb} them one by one"
+        raise ClusterError(Code.USAGE, f"{verb}({target!r}): the target must be a single process", "", do)
+
+
+class Config:
+    """Reads and changes the dynamic settings of a cluster. Available as `cluster.config`.
+
+    A scope is `"cluster"`, `"broker:ID"`, `"topic:NAME"` or `"group:ID"`.
+    """
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    async def get(self, scope: str = "cluster") -> dict[str, str]:
+        """Return the settings that are explicitly set in `scope`, without defaults and inherited values."""
+        found: ConfigGetReply = await self._cluster._ask("config_get", scope=scope)
+        return dict(found.get("config") or {})
+
+    async def in_force(self, scope: str, name: str) -> str:
+        """Return the effective value of a setting in `scope`, which may be inherited or the default."""
+        (setting,) = (await self._cluster._ask("config_get", scope=scope, key=name))["settings"]
+        return str(setting["value"])
+
+    async def set(self, scope: str, settings: Mapping[str, str], *, within: str = WITHIN) -> ConfigChange:
+        """Change settings, and wait until every live broker has applied or rejected them.
+
+        Unlike `Cluster.configure`, this does not warn about rejected settings.
+
+        Returns:
+            How long each broker took to apply the change, and the rejected settings.
+        """
+        cluster = self._cluster
+        found: ConfigSetReply = await cluster._do(
+            "config_set", scope=scope, settings=dict(settings), check=False, within_ms=parse_ms(within)
+        )
+        applied = {int(one["broker"]): float(one["delay_ms"]) for one in found.get("applied", ())}
+        for delay_ms in applied.values():
+            cluster._record("config_delay_ms", delay_ms, "")
+        return ConfigChange(scope, applied, tuple(found.get("rejected", ())), found.get("warning", ""))

@@ -1,0 +1,175 @@
+"""Isolates tests that share a cluster, by comparing the cluster with a baseline and undoing the differences.
+
+    before = await Baseline.read(cluster)
+    ...                                    # the test
+    await before.restore(cluster)
+
+The comparison covers the topic and config znodes and the brokers' consumer groups, so it finds changes made through any
+client. The cluster must be in the steady state for both calls.
+"""
+
+from collections.abc import Mapping
+from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import dataclass
+
+import trio
+
+import coordination
+from brokerdemo import znodes
+from brokerdemo.client.admin import AdminClient, connected
+from brokerdemo.cluster import cluster_state
+from brokerdemo.external.commands import parse_bootstrap
+from brokerdemo.harness.control.cluster import Cluster
+from brokerdemo.harness.observation.waiting import NotInTime
+from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, PROBER_TOPIC, TRANSACTIONS_TOPIC
+
+_LATEST = -1
+_WITHIN_S = 20.0
+_NO_SETTINGS = znodes.Config().encode()
+
+
+@dataclass(frozen=True, slots=True)
+class Topic:
+    """A topic's partition count, replication factor and, if known, the replicas and leader of each partition."""
+
+    partitions: int
+    rf: int
+    placement: Mapping[int, tuple[tuple[int, ...], int]] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Baseline:
+    """A snapshot of a cluster's config znodes, topics and consumer groups, to be restored after a test."""
+
+    settings: dict[str, bytes]
+    topics: dict[str, Topic]
+    groups: frozenset[str]
+
+    @classmethod
+    async def read(cls, cluster: Cluster) -> "Baseline":
+        """Take a snapshot of the cluster."""
+        await cluster.refresh()
+        async with coordination.connect(cluster.zookeeper) as zk:
+            topics = await _topics(zk)
+            settings = await _settings(zk)
+        groups: frozenset[str] = frozenset()
+        if OFFSETS_TOPIC in topics:
+            async with _admin(cluster) as admin:
+                groups = await _groups(admin)
+        return cls(settings, topics, groups)
+
+    @classmethod
+    def at_start(cls, topics: Mapping[str, Topic]) -> "Baseline":
+        """Return the baseline of a new, empty cluster that was started with these topics."""
+        return cls({znodes.CONFIG_CLUSTER: _NO_SETTINGS}, dict(topics), frozenset())
+
+    def limited_to(self, first: "Baseline") -> "Baseline":
+        """Return a copy with the settings and groups of `first`, and only the topics that `first` also has.
+
+        This excludes anything that a client left running by an earlier test has created since `first` was taken.
+        """
+        topics = {name: topic for name, topic in self.topics.items() if name in first.topics}
+        return Baseline(first.settings, topics, first.groups)
+
+    async def restore(self, cluster: Cluster, *, keep_records: bool) -> None:
+        """Delete new topics and groups, recreate deleted topics, and restore the settings.
+
+        Unless `keep_records` is set, existing topics are also recreated if they contain records, or if their replicas
+        or leaders have moved. With `keep_records`, transactional ids are kept too, because a long-lived producer cannot
+        recover from losing its id. The topic of a running prober is not touched.
+        """
+        await cluster.refresh()
+        async with coordination.connect(cluster.zookeeper) as zk:
+            topics = await _topics(zk)
+            spared = {PROBER_TOPIC} if cluster.view.status["prober"] else set()
+            unwanted = topics.keys() - self.topics.keys() - spared
+            if keep_records:
+                unwanted.discard(TRANSACTIONS_TOPIC)
+            else:
+                unwanted |= await self._used(cluster, topics)
+            await _delete(zk, unwanted)
+            for name in self.topics.keys() - (topics.keys() - unwanted):
+                await cluster.create_topic(name, partitions=self.topics[name].partitions, rf=self.topics[name].rf)
+            await self._restore_settings(cluster, zk, {znodes.topic_config_path(name) for name in spared})
+        if OFFSETS_TOPIC in self.topics:  # otherwise the groups were deleted along with the offsets topic
+            async with _admin(cluster) as admin:
+                for group in await _groups(admin) - self.groups:
+                    await admin.remove_group(group)
+
+    async def _used(self, cluster: Cluster, topics: dict[str, Topic]) -> set[str]:
+        """Return the baseline's user topics that contain records, or whose replicas or leaders have changed."""
+        known = topics.keys() & self.topics.keys() - set(INTERNAL_TOPICS)
+        used = {name for name in known if topics[name] != self.topics[name]}
+        if asked := {(name, number): _LATEST for name in known - used for number in range(topics[name].partitions)}:
+            async with _admin(cluster) as admin:
+                used |= {name for (name, _), end_offset in (await admin.offsets(asked)).items() if end_offset > 0}
+        return used
+
+    async def _restore_settings(self, cluster: Cluster, zk: coordination.Client, spared: set[str]) -> None:
+        now = await _settings(zk)
+        for znode in sorted((now.keys() | self.settings.keys()) - spared):
+            if now.get(znode) == self.settings.get(znode):
+                continue
+            value = self.settings.get(znode) or _NO_SETTINGS
+            since = await cluster.now()
+            if znode in now:
+                version = (await zk.set(znode, value)).version
+            else:
+                await zk.create(znode, value, makepath=True)
+                version = 0
+            if version or value != _NO_SETTINGS:  # brokers emit no event for a new, empty config znode
+                named = znode.removeprefix(f"{znodes.CONFIG_BROKERS}/")
+                for broker in cluster.live if named == znode else (int(named),):
+                    await cluster.event("config_applied", since=since, znode=znode, version=version, broker=broker)
+            if znode not in self.settings:
+                await zk.delete(znode)
+
+
+async def _topics(zk: coordination.Client) -> dict[str, Topic]:
+    state = await cluster_state.read(zk)
+    placements: dict[str, dict[int, tuple[tuple[int, ...], int]]] = {name: {} for name in state.topics}
+    for (name, number), partition in state.partitions.items():
+        placements[name][number] = (partition.replicas, partition.leader)
+    return {
+        name: Topic(len(placement), max((len(replicas) for replicas, _ in placement.values()), default=1), placement)
+        for name, placement in placements.items()
+    }
+
+
+async def _settings(zk: coordination.Client) -> dict[str, bytes]:
+    paths = [znodes.CONFIG_CLUSTER]
+    for parent in (znodes.CONFIG_BROKERS, znodes.CONFIG_TOPICS, znodes.CONFIG_GROUPS):
+        with suppress(coordination.NoNodeError):
+            paths += [f"{parent}/{name}" for name in await zk.children(parent)]
+    found = {}
+    for path in paths:
+        with suppress(coordination.NoNodeError):
+            found[path] = (await zk.get(path))[0]
+    return found
+
+
+async def _delete(zk: coordination.Client, topics: set[str]) -> None:
+    """Ask the controller to delete these topics, and wait until it has done so.
+
+    A topic also counts as deleted if a client that the test left running has already recreated it.
+    """
+    made = {name: await zk.exists(znodes.topic_path(name)) for name in topics}
+    for name in topics:
+        with suppress(coordination.NodeExistsError):  # the test has already requested the deletion
+            await zk.create(znodes.delete_topic_path(name), b"", makepath=True)
+    with trio.move_on_after(_WITHIN_S) as scope:
+        for name, before in made.items():
+            async with zk.watch_exists(znodes.topic_path(name)) as changes:
+                async for stat in changes:
+                    if stat is None or before is None or stat.czxid != before.czxid:
+                        break
+    if scope.cancelled_caught:
+        raise NotInTime(f"topics {', '.join(sorted(topics))} to be deleted", _WITHIN_S * 1000, [])
+
+
+async def _groups(admin: AdminClient) -> frozenset[str]:
+    return frozenset(group.group_id for group in await admin.groups())
+
+
+def _admin(cluster: Cluster) -> AbstractAsyncContextManager[AdminClient]:
+    return connected(parse_bootstrap(cluster.bootstrap))

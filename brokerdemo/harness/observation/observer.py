@@ -1,0 +1,228 @@
+"""`ClusterObserver`: reads the state of a running cluster and waits for its events, without changing anything.
+
+It is the base class of `Cluster`, and the only part that `watch.py` needs to check clients.
+
+Waits are driven by events. On timeout they raise an error that shows the most recent events. Conditions are also
+polled, because they may depend on a program outside the cluster.
+"""
+
+from collections.abc import Callable, Mapping
+from functools import cached_property
+from typing import Any, cast
+
+from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.control_socket.client import AsyncControlClient
+from brokerdemo.cluster.processes.security_files import read_client_settings
+from brokerdemo.cluster.replies import Status
+from brokerdemo.durations import parse_ms
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.external.commands import only_here
+from brokerdemo.harness.observation.view import View
+from brokerdemo.harness.observation.waiting import Condition, Event, NotInTime, Waiter, evaluate
+from brokerdemo.observe.events import matches
+from brokerdemo.observe.fault_report import FaultReport
+from coordination.connect_string import host_and_port
+
+WITHIN = "10s"
+
+
+class ClusterObserver:
+    """A read-only handle to a running cluster.
+
+    Properties such as `controller` use the cached `view`, which `refresh()` and the waits for a state update.
+    `patience_ms` (a lower bound for all timeouts) and `client_settings` are used for external clusters.
+    """
+
+    def __init__(
+        self, client: AsyncControlClient, *, patience_ms: float = 0, client_settings: Mapping[str, str] | None = None
+    ) -> None:
+        self._client = client
+        self._client_settings = client_settings or {}
+        self._waiter = Waiter(client, patience_ms)
+        self._since = 0  # sequence number of the last event before the latest command; waits start after it
+        self.view = View(cast("Status", {}))
+        """The cached snapshot of the cluster's state. `refresh` updates it."""
+
+    # --- state
+
+    async def refresh(self) -> View:
+        """Fetch the current state of the cluster, and return it as a `View`."""
+        self.view = View(await self._ask("status"))
+        return self.view
+
+    @property
+    def external(self) -> bool:
+        """True if this is an external cluster, such as Apache Kafka, that brokerdemo did not start."""
+        return bool(self.view.status.get("external"))
+
+    @cached_property
+    def place(self) -> state_dir.StateDir:
+        """The cluster's state directory, which holds the brokers' logs. Available after the first `refresh()`.
+
+        Raises:
+            ClusterError: If the cluster is external.
+        """
+        if self.external:
+            raise only_here("the files of the brokers")
+        return state_dir.layout(self.view.status["cluster"])
+
+    @property
+    def controller(self) -> int:
+        """The broker id of the controller.
+
+        Raises:
+            AssertionError: If there is currently no controller.
+        """
+        found = self.view.controller
+        assert found is not None, "there is no controller now: await cluster.steady() first"
+        return found
+
+    @property
+    def controller_epoch(self) -> int:
+        """The controller epoch, which increases with each controller election."""
+        return self.view.controller_epoch
+
+    @property
+    def brokers(self) -> tuple[int, ...]:
+        """The ids of all brokers, including dead ones."""
+        return self.view.brokers
+
+    @property
+    def live(self) -> tuple[int, ...]:
+        """The ids of the live brokers."""
+        return self.view.live
+
+    @property
+    def bootstrap(self) -> str:
+        """The addresses of the live brokers as `host:port,...`, for a client's `bootstrap.servers`."""
+        rows = self.view.status.get("brokers", ())
+        return ",".join(host_and_port(b["host"], b["port"]) for b in rows if b["state"] == "live")
+
+    @property
+    def listeners(self) -> dict[str, str]:
+        """The `bootstrap.servers` of each listener that `advertise` has added, by name, such as `DOCKER`."""
+        return dict(self.view.status.get("listeners", {}))
+
+    @property
+    def secure_settings(self) -> dict[str, str]:
+        """The librdkafka client settings: `bootstrap.servers`, plus TLS and SASL settings if they are enabled."""
+        if self.external:
+            return {**self._client_settings, "bootstrap.servers": self.bootstrap}
+        return read_client_settings(self.place.security_dir) or {"bootstrap.servers": self.bootstrap}
+
+    @property
+    def zookeeper(self) -> str:
+        """The ZooKeeper connect string of the coordination service.
+
+        Raises:
+            ClusterError: If the cluster is external.
+        """
+        if self.external:
+            raise only_here("the coordination service")
+        return str(self.view.status["coordination"]["connect"])
+
+    def leader(self, topic: str, partition: int) -> int | None:
+        """Return the broker id of a partition's leader in the cached `view`, or None if the partition is offline."""
+        return self.view.leader(topic, partition)
+
+    def isr(self, topic: str, partition: int) -> tuple[int, ...]:
+        """Return the broker ids of a partition's in-sync replicas in the cached `view`."""
+        return self.view.isr(topic, partition)
+
+    async def timeline(self, fault: str) -> FaultReport:
+        """Return the `brokerdemo.fault/1` object for a fault id, with the recovery stages completed so far."""
+        found: FaultReport = await self._ask("timeline", fault=fault)
+        return found
+
+    # --- waiting
+
+    async def steady(self, *, within: str = WITHIN) -> None:
+        """Wait for the steady state.
+
+        In the steady state there is a controller, all brokers are live, every partition has a leader and a full ISR,
+        and no replicas are being moved.
+
+        Raises:
+            NotInTime: If `within` expires. The message lists the conditions that are not met.
+        """
+        await self._until(View.not_steady, within)
+
+    async def in_sync(self, *, within: str = WITHIN) -> None:
+        """Wait until all replicas of all partitions are in sync."""
+        await self._until(View.not_in_sync, within)
+
+    async def led(self, *, within: str = WITHIN) -> None:
+        """Wait until every partition has a leader."""
+        await self._until(View.not_led, within)
+
+    async def controller_is(self, broker: int, *, within: str = WITHIN) -> None:
+        """Wait until the given broker is the controller."""
+        await self._until(lambda v: [] if v.controller == broker else [f"broker {broker} to be the controller"], within)
+
+    async def until(self, holds: Condition, what: str = "the condition", *, within: str = WITHIN) -> None:
+        """Wait until `holds` returns a true value. It is checked after each event, and about ten times a second.
+
+        Args:
+            holds: The condition, which may be async. If it has a parameter, it receives the current `View`.
+            what: Describes the condition in the error message "waited 10s for ...".
+            within: The timeout.
+
+        Raises:
+            NotInTime: If the timeout expires.
+        """
+
+        async def missing() -> list[str]:
+            return [] if await evaluate(holds, await self.refresh()) else [what]
+
+        await self._waiter.view(missing, since=self._since, within_ms=parse_ms(within))
+
+    async def event(self, /, name: str, *, within: str = WITHIN, since: int | None = None, **fields: Any) -> Event:
+        """Wait for a matching event, and return it.
+
+        Args:
+            name: The name of the event, such as `"leader_started"`.
+            within: The timeout.
+            since: Consider only events after this sequence number. By default, consider the events since the last
+                call that changed the cluster, such as `kill`.
+            **fields: Required field values, such as `broker=3`. A list matches any of its items.
+
+        Raises:
+            NotInTime: If the timeout expires.
+        """
+        pattern = {"event": name, **fields}
+        wanted = " ".join([name, *(f"{key}={value}" for key, value in fields.items())])
+        return await self._waiter.event(
+            lambda event: matches(event, pattern),
+            since=self._since if since is None else since, within_ms=parse_ms(within), waited_for=lambda: wanted,
+        )  # fmt: skip
+
+    async def events(self, *, since: int | None = None) -> list[Event]:
+        """Return the recorded events, without waiting for new ones.
+
+        Args:
+            since: Return only events after this sequence number. By default, return the events since the last call
+                that changed the cluster, such as `kill`.
+        """
+        found: list[Event] = []
+        start = self._since if since is None else since
+        await self._client.call("events", lambda answer: found.append(answer["event"]), since=start)
+        return found
+
+    async def now(self) -> int:
+        """Return the sequence number of the latest event, for use as `since`."""
+        return await self._waiter.last_seq()
+
+    async def _ask(self, verb: str, **args: Any) -> Any:
+        try:
+            return await self._client.call(verb, **args)
+        except ClusterError as error:
+            if error.code != Code.TIMED_OUT:
+                raise
+            seen = await self.events()
+            raise NotInTime(f"{verb}: {error.what}", args.get("within_ms") or 0, seen) from None
+
+    async def _until(self, missing: Callable[[View], list[str]], within: str) -> None:
+        async def look() -> list[str]:
+            return missing(await self.refresh())
+
+        await self._waiter.view(look, since=self._since, within_ms=parse_ms(within))

@@ -1,0 +1,170 @@
+"""Waiting for cluster events and states, driven by the supervisor's event stream.
+
+The state is checked after each event, so that no change is missed. It is also polled, because a condition may depend on
+things outside the cluster. Every wait has a timeout, whose error describes the unmet condition and the latest events.
+"""
+
+import inspect
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping
+from itertools import takewhile
+from typing import Any, TypeVar, TypeVarTuple
+
+import trio
+
+from brokerdemo.client import real_time
+from brokerdemo.cluster.control_socket.client import AsyncControlClient
+from brokerdemo.durations import format_ms
+from brokerdemo.harness.observation.view import View
+from brokerdemo.observe import event_line, waterfall
+from brokerdemo.observe.fault_report import FaultReport
+
+Event = Mapping[str, Any]
+"""An event as tests see it. It is loosely typed, because tests select events by name and may emit their own."""
+Condition = Callable[[View], object] | Callable[[], object]
+
+EVENTS_SHOWN = 10
+ASK_AGAIN_S = 0.1
+"""The polling interval for conditions while no event arrives."""
+
+
+_T = TypeVar("_T")
+_Arguments = TypeVarTuple("_Arguments")
+
+
+class _RealClock(trio.abc.Clock):
+    """A trio clock that keeps running while a test has frozen the `time` module."""
+
+    def start_clock(self) -> None:
+        pass
+
+    def current_time(self) -> float:
+        return real_time.monotonic()
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        return deadline - real_time.monotonic()
+
+
+def run_in_real_time(work: Callable[[*_Arguments], Awaitable[_T]], *arguments: *_Arguments) -> _T:
+    """Run an async function like `trio.run`, with timeouts that also expire under a frozen clock."""
+    return trio.run(work, *arguments, clock=_RealClock())
+
+
+class NotInTime(AssertionError):
+    """Raised when a wait times out. The message shows the unmet condition and the latest events.
+
+    It is an `AssertionError`, because a timeout is part of what a test asserts.
+    """
+
+    def __init__(self, waited_for: str, within_ms: float, events: list[Event]) -> None:
+        self.waited_for = waited_for
+        """A description of the unmet condition."""
+        self.events = events
+        """The latest events before the timeout."""
+        shown = "\n".join(f"  {event_line.line(event)}" for event in events[-EVENTS_SHOWN:])
+        super().__init__(
+            f"waited {format_ms(within_ms)} for {waited_for}\n"
+            + (f"last {min(len(events), EVENTS_SHOWN)} events:\n{shown}" if events else "no events occurred")
+        )
+
+
+class NotRecovered(AssertionError):
+    """Raised when `recovered` times out. This `AssertionError` shows the stages that were completed."""
+
+    def __init__(self, why: str, raw: FaultReport) -> None:
+        self.raw = raw
+        """The `brokerdemo.fault/1` object at the time of the timeout."""
+        super().__init__(why + "\n" + "\n".join(drawn(raw)))
+
+
+def drawn(fault: FaultReport) -> list[str]:
+    """Render a fault's waterfall chart without the suggested commands, which need a cluster that is still running."""
+    lines = waterfall.render(fault, width=100)
+    return list(takewhile(lambda line: not line.startswith("  next: "), lines))
+
+
+def wants_view(holds: Condition) -> bool:
+    """Return True if a condition should receive the current `View` as its first argument.
+
+    A parameter with a default may serve another purpose: `lambda n=n: ...` captures a variable, and `timeout=None`
+    belongs to a method such as `Event.wait`. An optional parameter therefore gets the view only if it is named `view`,
+    or if it belongs to a plain function, defaults to None and is not named `timeout`.
+    """
+    try:
+        first = next(iter(inspect.signature(holds).parameters.values()), None)
+    except ValueError:
+        return False  # a function written in C, such as a bound method of a built-in type
+    if first is None or first.kind in (first.KEYWORD_ONLY, first.VAR_KEYWORD):
+        return False
+    if first.default is first.empty or first.name == "view":
+        return True
+    return first.default is None and first.name != "timeout" and inspect.isfunction(holds)
+
+
+async def evaluate(holds: Condition, view: View) -> bool:
+    """Call a condition, with `view` if it takes one, and await its result if it is async."""
+    result = holds(*([view] if wants_view(holds) else []))
+    return bool(await result if inspect.isawaitable(result) else result)
+
+
+class Waiter:
+    """Waits for events and states by following one cluster's event stream."""
+
+    def __init__(self, client: AsyncControlClient, patience_ms: float = 0) -> None:
+        self._client = client
+        self._patience_ms = patience_ms
+        """A lower bound for all timeouts. External clusters fail over more slowly than scenarios' timeouts assume."""
+
+    async def last_seq(self) -> int:
+        """Return the sequence number of the latest event."""
+        result = await self._client.call("events", since=_NEWEST)
+        return int(result["last_seq"])
+
+    async def event(
+        self, matches: Callable[[Event], bool], *, since: int, within_ms: float, waited_for: Callable[[], str]
+    ) -> Event:
+        """Wait for the first matching event after sequence number `since`, and return it.
+
+        Raise NotInTime on timeout.
+        """
+        seen: deque[Event] = deque(maxlen=EVENTS_SHOWN)
+        within_ms = max(within_ms, self._patience_ms)
+        with trio.move_on_after(within_ms / 1000):
+            async with self._client.request("events", follow=True, since=since) as answers:
+                async for answer in answers:
+                    event: Event | None = answer.get("event")
+                    if event is None:
+                        continue
+                    seen.append(event)
+                    if matches(event):
+                        return event
+        raise NotInTime(waited_for(), within_ms, list(seen))
+
+    async def view(self, look: Callable[[], Awaitable[list[str]]], *, since: int, within_ms: float) -> None:
+        """Wait until `look` returns no unmet conditions. It is called at the start, after new events, and periodically.
+
+        Earlier events, back to sequence number `since`, are only collected for the message of `NotInTime`.
+        """
+        seen: deque[Event] = deque(maxlen=EVENTS_SHOWN)
+        missing: list[str] = []
+        within_ms = max(within_ms, self._patience_ms)
+        with trio.move_on_after(within_ms / 1000):
+            while True:
+                looked_at = await self.last_seq()
+                if not (missing := await look()):
+                    return
+                with trio.move_on_after(ASK_AGAIN_S):
+                    async with self._client.request("events", follow=True, since=since) as answers:
+                        async for answer in answers:
+                            event = answer.get("event")
+                            if event is None:
+                                continue
+                            seen.append(event)
+                            since = event.get("seq", since)
+                            if since > looked_at:
+                                break
+        raise NotInTime("; ".join(missing) or "an answer", within_ms, list(seen))
+
+
+# larger than any sequence number, so the `events` request streams nothing and returns only its result
+_NEWEST = 1 << 62

@@ -1,0 +1,218 @@
+"""Runs a user's program in its own process group, so that it can be stopped or killed with all its children.
+
+The group is also terminated if this process dies.
+"""
+
+import os
+import re
+import shlex
+import shutil
+import signal
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from subprocess import STDOUT
+
+import trio
+
+from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.processes import security_files
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.harness.observation.observer import ClusterObserver
+from brokerdemo.harness.programs.program_output import error_lines
+from coordination.tools.process_group import Guard
+
+BOOTSTRAP = "{bootstrap}"
+BOOTSTRAP_VARIABLE = "KAFKA_BOOTSTRAP_SERVERS"
+STOP_WITHIN_S = 30.0
+"""The time between SIGTERM and SIGKILL, as in Kubernetes."""
+STOPPED = (0, -signal.SIGTERM, -signal.SIGINT, 128 + signal.SIGTERM, 128 + signal.SIGINT)
+"""The exit codes that count as a clean shutdown after SIGTERM."""
+CHECK_WITHIN_S = 60.0
+OUTPUT_LINES_SHOWN = 5
+_TAIL_BYTES = 1 << 18
+_POLL_S = 0.05
+
+
+class Program:
+    """A command that can be started repeatedly. Its stdout and stderr are appended to the file `output`.
+
+    `environment` is added to the environment of this process. Raises ClusterError (usage) if the command cannot be
+    parsed.
+    """
+
+    def __init__(
+        self,
+        command: str,
+        bootstrap: str,
+        output: Path,
+        *,
+        directory: Path | None = None,
+        environment: Mapping[str, str] | None = None,
+    ) -> None:
+        self._line = command.replace(BOOTSTRAP, bootstrap)
+        self._arguments = parse_command(self._line)
+        own = {BOOTSTRAP_VARIABLE: bootstrap, "PATH": _search_path()}
+        self._environment = {**os.environ, **own, **(environment or {})}
+        self._directory = directory
+        self._output = output
+        self._output_start = 0
+        self._guard = Guard()
+        self._process: trio.Process | None = None
+        self._group: int | None = None
+        """The process group id. Reset to None once the group is empty, because the system may then reuse the id."""
+
+    @property
+    def pid(self) -> int:
+        """The id of the process that was started last, which is also the id of its process group."""
+        assert self._process is not None, "the program has not been started"
+        return self._process.pid
+
+    def runs(self) -> bool:
+        """Return whether the program is running. If a wrapper script exits cleanly, its children still count."""
+        if self._process is None:
+            return False
+        code = self._process.poll()
+        return code is None or (self._has_processes() and code in STOPPED)
+
+    @property
+    def exit_code(self) -> int | None:
+        """The exit code, None while the program is running, or the negated number of the signal that killed it."""
+        return None if self._process is None or self.runs() else self._process.returncode
+
+    async def start(self, stdin: Path = Path(os.devnull)) -> None:
+        """Kill any processes left from the previous run, and start the program. Raises ClusterError on failure."""
+        await self.kill()
+        with self._output.open("ab") as output, stdin.open("rb") as source:
+            self._output_start = output.tell()
+            try:
+                self._process = await self._guard.open_process(
+                    self._arguments, env=self._environment, cwd=self._directory, stdin=source, stdout=output,
+                    stderr=STDOUT, start_new_session=True,
+                )  # fmt: skip
+            except OSError as error:
+                do = "check that the command runs in a shell in this directory"
+                raise ClusterError(Code.USAGE, f"{self._line!r} cannot be started", str(error), do) from None
+        self._group = self._process.pid
+
+    async def wait(self) -> None:
+        """Wait until the program has ended."""
+        if self._process is not None:
+            await self._process.wait()
+        while self.runs():  # noqa: ASYNC110 - only a parent can wait for a process
+            await trio.sleep(_POLL_S)
+
+    async def stop(self, within_s: float = STOP_WITHIN_S) -> bool:
+        """Send SIGTERM to the process group, and SIGKILL after `within_s`. Return False if SIGKILL was needed."""
+        self.send_signal(signal.SIGTERM)
+        with trio.move_on_after(within_s) as waiting:
+            await self.wait()
+        await self.kill()
+        return not waiting.cancelled_caught
+
+    async def kill(self) -> None:
+        """Send SIGKILL to the process group, and wait until it is empty. This cannot be cancelled."""
+        self.send_signal(signal.SIGKILL)
+        with trio.CancelScope(shield=True):
+            await self.wait()
+            while self._has_processes():  # noqa: ASYNC110
+                await trio.sleep(_POLL_S)
+
+    def last_output(self, lines: int = OUTPUT_LINES_SHOWN) -> str:
+        """Return the lines that best explain how the program ended, from the end of its output since its last start."""
+        with suppress(OSError), self._output.open("rb") as file:
+            file.seek(max(self._output_start, file.seek(0, os.SEEK_END) - _TAIL_BYTES))
+            return "\n".join(error_lines(file.read().decode(errors="replace"), lines))
+        return ""
+
+    def send_signal(self, number: signal.Signals) -> None:
+        """Send a signal to the process group."""
+        if self._group is not None:
+            with suppress(ProcessLookupError, PermissionError):
+                os.killpg(self._group, number)
+
+    def _has_processes(self) -> bool:
+        if self._group is not None and not _is_alive(self._group):
+            self._group = None
+            self._guard.release()
+        return self._group is not None
+
+
+def client_access(cluster: ClusterObserver, *, is_under_test: bool = False) -> tuple[str, dict[str, str]]:
+    """Return the bootstrap address for a program, and its environment variables: the cluster's name, TLS and SASL.
+
+    The program under test may run in a container, so it gets the first listener that `--advertise` has added, unless
+    it is to use TLS or SASL.
+    """
+    settings = cluster.secure_settings
+    if is_under_test and cluster.listeners and "security.protocol" not in settings:
+        settings = {"bootstrap.servers": next(iter(cluster.listeners.values()))}
+    environment = {"KAFKA_" + name.upper().replace(".", "_"): value for name, value in settings.items()}
+    environment |= {f"{BOOTSTRAP_VARIABLE}_{name}": addresses for name, addresses in cluster.listeners.items()}
+    environment["SPRING_KAFKA_BOOTSTRAP_SERVERS"] = settings["bootstrap.servers"]  # Spring Boot's default is port 9092
+    environment["BROKERDEMO_CLUSTER"] = cluster.place.name  # the program's own commands must not reach another cluster
+    environment["BROKERDEMO_HOME"] = os.fspath(state_dir.home())  # it may change its directory, or $HOME
+    if "security.protocol" in settings:
+        environment["KAFKA_CLIENT_PROPERTIES"] = str(cluster.place.security_dir / security_files.CLIENT)
+        environment["KAFKA_JAVA_CLIENT_PROPERTIES"] = str(cluster.place.security_dir / security_files.JAVA_CLIENT)
+    return settings["bootstrap.servers"], environment
+
+
+def _search_path() -> str:
+    """Return $PATH for a program. uvx puts its temporary environment first, which would hide the user's `python`."""
+    return os.pathsep.join(sorted(os.get_exec_path(), key=_is_of_uvx))
+
+
+def _is_of_uvx(directory: str) -> bool:
+    prefix = Path(sys.prefix).resolve()
+    return prefix.parent.name.startswith("archive-v") and Path(directory).resolve() == prefix / "bin"
+
+
+def uses_our_python(command: str) -> bool:
+    """Return whether a command runs a bare `python` that only the temporary environment of uvx provides."""
+    found = (shutil.which(name, path=_search_path()) for name in re.findall(r"(?<![\w/.-])python[\d.]*\b", command))
+    return any(path and _is_of_uvx(os.path.dirname(path)) for path in found)
+
+
+async def run_check(check: Program, within_s: float = CHECK_WITHIN_S, name: str = "the check") -> str:
+    """Run a command that must succeed, such as `--check`. Return its last output if it fails, or an empty string."""
+    try:
+        await check.start()
+        with trio.move_on_after(within_s) as waiting:
+            await check.wait()
+    finally:
+        await check.kill()
+    if waiting.cancelled_caught:
+        return f"{check.last_output()}\n{name} had not ended after {within_s:g} s".lstrip()
+    return "" if check.exit_code == 0 else check.last_output() or f"exit code {check.exit_code}"
+
+
+def _is_alive(group: int) -> bool:
+    """Check whether a process group has a member that is not a zombie. In a container nobody may reap orphans."""
+    try:
+        os.killpg(group, 0)
+    except (ProcessLookupError, PermissionError):  # macOS raises the second for a group of zombies
+        return False
+    processes = list(Path("/proc").glob("[0-9]*"))
+    for process in processes:
+        with suppress(OSError):
+            state, _parent, its_group = (process / "stat").read_bytes().rpartition(b")")[2].split()[:3]
+            if int(its_group) == group and state != b"Z":
+                return True
+    return not processes
+
+
+def parse_command(line: str) -> list[str]:
+    """Return the arguments that run a command line. Raises ClusterError (usage) if it is empty or a quote is open."""
+    if re.search(r"[|&;<>()$`\\*?~\n]|^\s*\w+=", line):
+        # With a trap the shell outlives SIGTERM until its command has ended, and passes on that command's exit code.
+        return ["/bin/sh", "-c", f"trap 'exit $?' TERM; {line}"]
+    try:
+        if arguments := shlex.split(line):
+            return arguments
+        why = "it is empty"
+    except ValueError:
+        why = "it is split into words as by a shell, and a quote or an apostrophe is not closed"
+    do = """put a word with an apostrophe in double quotes: "python \\"bob's shop.py\\" {bootstrap}\""""
+    raise ClusterError(Code.USAGE, f"the command {line!r} cannot be run", why, do)

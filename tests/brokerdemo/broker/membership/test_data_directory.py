@@ -1,0 +1,189 @@
+"""When a broker can prove that it has lost no data, and which cluster may use its data directory."""
+
+import errno
+import os
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+from unittest.mock import patch
+from uuid import uuid4
+
+import pytest
+import trio
+
+import coordination
+from brokerdemo import migrations, znodes
+from brokerdemo.broker.membership import data_directory
+from brokerdemo.broker.membership.data_directory import (
+    LAST_RUN_FILE,
+    DataDirectory,
+    OtherClusterError,
+    simulate_power_cut,
+)
+from brokerdemo.kafka.record_batch import Record, build
+from brokerdemo.storage.log_directory import HIGH_WATERMARKS, write_offsets
+from brokerdemo.storage.log_validator import LogSettings
+from brokerdemo.storage.partition_log import PartitionLog
+from brokerdemo.storage.power_cuts import sync_files
+from coordination.faults import disk
+from tests.brokerdemo.broker.conftest import Cluster
+from tests.brokerdemo.storage.test_partition_log import append, values
+
+TOPIC_ID = b"x" * 16
+FIRST_EPOCH = 7
+
+
+async def start(zk: coordination.Client, path: Path, broker_id: int = 1) -> tuple[DataDirectory, bool]:
+    """Join as a starting broker does. Return the directory, and whether it is intact since the first start."""
+    await trio.Path(path).mkdir(exist_ok=True)
+    migrations.migrate(path)
+    directory = DataDirectory(path, broker_id, uuid4().hex)
+    await directory.join(zk)
+    is_first = await zk.exists(znodes.data_directory_path(broker_id)) is None
+    since = await directory.intact_since(zk)
+    await directory.claim(zk, FIRST_EPOCH if is_first else 99 if since == znodes.THIS_REGISTRATION else since)
+    return directory, since == FIRST_EPOCH
+
+
+def commit_record(path: Path) -> None:
+    log = PartitionLog.open(path, "t", 0, TOPIC_ID, LogSettings())
+    log.append_as_leader(memoryview(build([Record(b"value")])), 0)
+    log.close()
+    write_offsets(str(path / HIGH_WATERMARKS), {("t", 0, TOPIC_ID): log.log_end_offset})
+
+
+def replace_by_copy(path: Path) -> None:
+    shutil.copytree(path.rename(path.with_name("original")), path)
+
+
+def contents(path: Path) -> dict[Path, bytes]:
+    return {file: file.read_bytes() for file in path.rglob("*") if file.is_file()}
+
+
+ACCIDENTS: dict[str, tuple[Callable[[Path], object], bool, bool]] = {
+    # what happens to the directory; whether it is intact if the broker was killed, and if it stopped cleanly
+    "nothing": (lambda path: None, True, True),
+    "power cut": (simulate_power_cut, False, True),
+    "copied": (replace_by_copy, False, True),
+    "emptied": (shutil.rmtree, False, False),
+    "log deleted": (lambda path: shutil.rmtree(path / "t-0"), False, False),
+    "log cut": (lambda path: next(path.glob("t-0/*.log")).write_bytes(b""), False, False),
+    "proof damaged": (lambda path: (path / LAST_RUN_FILE).write_bytes(bytes(9)), False, False),
+}
+
+
+@pytest.mark.parametrize("is_clean", [False, True], ids=["killed", "stopped"])
+@pytest.mark.parametrize("accident", ACCIDENTS)
+async def test_whether_a_directory_is_proven_intact(
+    accident: str, is_clean: bool, cluster: Cluster, tmp_path: Path
+) -> None:
+    happen, *expected = ACCIDENTS[accident]
+    path = tmp_path / "data"
+    directory, _ = await start(cluster.zk, path)
+    commit_record(path)
+    if is_clean:
+        directory.close()
+    happen(path)
+    for _ in range(2):  # another restart neither forgets a loss nor invents one
+        assert (await start(cluster.zk, path))[1] == expected[is_clean]
+
+
+async def test_a_reboot_needs_a_clean_stop(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (await start(cluster.zk, tmp_path))[0].close()
+    monkeypatch.setattr(data_directory, "boot_id", lambda: "second boot")
+    assert (await start(cluster.zk, tmp_path))[1]
+    monkeypatch.setattr(data_directory, "boot_id", lambda: "third boot")
+    assert not (await start(cluster.zk, tmp_path))[1]
+
+
+async def test_records_that_a_failed_sync_dropped_are_noticed(cluster: Cluster, tmp_path: Path) -> None:
+    directory, _ = await start(cluster.zk, tmp_path)
+    commit_record(tmp_path)
+    with patch("os.fsync", side_effect=OSError(errno.EIO, "I/O error")), pytest.raises(OSError, match="I/O error"):
+        directory.close()
+    segment = tmp_path / "t-0" / f"{0:020d}.log"
+    segment.write_bytes(segment.read_bytes()[:-5] + bytes(5))  # the kernel has dropped the page with the value
+    assert not (await start(cluster.zk, tmp_path))[1]
+    assert PartitionLog.open(tmp_path, "t", 0, TOPIC_ID, LogSettings()).log_end_offset == 0
+
+
+@pytest.mark.parametrize("segment_bytes", [15_000, 100_000])
+async def test_a_failed_sync_leaves_no_hole_before_later_synced_records(
+    segment_bytes: int, cluster: Cluster, tmp_path: Path
+) -> None:
+    """Linux keeps the pages that it failed to write in its cache, but marks them clean, so later syncs skip them."""
+    first, unwritten, last = b"a" * 10_000, b"b" * 10_000, b"c" * 10_000
+
+    def open_log() -> PartitionLog:
+        return PartitionLog.open(tmp_path, "t", 0, TOPIC_ID, LogSettings(segment_bytes=segment_bytes))
+
+    def append_and_sync(value: bytes) -> None:
+        log = open_log()
+        append(log, value)
+        flush = log.begin_flush()
+        with data_directory.syncing(tmp_path):
+            sync_files(flush.paths)
+        log.finish_flush(flush)
+
+    await start(cluster.zk, tmp_path)
+    append_and_sync(first)
+    with patch("os.fsync", side_effect=OSError(errno.EIO, "I/O error")), pytest.raises(OSError, match="I/O error"):
+        append_and_sync(unwritten)
+    with patch("os.pwrite", wraps=os.pwrite) as pwrite:
+        await start(cluster.zk, tmp_path)
+    written_again = b"".join(call.args[1] for call in pwrite.call_args_list)
+    append_and_sync(last)
+    simulate_power_cut(tmp_path)
+    if unwritten not in written_again:
+        for segment in (tmp_path / "t-0").glob("*.log"):
+            segment.write_bytes(segment.read_bytes().replace(unwritten, bytes(len(unwritten))))
+    await start(cluster.zk, tmp_path)
+    assert values(open_log()) == [first, unwritten, last]
+    assert first not in written_again
+
+
+async def test_a_disk_error_before_the_sync_loses_nothing(cluster: Cluster, tmp_path: Path) -> None:
+    directory, _ = await start(cluster.zk, tmp_path)
+    commit_record(tmp_path)
+    with patch.object(disk, "_current_fault", {"kind": "full"}), pytest.raises(OSError, match="No space left"):
+        directory.close()
+    assert (await start(cluster.zk, tmp_path))[1]
+
+
+async def test_a_backup_and_the_directory_of_another_broker_prove_nothing(cluster: Cluster, tmp_path: Path) -> None:
+    (await start(cluster.zk, tmp_path / "1"))[0].close()
+    shutil.copytree(tmp_path / "1", tmp_path / "backup")
+    (await start(cluster.zk, tmp_path / "1"))[0].close()
+    (await start(cluster.zk, tmp_path / "2", 2))[0].close()
+    assert not (await start(cluster.zk, tmp_path / "backup"))[1]
+    assert not (await start(cluster.zk, tmp_path / "1", 2))[1]
+
+
+@pytest.mark.parametrize("has_id", [True, False], ids=["this release", "earlier release"])
+async def test_records_of_another_cluster_are_refused_and_unchanged(
+    has_id: bool, cluster: Cluster, tmp_path: Path
+) -> None:
+    migrations.migrate(tmp_path)
+    commit_record(tmp_path)
+    if has_id:
+        migrations.store_cluster_id(tmp_path, "another")
+    before = contents(tmp_path)
+    with pytest.raises(OtherClusterError, match="records of another cluster"):
+        await start(cluster.zk, tmp_path)
+    assert await cluster.zk.children("/") == []
+    await migrations.make_parents(cluster.zk)  # a broker without records has founded the new cluster
+    refused = cluster.start(1, data_dir=str(tmp_path))
+    await refused.ended.wait()
+    assert refused.code == 4
+    assert contents(tmp_path) == before
+
+
+async def test_data_of_an_earlier_release_gets_the_id_that_its_clients_know(cluster: Cluster, tmp_path: Path) -> None:
+    await cluster.zk.create(znodes.topic_path("t"), makepath=True)
+    known_to_clients = await migrations.read_cluster_id(cluster.zk)
+    commit_record(tmp_path)
+    await start(cluster.zk, tmp_path)
+    assert (tmp_path / "meta.properties").read_text() == f"version=1\ncluster.id={known_to_clients}\n"
+    assert znodes.ClusterId.decode((await cluster.zk.get(znodes.CLUSTER_ID))[0]).id == known_to_clients
+    simulate_power_cut(tmp_path)
+    assert PartitionLog.open(tmp_path, "t", 0, TOPIC_ID, LogSettings()).log_end_offset == 1, "old records are synced"

@@ -1,0 +1,46 @@
+"""Which of the logs that a broker finds at its start it deletes."""
+
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from brokerdemo import znodes
+from brokerdemo.broker.replicas.stray_logs import delete_stray_logs
+from brokerdemo.storage.log_validator import LogSettings
+from brokerdemo.storage.partition_log import PartitionLog
+from brokerdemo.storage.power_cuts import log_directories
+from brokerdemo.znodes import PartitionState, ReplicaAssignment
+from tests.brokerdemo.broker.replicas.test_log_cleaner import sync_without_thread  # noqa: F401 - a fixture
+from tests.brokerdemo.broker.replicas.test_replica_manager import Broker
+from tests.brokerdemo.storage.test_partition_log import append
+
+
+@pytest.mark.parametrize("has_had_topics", [True, False])
+async def test_only_logs_that_no_election_can_need_are_deleted(
+    has_had_topics: bool, tmp_path: Path, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
+) -> None:
+    for topic in ("moved", "degraded", "offline", "recreated", "deleted", "malformed", "annotated"):
+        append(PartitionLog.open(tmp_path, topic, 0, topic.encode().ljust(16), LogSettings()))
+    (tmp_path / "annotated-0" / "notes.txt").touch()
+    replicas = Broker(tmp_path, nursery).replicas
+    metadata = replicas.metadata
+    metadata.complete = True
+    metadata.epochs |= {2: 20, 3: 30}
+    isrs = {"moved": {2: 20, 3: 30}, "degraded": {2: 20}, "offline": {2: 19, 3: 29}, "recreated": {}}
+    for topic, isr in isrs.items():
+        metadata.put_topic(topic, topic.encode().ljust(16) if isr else bytes(16), {0: ReplicaAssignment((2, 3))})
+        metadata.put_state(topic, 0, PartitionState(2, 0, tuple(isr), 1, isr))
+
+    async def exists(path: str) -> object:
+        is_there = path in (znodes.TOPICS, znodes.topic_path("malformed"))
+        return SimpleNamespace(cversion=int(has_had_topics)) if is_there else None
+
+    nursery.start_soon(delete_stray_logs, SimpleNamespace(exists=exists), replicas)
+    await trio.sleep(10)
+    kept = {"degraded-0", "offline-0", "malformed-0", "annotated-0"} | (set() if has_had_topics else {"deleted-0"})
+    assert {path.name for path in log_directories(tmp_path)} == kept
+    metadata.put_state("degraded", 0, PartitionState(2, 0, (2, 3), 1, isrs["moved"]))
+    await trio.sleep(10)
+    assert {path.name for path in log_directories(tmp_path)} == kept - {"degraded-0"}

@@ -1,0 +1,96 @@
+"""Topic metadata from a broker that has just started, or has not yet seen a new topic."""
+
+from types import SimpleNamespace
+from typing import cast
+
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from brokerdemo import znodes
+from brokerdemo.broker.metadata.metadata_cache import MetadataCache
+from brokerdemo.broker.serving.kafka_apis import KafkaApis
+from brokerdemo.broker.serving.request_handlers.configs import topic_exists
+from brokerdemo.broker.serving.request_handlers.topics import _delete, check_topic, request_deletion
+from brokerdemo.client.connection import Connections
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from tests.brokerdemo.broker.conftest import Cluster
+
+
+async def test_a_topic_exists_before_this_broker_has_heard_of_it(nursery: trio.Nursery) -> None:
+    async def exists(path: str) -> object:
+        return object() if path == znodes.topic_path("created") else None
+
+    metadata = MetadataCache()
+    apis = cast("KafkaApis", SimpleNamespace(metadata=metadata, session=SimpleNamespace(exists=exists)))
+    assert not await topic_exists(apis, "unknown")
+
+    answers = []
+
+    async def ask() -> None:
+        answers.append(await topic_exists(apis, "created"))
+
+    nursery.start_soon(ask)
+    await wait_all_tasks_blocked()
+    assert not answers
+    metadata.put_topic("created", 16 * b"x", {})
+    await wait_all_tasks_blocked()
+    assert answers == [True]
+
+
+async def test_a_broker_that_starts_answers_once_it_knows_every_leader(cluster: Cluster, nursery: trio.Nursery) -> None:
+    """A consumer that gets incomplete topic metadata would give up its partitions."""
+    await cluster.up(1)
+    await cluster.topic("t", *[(1,)] * 50)
+    started = cluster.start(2)
+    registered = await started.events.first(event="broker_registered")
+    response = await Connections([("127.0.0.1", registered["port"])], "test", nursery).metadata(None)
+    assert [broker.node_id for broker in response.brokers] == [1, 2]
+    assert [partition.error_code for topic in response.topics for partition in topic.partitions] == [
+        ErrorCode.NONE
+    ] * 50
+
+
+@pytest.mark.parametrize(
+    ("name", "error"),
+    [("unknown", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION), ("no name", ErrorCode.INVALID_TOPIC_EXCEPTION)],
+)
+async def test_an_invalid_topic_name_differs_from_an_unknown_topic(
+    name: str, error: ErrorCode, cluster: Cluster, nursery: trio.Nursery
+) -> None:
+    await cluster.up(1)
+    registered = await cluster.events.first(event="broker_registered")
+    response = await Connections([("127.0.0.1", registered["port"])], "test", nursery).metadata(name)
+    assert [topic.error_code for topic in response.topics] == [error]
+
+
+def test_a_topic_name_that_collides_in_metrics_is_rejected() -> None:
+    metadata, replicas = SimpleNamespace(topics={"col.x": None}), SimpleNamespace(data_dir="")
+    apis = cast("KafkaApis", SimpleNamespace(metadata=metadata, replica_manager=replicas))
+    with pytest.raises(KafkaError) as rejected:
+        check_topic(apis, "col_x")
+    assert rejected.value.code is ErrorCode.INVALID_TOPIC_EXCEPTION
+
+
+async def test_a_late_deletion_leaves_no_marker_for_the_next_topic_of_that_name(cluster: Cluster) -> None:
+    await cluster.zk.ensure_path(znodes.DELETE_TOPICS)
+    await cluster.zk.ensure_path(znodes.topic_path("present"))
+    for name in ("gone", "present", "present"):
+        await request_deletion(cluster.zk, name)
+    assert await cluster.zk.children(znodes.DELETE_TOPICS) == ["present"]
+
+
+async def test_a_deletion_is_not_confirmed_by_that_of_an_earlier_topic(cluster: Cluster) -> None:
+    """The broker's cache still has the earlier topic of that name, and drops it while the request waits."""
+    await cluster.zk.ensure_path(znodes.DELETE_TOPICS)
+    await cluster.zk.ensure_path(znodes.topic_path("recreated"))
+    metadata, result = MetadataCache(), SimpleNamespace(error_code=ErrorCode.NONE)
+    metadata.put_topic("recreated", b"earlier".ljust(16), {})
+
+    async def drop_earlier_topic(reached, _timeout_s) -> bool:
+        del metadata.topics["recreated"]
+        return reached()
+
+    cache = SimpleNamespace(topics=metadata.topics, until=drop_earlier_topic)
+    await _delete(SimpleNamespace(metadata=cache, session_for_writes=lambda: cluster.zk), "recreated", 1, result)
+    assert result.error_code is ErrorCode.REQUEST_TIMED_OUT
