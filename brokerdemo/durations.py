@@ -2,7 +2,7 @@
 
 from coordination.durations import parse_ms
 
-__all__ = ["NEVER_MS", "NEVER_NS", "NS_PER_MS", "NS_PER_S", "clock", "format_ms", "parse_ms"]
+__all__ = ["NEVER_MS", "NEVER_NS", "NS_PER_MS", "NS_PER_S", "clock", "format_ms", "parse_ms", "readable_ms"]
 
 NS_PER_MS = 1_000_000
 NS_PER_S = 1_000_000_000
@@ -18,6 +18,13 @@ def format_ms(ms: float) -> str:
         if whole and whole % unit_ms == 0:
             return f"{whole // unit_ms}{unit}"
     return f"{whole}ms"
+
+
+def readable_ms(ms: float) -> str:
+    """Format a measured time with three significant digits: `31.4 ms`, `118 ms`, `1.65 s`, `31.9 s`."""
+    if ms < 999.5:
+        return f"{ms:.1f} ms" if ms < 99.95 else f"{ms:.0f} ms"
+    return f"{ms / 1000:.2f} s" if ms < 9995 else f"{ms / 1000:.1f} s"
 
 
 def clock(ms: float) -> str:

@@ -31,7 +31,7 @@ LAYERS = {
         "__main__",
     ],
     "brokerdemo": [
-        "durations errors internal_topics listeners plurals version znode_value",
+        "durations errors internal_topics listeners plurals topic_partition version znode_value",
         "__init__ kafka znodes",
         "client controller coordinator judge migrations observe replication",
         "prober storage",
@@ -73,6 +73,7 @@ SANS_IO = (
     "brokerdemo.client.partitions",
     "brokerdemo.client.producer",
     "brokerdemo.judge",
+    "brokerdemo.observe.model",
     "brokerdemo.explore.clean_runs",
     "brokerdemo.explore.confirmation",
     "brokerdemo.explore.description",

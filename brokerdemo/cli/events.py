@@ -176,16 +176,13 @@ def _write(name: str, text: str, do: str) -> None:
 
 def _recorded_reports(events: list[Any]) -> Callable[[str], "FaultReport"]:
     """Return a function that builds the response to `timeline` from the recorded events of a stopped cluster."""
-    from brokerdemo.observe.recovery_stages import faults_in
+    from brokerdemo.observe.model.cluster_model import ClusterModel
 
-    recorded = faults_in(events)
+    model = ClusterModel(events)
 
     def report_of(name: str) -> "FaultReport":
-        found = next(reversed(recorded.values()), None) if name == "last" else recorded.get(name)
-        if found is None:
-            known = ", ".join(recorded) or "none"
-            raise ClusterError(Code.NOT_FOUND, f"no fault {name!r}", f"recorded faults: {known}", "brokerdemo events")
-        return {**found.report(), "events": found.events_of(events), "repair": []}
+        fault = model.fault(name)
+        return {**model.report(fault), "events": fault.events_of(events), "repair": []}
 
     return report_of
 

@@ -13,6 +13,7 @@ from brokerdemo.errors import ClusterError
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe import event_line
 from brokerdemo.observe.events import is_internal, partition_of
+from brokerdemo.observe.moments import REPLICATED, WRITABLE
 
 if TYPE_CHECKING:
     from brokerdemo.observe.event_types import Event
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 _HIDDEN = {
     "leader_started", "follower_started", "isr_changed", "process_started", "config_written", "assignment_planned",
     "assignment_written", "first_ack", "writes_refused", "write_failed", "fault_unnoticed", "registration_ended",
+    "znodes_read",
 }  # fmt: skip
 
 
@@ -32,7 +34,7 @@ class EventPrinter:
         self._client = client
         self._charted: set[str] = set()
         self._awaited: dict[str, set[str]] = {}
-        """The moments of a recovery, such as "clients can write again", that a printed chart showed as "not yet".
+        """The moments of a recovery, such as "clients can write again", that had not come when a chart was printed.
 
         They are printed when they are reached. The key is the id of the first fault of the command.
         """
@@ -61,8 +63,7 @@ class EventPrinter:
         return of_same_command(report_of(fault), report_of)
 
     def _show_chart(self, reports: list["FaultReport"]) -> None:
-        from brokerdemo.observe.fault_chart import chart_of  # slow to import
-        from brokerdemo.observe.joint_report import joint_report
+        from brokerdemo.observe.joint_report import joint_report  # slow to import
 
         joint = joint_report(reports)
         if joint["recovered"] and joint["fault"] not in self._charted:
@@ -70,7 +71,7 @@ class EventPrinter:
             screen.out()
             kill.show([{**joint, "acked": None, "unavailable_ms": None, "waiting_ms": None}])  # clients get a line
             screen.out()
-            if awaited := {name for name, when in chart_of(joint).moments if when.startswith("not yet")}:
+            if awaited := _awaited(joint):
                 self._awaited[joint["fault"]] = awaited
 
     def _show_moments(self, event: "Event") -> None:
@@ -79,8 +80,9 @@ class EventPrinter:
         from brokerdemo.observe.joint_report import joint_report
 
         for fault, awaited in list(self._awaited.items()):
-            for name, when in chart_of(joint_report(self._reports(fault))).moments:
-                if name in awaited and not when.startswith("not yet"):
+            joint = joint_report(self._reports(fault))
+            for name, when in chart_of(joint).moments:
+                if name in awaited - _awaited(joint):
                     awaited.remove(name)
                     screen.out(
                         screen.look().paint(f"  {clock_of(event)}  {f'fault {fault}':<12}  {name} {when}", "good")
@@ -99,6 +101,17 @@ class EventPrinter:
             self._outcomes[joint["fault"]] = outcome
             line = f"  {clock_of(event)}  {'clients':<12}  {'; '.join(chart.effects)}"
             screen.out(screen.look().paint(line, "bad" if chart.hurt else "good"))
+
+
+def _awaited(report: "FaultReport") -> set[str]:
+    """Return the names of the moments that have not come yet."""
+    if (moments := report.get("moments")) is None:
+        return set()
+    has_come = {
+        WRITABLE: moments["writable_ms"] is not None or "not_measured" in moments,
+        REPLICATED: moments["replicated_ms"] is not None,
+    }
+    return {name for name in has_come if not has_come[name]}
 
 
 def _is_notable(event: "Event") -> bool:

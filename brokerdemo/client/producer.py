@@ -70,7 +70,8 @@ class Report:
     """An event for the producer's user.
 
     `event` is `first_ack` for the first acknowledgement from a new leader or after a failure, `writes_refused` when too
-    few replicas are in sync, or `write_failed` when records were dropped after a non-retriable error.
+    few replicas are in sync, or `write_failed` when records were dropped after a non-retriable error. The prober
+    adds `writes_stalled` and `writes_resumed`.
     """
 
     event: str

@@ -15,10 +15,9 @@ from pathlib import Path
 import trio
 
 from brokerdemo.broker.serving.request_tally import Tally
-from brokerdemo.cluster.cluster_state import StateFromEvents
+from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import FaultInjector
-from brokerdemo.cluster.fault_registry import healed
 from brokerdemo.cluster.processes.fault_table import CLIENTS, EVERY_PROCESS, FaultTable
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.replies import ActiveFault
@@ -26,6 +25,8 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.request_faults import HOLDS, Action, Rule
 from brokerdemo.observe.event_types import Event, FaultCause, RequestFaultStruck
 from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.model.cluster_model import Update
+from brokerdemo.observe.model.fault import healed_event
 
 RULES_KEPT_MAX = 100
 """How many disarmed rules are remembered, together with their tally files."""
@@ -61,14 +62,12 @@ class RequestFaults:
         log: EventLog,
         table: FaultTable,
         injector: FaultInjector,
-        from_events: StateFromEvents,
-        nursery: trio.Nursery,
+        nursery: Background,
     ) -> None:
         self._directory = directory
         self._log = log
         self._table = table
         self._injector = injector
-        self._from_events = from_events
         self._nursery = nursery
         self._number = 0
         self._armed: dict[str, _Armed] = {}
@@ -139,7 +138,7 @@ class RequestFaults:
         ]  # fmt: skip
         await self._table.announce("requests", {EVERY_PROCESS: rows})
 
-    def listen(self, event: Event) -> None:
+    def listen(self, event: Event, _update: Update) -> None:
         """Start the supervisor's part of a request fault when a broker reports it.
 
         This is a listener of the event log.
@@ -179,12 +178,11 @@ class RequestFaults:
         sentence = f"{point.request} of client {struck['client_id'] or '(no id)'}: {point.effect}"
         fields: dict[int | str, FaultCause] = {broker: {"rule": armed.name, "at": str(point), "strike": sentence}}
         kind, signum = ("kill", signal.SIGKILL) if point.kills_broker else ("request", None)
-        state = self._from_events.state()
         # With `t0_ns` the injector accepts a dead broker. Another command may have killed it in the meantime.
-        (fault,) = self._injector.inject([broker], kind, signum, state, t0_ns=struck["t_ns"], fields=fields)
+        (fault,) = self._injector.inject([broker], kind, signum, t0_ns=struck["t_ns"], fields=fields)
         if signum is None:
-            self._log.emit(healed(fault.injected) | {"t_ns": struck["t_ns"]})
-        armed.faults.append({**fault.report(), "seq": fault.injected["seq"] - 1})
+            self._log.emit(healed_event(fault.injected) | {"t_ns": struck["t_ns"]})
+        armed.faults.append({**self._log.model.report(fault), "seq": fault.injected["seq"] - 1})
 
 
 def _describe(armed: _Armed) -> ActiveFault:

@@ -11,36 +11,33 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
-import trio
-
 import brokerdemo
-from brokerdemo.cluster import lost_records, state_dir, targets
+from brokerdemo.cluster import deletions, lost_records, state_dir, targets
 from brokerdemo.cluster.armed_rules import RequestFaults
-from brokerdemo.cluster.cluster_state import ClusterState, RejectedSettings, StateFromEvents
+from brokerdemo.cluster.background import Background
+from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.coordination_client import CoordinationClient, RemoteBrokers
 from brokerdemo.cluster.data_directories import DataDirectories, up_arguments
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import FaultInjector
-from brokerdemo.cluster.fault_registry import FaultRegistry
 from brokerdemo.cluster.partition_checks import PartitionChecks
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, LocalBrokers
 from brokerdemo.cluster.processes.child import ForkServer
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer, Ensemble
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.processes.prober import ProberProcess
-from brokerdemo.cluster.registrations import Registrations
+from brokerdemo.cluster.rejected_settings import RejectedSettings
 from brokerdemo.cluster.replies import DownReply
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.cluster.targets import Candidates, Target
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError
 from brokerdemo.listeners import PLAINTEXT, format_endpoints
-from brokerdemo.observe.events import NO_FENCE, SafetyOff
+from brokerdemo.observe.events import NO_FENCE
 
 ANY_HOST, LOOPBACK = ("0.0.0.0", "::", ""), "127.0.0.1"
 GRACE_S = 5.0
@@ -58,48 +55,41 @@ class ClusterContext:
         zygote_pid: int,
         forks: ForkServer,
         log: EventLog,
-        nursery: trio.Nursery,
+        nursery: Background,
     ) -> None:
         self.options = options
         self.paths = paths
         self.data = DataDirectories(options, paths)
         self.zygote_pid = zygote_pid
         self.log = log
+        self.model = log.model
         self.nursery = nursery
         self.seed = options.seed if options.seed is not None else random.SystemRandom().randrange(1 << 31)
         self.rng = random.Random(self.seed)
-        self.from_events = StateFromEvents()
         self.rejected_settings = RejectedSettings()
-        self.safety_off = SafetyOff()
-        self.coordination = CoordinationClient(log, self.from_events)
+        self.coordination = CoordinationClient(log)
         self.coordination_servers: list[CoordinationServer] = []
         """The embedded coordination servers. Empty before they are started, and with `--connect`."""
         self.ensemble: Ensemble | None = None
         """The embedded ensemble; None with a standalone server or an external service."""
         self.brokers = LocalBrokers(log, forks, certificates=options.certificates)
         self.prober = ProberProcess(self.brokers, paths.state_dir / "prober.log")
-        self.fault_registry = FaultRegistry()
         self.faults = FaultInjector(
-            self.fault_registry, self.brokers, self.coordination_servers, self.from_events, self.prober, nursery,
-            session_timeout_ms=options.session_timeout_ms,
-        )  # fmt: skip
-        self.request_faults = RequestFaults(
-            paths.state_dir / "request-faults", log, forks.fault_table, self.faults, self.from_events, nursery
+            self.brokers, self.coordination_servers, self.prober, nursery, session_timeout_ms=options.session_timeout_ms
         )
-        registrations = Registrations(self.brokers, self.fault_registry, self.faults)
-        self.remote_brokers = RemoteBrokers(self.brokers, registrations.ended)
-        self.partition_checks = PartitionChecks(log, self.fault_registry, self.from_events, self.coordination)
+        self.request_faults = RequestFaults(
+            paths.state_dir / "request-faults", log, forks.fault_table, self.faults, nursery
+        )
+        self.remote_brokers = RemoteBrokers(self.brokers)
+        self.partition_checks = PartitionChecks(log, self.coordination, self.prober)
         self.brokers.note_unexpected_exit = self.faults.note_unexpected_exit
         log.listeners += [
-            registrations.listen,
             self.partition_checks.listen,
-            self.from_events.listen,
-            self.rejected_settings.listen,
-            self.safety_off.listen,
-            self.faults.follow_recoveries,
+            self.faults.listen,
             self.request_faults.listen,
-            partial(lost_records.follow_elections, self.brokers, nursery),
-            registrations.record_deletion,
+            lambda event, _update: self.rejected_settings.listen(event),
+            lambda event, _update: lost_records.follow_elections(self.brokers, nursery, event),
+            lambda event, _update: deletions.record(self.brokers, self.faults, event),
         ]
         self._started_ns = time.monotonic_ns()
 
@@ -161,7 +151,7 @@ class ClusterContext:
 
     def candidates(self, state: ClusterState, coordinators: Mapping[str, int] = MappingProxyType({})) -> Candidates:
         """Return the processes that target expressions can currently select."""
-        brokers, coordination_leader = self.brokers.by_id, self.faults.coordination_leader()
+        brokers, coordination_leader = self.brokers.by_id, self.model.state.coordination_leader()
         return Candidates(
             brokers=tuple(sorted(brokers)),
             live=frozenset(b.broker_id for b in brokers.values() if b.alive and not b.paused and not b.doomed),
@@ -170,7 +160,7 @@ class ClusterContext:
             leaders={key: p.leader for key, p in state.partitions.items()},
             followers={key: tuple(b for b in p.isr if b != p.leader) for key, p in state.partitions.items()},
             coordination=tuple(server.name for server in self.coordination_servers),
-            coordination_leader=coordination_leader["process"] if coordination_leader else None,
+            coordination_leader=coordination_leader[0] if coordination_leader else None,
             coordinators=coordinators,
         )
 

@@ -4,8 +4,10 @@ The supervisor has one session. It owns no ephemeral znode, so its timeout is lo
 Losing and regaining the connection emit `coordination_suspended` and `coordination_resumed`.
 """
 
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from typing import TypeVar
 
 import trio
@@ -18,6 +20,7 @@ from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import ControllerElected, ControllerEvent, LeaderStarted
 from brokerdemo.observe.events import partition_name
+from brokerdemo.observe.model.entities import Broker
 from coordination.exception_groups import first_leaf
 
 # Within the range that ZooKeeper grants with its default settings.
@@ -37,13 +40,10 @@ _T = TypeVar("_T")
 class CoordinationClient:
     """The supervisor's session with the coordination service. `run` maintains it, and the other methods wait for it."""
 
-    def __init__(self, log: EventLog, from_events: cluster_state.StateFromEvents) -> None:
+    def __init__(self, log: EventLog) -> None:
         self.last_known = cluster_state.ClusterState()
-        self.min_insync_replicas: dict[str, int] = {}
-        """The last known `min.insync.replicas` of the topics for which `status` has read it."""
         self.connect = ""
         self._log = log
-        self._from_events = from_events
         self._zk: coordination.Client | None = None
         self._zk_ready = trio.Event()
         self._zk_error: ClusterError | None = None
@@ -135,7 +135,10 @@ class CoordinationClient:
         return state
 
     async def read_or_last_known(self, silent_s: float = READ_WITHIN_S) -> tuple[cluster_state.ClusterState, bool]:
-        """Return the current state and True, or the last known one and False if the service is silent too long."""
+        """Return the current state and True, or the last known one and False if the service is silent too long.
+
+        A read that differs from the model corrects it.
+        """
         patience = trio.move_on_at(trio.current_time() + silent_s)
 
         def extend() -> None:
@@ -146,14 +149,23 @@ class CoordinationClient:
                 await self._zk_ready.wait()
                 if self._zk is None:
                     return self.last_known, False
+                began_ns = time.monotonic_ns()
                 await self._zk.sync()  # a member of an ensemble may be behind the broker that has just registered
                 self.last_known = await cluster_state.read(self._zk, extend)
+                self._correct_model(self.last_known, began_ns)
                 return self.last_known, True
             except* coordination.CoordinationError:
                 pass
-        known = self.last_known if self.last_known.partitions else self._from_events.state()
-        known.controller = self._from_events.controller or known.controller
-        return known, False
+        known = self._log.model.state
+        topics = sorted({key.topic for key in known.partitions})
+        return replace(
+            self.last_known, controller=known.controller, partitions=dict(known.partitions), topics=topics
+        ), False
+
+    def _correct_model(self, read: cluster_state.ClusterState, began_ns: int) -> None:
+        workers = {b: Broker(epoch=epoch, host=one.host, port=one.port) for b, (one, epoch) in read.workers.items()}
+        if event := self._log.model.state.compare(began_ns, read.controller, workers, read.partitions):
+            self._log.emit(event, SOURCE)
 
 
 class RemoteBrokers:
@@ -165,8 +177,7 @@ class RemoteBrokers:
     the controller has elected the leader, not that the leader is serving yet.
     """
 
-    def __init__(self, brokers: LocalBrokers, on_registration_ended: Callable[[int], None]) -> None:
-        self._on_registration_ended = on_registration_ended
+    def __init__(self, brokers: LocalBrokers) -> None:
         self.seen: dict[int, znodes.Worker] = {}
         """The latest registration of every remote broker seen since the supervisor started, including lost brokers."""
         self.lost: set[int] = set()
@@ -238,7 +249,7 @@ class RemoteBrokers:
             async for names in changes:
                 now = {broker for name in names or () if (broker := znodes.parse_id(name)) is not None}
                 for broker in sorted(before - now):
-                    self._on_registration_ended(broker)
+                    self._brokers.report_registration_ended(broker)
                 for broker in now - before:
                     await self._remember(zk, broker)
                 self.lost = self.seen.keys() - now

@@ -2,8 +2,11 @@
 
 `append` never blocks and does no I/O, because it runs on the failover path, between a broker's death and the closing of
 its session. A background task writes `events.ndjson`. Followers read from memory at their own pace; one that falls too
-far behind gets a `FellBehindError` and delays nobody. `append` calls the listeners synchronously: they must be fast and
-must not raise. They may add fields to the event and append further events.
+far behind gets a `FellBehindError` and delays nobody.
+
+`append` applies each event to the cluster's model before anything else sees it. It then calls the listeners, which must
+be fast and must not change the event. They may append further events, which all listeners see afterwards. So their
+order does not matter.
 """
 
 import json
@@ -17,12 +20,13 @@ from typing import Protocol, Self, cast
 
 import trio
 
+from brokerdemo.cluster.background import logging_errors
 from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.fault_registry import FaultRegistry
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import Event
 from brokerdemo.observe.events import JSON, matches
 from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.model.cluster_model import ClusterModel, Update
 
 CAPACITY = 10_000
 _to_json = json.JSONEncoder(separators=(",", ":"), default=str).encode
@@ -89,8 +93,10 @@ class EventLog:
         self._lot = trio.lowlevel.ParkingLot()
         self._writer_lot = trio.lowlevel.ParkingLot()
         self.last_seq = 0
-        self.listeners: list[Callable[[Event], None]] = []
-        """Callbacks that `append` calls with each event, in order."""
+        self.model = ClusterModel()
+        self.listeners: list[Callable[[Event, Update], None]] = []
+        """Callbacks that `append` calls with each event, and with what it has changed in the model."""
+        self._unheard: deque[tuple[Event, Update]] = deque()
 
     def write_to(self, path: Path) -> None:
         """Truncate the file at `path` and write all future events to it. Raises OSError."""
@@ -102,18 +108,25 @@ class EventLog:
         return self.last_seq - len(self._ring) + 1
 
     def append(self, event: Event) -> Event:
-        """Assign the next `seq` to an event, wake the followers and call the listeners. Return the numbered event."""
+        """Number an event, apply it to the model, wake the followers and call the listeners. Return it as stored."""
+        kept = cast("Event", {"seq": self.last_seq + 1, **event})
+        update = self.model.apply(kept)
+        if update.advanced is not None:
+            kept.setdefault("fault", update.advanced.id)
         self.last_seq += 1
-        kept = cast("Event", {"seq": self.last_seq, **event})
         record = Record(kept)
         self._ring.append(record)
         if self._fd is not None:
             self._unwritten.append(record)
             self._writer_lot.unpark_all()
         self._lot.unpark_all()
-        # Call listeners last, so that an event which they append follows this one in memory and in the file.
-        for listener in self.listeners:
-            listener(kept)
+        self._unheard.append((kept, update))
+        if len(self._unheard) == 1:  # otherwise a listener has appended this event, and the loop below is running
+            while self._unheard:
+                for listener in self.listeners:
+                    with logging_errors():
+                        listener(*self._unheard[0])
+                self._unheard.popleft()
         return kept
 
     def emit(self, event: Event, source: str = "supervisor") -> Event:
@@ -177,10 +190,9 @@ class EventLog:
 
 
 class Recorded(Protocol):
-    """A cluster that has an event log and a fault registry: `ClusterContext` or `ExternalCluster`."""
+    """A cluster that has an event log: `ClusterContext` or `ExternalCluster`."""
 
     log: EventLog
-    fault_registry: FaultRegistry
 
 
 def _since(cluster: Recorded, request: Request, default: int) -> int:
@@ -188,8 +200,8 @@ def _since(cluster: Recorded, request: Request, default: int) -> int:
     if since is None:
         return default
     if since == "last-fault":
-        last = cluster.fault_registry.last
-        return last.injected["seq"] - 1 if last is not None else 0
+        latest = cluster.log.model.latest
+        return latest[-1].injected["seq"] - 1 if latest else 0
     if isinstance(since, int) and not isinstance(since, bool) and since >= 0:
         return since
     raise ClusterError(
@@ -216,8 +228,10 @@ async def events(cluster: Recorded, request: Request) -> JSON:
 
 
 async def timeline(cluster: Recorded, request: Request) -> FaultReport:
-    name = request.text("fault", "last")
-    return cluster.fault_registry.timeline(name, cluster.log.kept, time.monotonic_ns())
+    log = cluster.log
+    fault = log.model.fault(request.text("fault", "last"))
+    events = fault.events_of(log.kept(fault.injected["seq"] - 1))
+    return {**log.model.report(fault, time.monotonic_ns()), "events": events}
 
 
 async def await_event(cluster: Recorded, request: Request) -> JSON:

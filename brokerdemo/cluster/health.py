@@ -6,16 +6,22 @@ with `get`.
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
-from brokerdemo.cluster.outages import outages
-from brokerdemo.observe.events import JSON, in_display_order, partition_name, some
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.observe.events import JSON, partition_name, some
 from brokerdemo.observe.fault_kinds import are_cut, lasting_fault
+from brokerdemo.observe.model.entities import Broker, Partition, Process, ScheduledMoves, Server
+from brokerdemo.observe.model.outage_ends import describe
+from brokerdemo.observe.model.outages import cause_of
+from brokerdemo.observe.model.state import MIN_ISR, TOPIC_CONFIGS, State
 from brokerdemo.observe.moments import end_of
 from brokerdemo.plurals import noun_for
+from brokerdemo.topic_partition import TopicPartition
 
 if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import BrokerStatus, PartitionStatus, Status, TopicStatus
+    from brokerdemo.cluster.replies import BrokerStatus, Status, TopicStatus
+    from brokerdemo.observe.event_types import FaultInjected, Outage, PartitionStatus
 
 NAMED_MAX = 6
 """The maximum number of partitions listed in a suggested command. Above it, their topics are listed instead."""
@@ -39,7 +45,7 @@ def problems(status: "Status") -> list[str]:
         *_of_processes(status),
         *waits(status),
         *_offline(status),
-        *(f"clients cannot write to {some(names)} {why}" for why, names in unwritable(status).items()),
+        *blocked_writes(status),
         *status.get("stalls", ()),
         *_rejected_settings(status),
     ]
@@ -54,13 +60,52 @@ def under_replicated(status: "Status") -> list[str]:
     return [f"{_are(names)} under-replicated: {missing} not in sync" for missing, names in by_missing.items()]
 
 
-def unwritable(status: "Status") -> dict[str, list[str]]:
-    """Return the partitions that have a leader, but do not acknowledge a write with acks=all, grouped by the reason."""
-    by_reason = defaultdict[str, list[str]](list)
-    for outage in outages(status, partitions_of(status["topics"])):
-        if outage["effect"] != "offline":
-            by_reason[f"{end_of(outage)}: {outage['why']}"] += outage["partitions"]
-    return {reason: in_display_order(names) for reason, names in by_reason.items()}
+def unwritable(status: "Status") -> list["Outage"]:
+    """Return the outages of the user partitions that have a leader, but acknowledge no write with acks=all."""
+    state = _as_model(status)
+    causes = {key: cause for key, one in state.partitions.items() if (cause := cause_of(state, key, one))}
+    return describe(state, {key: cause for key, cause in causes.items() if cause.effect != "offline"}, now_ns=0)
+
+
+def blocked_writes(status: "Status") -> list[str]:
+    """Describe the outages of `unwritable`."""
+    return [
+        f"clients cannot write to {some(outage['partitions'])}{end_of(outage)}: {outage['why']}"
+        for outage in unwritable(status)
+    ]
+
+
+def _as_model(status: "Status") -> State:
+    """Return the model's state that a status shows, so that the model's rules apply. Its time is 0."""
+    state = State()
+    state.is_connected = status["coordination"]["state"] == "connected"
+    processes = {"live": Process.RUNNING, "paused": Process.PAUSED, "dead": Process.DEAD}
+    state.servers = {} if status["coordination"].get("members") else {"coordination": Server()}
+    for name, member in status["coordination"].get("members", {}).items():
+        state.servers[name] = Server(processes[member["state"]], observes=member.get("role") == "observer")
+    faults: list[JSON] = [fault for fault in status.get("faults", ()) if fault["kind"] != "request"]
+    for broker in status["brokers"]:
+        is_fenced = broker.get("fenced", False)
+        suspect = Process.DEAD if broker["pid"] is None else Process.RUNNING if is_fenced else Process.STARTING
+        process = processes.get(broker["state"], suspect)
+        state.brokers[broker["id"]] = Broker(process, epoch=broker["epoch"], is_fenced=is_fenced)
+        if process is Process.PAUSED:
+            timer = {"left_ms": broker["resumes_in_ms"]} if "resumes_in_ms" in broker else {}
+            faults.append({"fault": f"pause {broker['id']}", "kind": "pause", "target": broker["id"], **timer})
+    for fault in faults:
+        timer = {"for_ms": fault["left_ms"]} if "left_ms" in fault else {}
+        state.faults[fault["fault"]] = cast("FaultInjected", {**fault, **timer, "t_ns": 0})
+    for due in status.get("replica_moves_due", ()):
+        state.scheduled_moves[due["broker"]] = ScheduledMoves(due["in_ms"] * NS_PER_MS, due["reason"])
+    for topic in status["topics"]:
+        state.applied[TOPIC_CONFIGS + topic["name"]] = {
+            MIN_ISR: max((stored.get("min_isr", 1) for stored in topic["partitions"]), default=1)
+        }
+        for stored in topic["partitions"]:
+            started = dict.fromkeys(stored["isr"], stored["leader_epoch"])
+            partition = Partition(started=started).with_json(stored)
+            state.partitions[TopicPartition(topic["name"], stored["partition"])] = partition
+    return state
 
 
 def stalled_writes(status: "Status") -> str:

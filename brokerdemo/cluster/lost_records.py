@@ -11,12 +11,13 @@ from pathlib import Path
 
 import trio
 
-from brokerdemo.cluster.cluster_state import ClusterState, Key
+from brokerdemo.cluster.background import Background
+from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.kafka.record_batch import CorruptBatchError
 from brokerdemo.observe.event_types import Event, GivenUp, UncleanElection
-from brokerdemo.observe.events import partition_name
 from brokerdemo.storage.segment import Segment
+from brokerdemo.topic_partition import TopicPartition
 
 
 @asynccontextmanager
@@ -40,19 +41,19 @@ async def reporting_losses(
     yield given_up
     for key, after in (await trio.to_thread.run_sync(_stored_offsets, logs)).items():
         if lost := range(max(before[key].start, after.stop), before[key].stop):
-            given_up.append({"partition": partition_name(*key), "first": lost[0], "last": lost[-1], "cause": cause})
+            given_up.append({"partition": str(key), "first": lost[0], "last": lost[-1], "cause": cause})
     if given_up:
         brokers.log.emit({"event": "records_given_up", "records": given_up})
 
 
-def follow_elections(brokers: LocalBrokers, nursery: trio.Nursery, event: Event) -> None:
+def follow_elections(brokers: LocalBrokers, nursery: Background, event: Event) -> None:
     """Report the records that an unclean election gives up. This is a listener of the event log."""
     if event["event"] == "unclean_election" and event["leader"] in brokers.by_id:
         nursery.start_soon(_report_election, brokers, event)
 
 
 async def _report_election(brokers: LocalBrokers, election: UncleanElection) -> None:
-    key = election["topic"], election["partition"]
+    key = TopicPartition(election["topic"], election["partition"])
     (leader,), others = _directories(brokers, key, [election["leader"]]), _directories(brokers, key, election["isr"])
     first = await trio.to_thread.run_sync(partial(_end_before_epoch, leader, election["leader_epoch"]))
     stored = (await trio.to_thread.run_sync(_stored_offsets, {key: others}))[key]
@@ -60,11 +61,11 @@ async def _report_election(brokers: LocalBrokers, election: UncleanElection) -> 
     given_up: list[GivenUp] = []
     if last is None or last >= first:
         cause = f"the unclean election of broker {election['leader']}"
-        given_up.append({"partition": partition_name(*key), "first": first, "last": last, "cause": cause})
-    brokers.log.emit({"event": "records_given_up", "records": given_up, "elected": partition_name(*key)})
+        given_up.append({"partition": str(key), "first": first, "last": last, "cause": cause})
+    brokers.log.emit({"event": "records_given_up", "records": given_up, "elected": str(key)})
 
 
-def _directories(brokers: LocalBrokers, key: Key, replicas: Iterable[int]) -> list[Path]:
+def _directories(brokers: LocalBrokers, key: TopicPartition, replicas: Iterable[int]) -> list[Path]:
     """Return the log directories of those replicas of a partition that are on this host."""
     return [brokers.by_id[broker].data_dir / f"{key[0]}-{key[1]}" for broker in replicas if broker in brokers.by_id]
 
@@ -74,7 +75,7 @@ def _segments(directory: Path) -> list[Segment]:
     return [Segment(str(directory), int(file.stem), file.stat().st_size) for file in files]
 
 
-def _stored_offsets(logs: Mapping[Key, list[Path]]) -> dict[Key, range]:
+def _stored_offsets(logs: Mapping[TopicPartition, list[Path]]) -> dict[TopicPartition, range]:
     """Return for each partition the offsets that the longest of its logs holds."""
     longest = dict.fromkeys(logs, range(0))
     for key, directories in logs.items():

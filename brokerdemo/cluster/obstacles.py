@@ -15,6 +15,7 @@ from brokerdemo.cluster.waiting import Obstacle
 from brokerdemo.observe.event_types import FaultInjected
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import are_cut
+from brokerdemo.topic_partition import TopicPartition
 
 
 def of_coordination(context: ClusterContext) -> Obstacle | None:
@@ -29,11 +30,7 @@ def of_coordination(context: ClusterContext) -> Obstacle | None:
 
 def has_timer(context: ClusterContext) -> bool:
     """Return True if a coordination server is paused or cut off by a fault that ends by itself."""
-    paused = [server.name for server in context.coordination_servers if server.paused]
-    faults = context.fault_registry.present.values()
-    return any(context.faults.resumes_in_ms(name) is not None for name in paused) or any(
-        "for_ms" in fault and isinstance(fault["target"], str) for fault in faults
-    )
+    return any("for_ms" in fault and isinstance(fault["target"], str) for fault in context.model.state.faults.values())
 
 
 def of_brokers(context: ClusterContext, brokers: Iterable[int]) -> Obstacle | None:
@@ -53,10 +50,10 @@ def of_controller(context: ClusterContext) -> Obstacle | None:
     return _obstacle(context, why, context.brokers.by_id)
 
 
-def of_catching_up(context: ClusterContext, replicas: Iterable[tuple[tuple[str, int], int]]) -> Obstacle | None:
+def of_catching_up(context: ClusterContext, replicas: Iterable[tuple[TopicPartition, int]]) -> Obstacle | None:
     """Return the obstacle to these replicas joining their ISRs. Each is given as a partition and a broker."""
     partitions, faults = context.coordination.last_known.partitions, _lasting_faults(context)
-    replaced = {due["broker"] for due in context.from_events.replica_moves_due() if due["reason"] == "broker_lost"}
+    replaced = {broker for broker, moves in context.model.state.moves_due().items() if moves.reason == "broker_lost"}
     needed: set[int] = set()
     for key, broker in replicas:
         partition = partitions[key]
@@ -95,7 +92,7 @@ def _voters(context: ClusterContext) -> list[Target]:
 
 
 def _lasting_faults(context: ClusterContext) -> list[FaultInjected]:
-    return [fault for fault in context.fault_registry.present.values() if "for_ms" not in fault]
+    return [fault for fault in context.faults.present if "for_ms" not in fault]
 
 
 def _why_away(context: ClusterContext, broker: int) -> str:
@@ -115,7 +112,7 @@ def _state(context: ClusterContext, target: Target) -> str:
         return ""
     if process.paused:
         pause = context.faults.pause_of(target)
-        return "" if pause is not None and "for_ms" in pause.injected else "paused"
+        return "" if pause is not None and "for_ms" in pause else "paused"
     if isinstance(process, LocalBroker) and not process.alive:
         return "dead"
     return ""  # a dead coordination server is restarted automatically

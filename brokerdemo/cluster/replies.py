@@ -3,35 +3,14 @@
 Commands should import this module under `TYPE_CHECKING`, to keep their start-up short.
 """
 
-from typing import Any, Literal, NotRequired, TypeAlias, TypedDict
+from typing import Any, Literal, NotRequired, TypedDict
 
 from brokerdemo.observe.event_types import Ack, Controller, FaultDetails, GivenUp
+from brokerdemo.observe.event_types import PartitionStatus as PartitionStatus
 from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.model.entities import BrokerState
 
 # --- status
-
-BrokerState: TypeAlias = Literal["live", "suspect", "paused", "dead"]
-
-
-class PartitionStatus(TypedDict):
-    """The replicas and the state of a partition."""
-
-    partition: int
-    leader: int
-    """-1 if the partition is offline."""
-    leader_epoch: int
-    replicas: list[int]
-    isr: list[int]
-    adding: list[int]
-    """The replicas that a running reassignment adds."""
-    removing: list[int]
-    """The replicas that a running reassignment removes."""
-    waiting_for: list[int]
-    """For an offline partition: the brokers whose return it waits for. One of them may be enough."""
-    elected_leader: NotRequired[int]
-    """From `status`, if `leader` is -1 because the elected leader is dead, fenced or unregistered: that broker."""
-    min_isr: NotRequired[int]
-    """From `status`, if a replica is out of sync or a fault is in effect: the effective `min.insync.replicas`."""
 
 
 class TopicStatus(TypedDict):

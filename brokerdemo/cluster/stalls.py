@@ -3,17 +3,20 @@
 import os
 import time
 from collections import defaultdict
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from brokerdemo.cluster.cluster_state import FENCINGS_KEPT, ClusterState, Key
+from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe.event_types import BrokerFenced
-from brokerdemo.observe.events import partition_name, some
+from brokerdemo.observe.events import some
+from brokerdemo.observe.model.cluster_model import ClusterModel
+from brokerdemo.observe.model.entities import BrokerChange, ConditionChange
+from brokerdemo.topic_partition import TopicPartition
 
 NO_PROGRESS_S = 10
-# Fencings count as repeated if they fall within this many session timeouts, or within `NO_PROGRESS_S`.
+# This many fencings count as repeated if they fall within this many session timeouts, or within `NO_PROGRESS_S`.
+REPEATED_FENCINGS = 3
 FENCING_WINDOW_TIMEOUTS = 5
 
 
@@ -31,12 +34,12 @@ def stalled_moves(state: ClusterState, live: Container[int], data_dirs: Mapping[
     stalled = defaultdict(list)
     for key, partition in sorted(state.partitions.items()):
         if partition.moving and (why := _why_stalled(state, key, live, data_dirs)):
-            stalled[why].append(partition_name(*key))
+            stalled[why].append(str(key))
     for why, names in stalled.items():
         yield f"the reassignment of {some(names)} makes no progress: {why}"
 
 
-def _why_stalled(state: ClusterState, key: Key, live: Container[int], data_dirs: Mapping[int, Path]) -> str:
+def _why_stalled(state: ClusterState, key: TopicPartition, live: Container[int], data_dirs: Mapping[int, Path]) -> str:
     (topic, number), partition = key, state.partitions[key]
     copying = [broker for broker in partition.adding if broker not in partition.isr]
     if partition.leader < 0:
@@ -61,9 +64,15 @@ def _last_write_s(log_directory: Path) -> float:
     return 0
 
 
-def repeated_fencing(fencings: Mapping[int, Sequence[BrokerFenced]], session_timeout_ms: int) -> Iterator[str]:
-    """Describe the brokers that keep fencing themselves. Between two fencings, such a broker looks live."""
+def repeated_fencing(model: ClusterModel, session_timeout_ms: int) -> Iterator[str]:
+    """Describe the brokers that keep fencing themselves since the last fault began or ended. They often look live."""
     window_ms = max(FENCING_WINDOW_TIMEOUTS * session_timeout_ms, NO_PROGRESS_S * 1000)
-    for broker, events in sorted(fencings.items()):
-        if len(events) == FENCINGS_KEPT and time.monotonic_ns() - events[0]["t_ns"] < window_ms * NS_PER_MS:
-            yield f"broker {broker} keeps fencing itself: {events[-1]['reason']}"
+    reasons = defaultdict[int, list[str]](list)
+    for change in model.changes_since(time.monotonic_ns() - window_ms * NS_PER_MS):
+        if isinstance(change, BrokerChange) and change.evidence["event"] == "broker_fenced":
+            reasons[change.broker].append(change.evidence["reason"])
+        elif isinstance(change, ConditionChange) and change.evidence["event"] in ("fault_injected", "fault_healed"):
+            reasons.clear()
+    for broker in sorted(reasons):
+        if len(reasons[broker]) >= REPEATED_FENCINGS:
+            yield f"broker {broker} keeps fencing itself: {reasons[broker][-1]}"

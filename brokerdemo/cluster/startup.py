@@ -20,7 +20,6 @@ import brokerdemo
 import coordination
 from brokerdemo import znodes
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.cluster_state import Leadership
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.data_directories import up_arguments
 from brokerdemo.cluster.operations import drain, load, topics
@@ -36,6 +35,7 @@ from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.listeners import PLAINTEXT, Address, added_listeners
 from brokerdemo.observe.events import partition_name, some
+from brokerdemo.observe.model.entities import Leadership
 from brokerdemo.plurals import plural
 from coordination.connect_string import host_and_port
 from coordination.exception_groups import first_leaf
@@ -272,9 +272,9 @@ class Startup:
             async for record in self._context.log.follow(since):
                 if record.event["event"] == "controller_elected":
                     self._marks["elected"] = record.event["t_ns"]
-                    break
-            assert self._context.from_events.controller is not None
-            return self._context.from_events.controller
+                    return self._context.model.state.controller or Leadership(
+                        record.event["broker"], record.event["controller_epoch"]
+                    )
         # The controller may be a broker of another host, so its znode is read.
         async with self._context.coordination.client("up") as zk, zk.watch_data(znodes.MASTER) as changes:
             async for znode in changes:
@@ -344,7 +344,7 @@ class Startup:
             async with trio.open_nursery() as nursery:
                 if topic.name in existed and self._context.embedded:
                     nursery.start_soon(self._fail_if_brokers_are_missing, topic.name)
-                await topics.wait_led(self._context, topic.name, partitions, since, Timeout(math.inf))
+                await topics.wait_led(self._context, topic.name, partitions, Timeout(math.inf))
                 nursery.cancel_scope.cancel()
             self._marks["led"] = time.monotonic_ns()
             made.append(entry)

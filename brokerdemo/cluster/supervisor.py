@@ -14,13 +14,13 @@ import signal
 import socket
 import sys
 import traceback
-from functools import partial
 from typing import Any
 
 import trio
 
 from brokerdemo import errors
 from brokerdemo.cluster import event_log, state_dir
+from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket import client
 from brokerdemo.cluster.control_socket.server import ControlServer, Handler, listen
@@ -113,19 +113,20 @@ class Supervisor:
         pipe = trio.StapledStream(trio.lowlevel.FdStream(to_launcher), trio.lowlevel.FdStream(from_launcher))
         try:
             async with trio.open_nursery() as nursery:
-                forks = ForkServer(self._zygote, FaultTable(nursery))
+                background = Background(nursery)
+                forks = ForkServer(self._zygote, FaultTable(background))
                 self._context = context = ClusterContext(
                     self._options,
                     self._paths,
                     zygote_pid=self._args["zygote_pid"],
                     forks=forks,
                     log=log,
-                    nursery=nursery,
+                    nursery=background,
                 )
                 server = ControlServer(context, HANDLERS, self._stopped)
                 nursery.start_soon(self._watch_zygote, forks)
                 nursery.start_soon(log.write)
-                nursery.start_soon(context.partition_checks.run, partial(status.read_status, context))
+                background.start_soon(context.partition_checks.run)
                 nursery.start_soon(self._handle_signals)
                 nursery.start_soon(trio.serve_listeners, server.serve, [listener])
                 nursery.start_soon(self._start, pipe)
@@ -144,6 +145,7 @@ class Supervisor:
         if not self._context.brokers.stopping:
             # The zygote's children were killed with it, and no process can be forked any more.
             self._context.log.emit({"event": "cluster_stopping", "reason": "the zygote ended"})
+            self._context.brokers.stopping = True
             self._exit_code = 1
         self._stopped.set()
 

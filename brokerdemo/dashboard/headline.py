@@ -7,7 +7,7 @@ from typing import Any, Final, TypedDict
 
 from brokerdemo.cluster import health
 from brokerdemo.cluster.replies import Status
-from brokerdemo.dashboard.page_state import listed
+from brokerdemo.observe.fault_kinds import listed
 from brokerdemo.plurals import noun_for, plural
 
 DETAIL_MAX: Final = 150
@@ -42,8 +42,7 @@ def headline(values: Mapping[str, Any], status: Status | None) -> Headline:
     if stalled:
         title, problems = f"{title} Writes fail.", [*problems, stalled]
     # The reason why clients cannot write comes first, so that it always fits.
-    problems.sort(key=lambda problem: not problem.startswith("clients cannot write"))
-    problems += health.replica_moves(status)
+    problems = list(dict.fromkeys([*health.blocked_writes(status), *problems, *health.replica_moves(status)]))
     if not problems:
         detail = "Kill a broker, and see how long that stays true." if status["topics"] else ""
         return {"title": title, "detail": detail, "more": []}
@@ -67,7 +66,7 @@ def _title(status: Status, *, is_healthy: bool) -> str:
         is_fenced = all(one.get("fenced") for one in status["brokers"] if one["id"] in silent)
         who = f"{noun_for(len(silent), 'Broker')} {listed(silent)} {noun_for(len(silent), 'is', 'are')}"
         return f"{who} fenced." if is_fenced else f"{who} silent."
-    if blocked := sum(map(len, health.unwritable(status).values())):
+    if blocked := sum(len(outage["partitions"]) for outage in health.unwritable(status)):
         return f"{blocked} of {plural(len(partitions), 'partition')} {noun_for(blocked, 'is', 'are')} not writable."
     if not partitions:
         return "The cluster has no topic yet."

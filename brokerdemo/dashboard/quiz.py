@@ -1,13 +1,13 @@
 """The questions of the mode "Predict first", which a class answers before a fault is replayed."""
 
-from collections.abc import Mapping
 from itertools import pairwise
 from typing import Any, Final
 
-from brokerdemo.dashboard import page_state
-from brokerdemo.dashboard.captions.text import duration
+from brokerdemo.durations import readable_ms
+from brokerdemo.observe.fault_chart import longest_wait_ms
 from brokerdemo.observe.fault_kinds import POWER_CUT
 from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.model.state import State
 
 _DETECTED: Final = {
     "certificate": "the operating system",
@@ -19,11 +19,11 @@ _DETECTED: Final = {
 _FEW: Final = 100
 
 
-def questions(report: FaultReport, before: Mapping[str, Any]) -> list[dict[str, Any]]:
+def questions(report: FaultReport, before: State) -> list[dict[str, Any]]:
     """Return multiple-choice questions for a class to answer before a fault is replayed.
 
     Each has the text `ask`, the `answers`, the index `truth` of the correct answer (None if it is not known yet), and
-    the actual outcome `was`. `before` is the page's state before the fault.
+    the actual outcome `was`. `before` is the state before the fault.
     """
     quiz = [_who_leads(report, before) or _who_notices(report), _how_long(report)]
     if report["conditions"] and report["conditions"].get("writes_per_s"):
@@ -31,12 +31,12 @@ def questions(report: FaultReport, before: Mapping[str, Any]) -> list[dict[str, 
     return quiz
 
 
-def _who_leads(report: FaultReport, before: Mapping[str, Any]) -> dict[str, Any] | None:
+def _who_leads(report: FaultReport, before: State) -> dict[str, Any] | None:
     """Return the question about the next ensemble leader, or None if the target did not lead an ensemble."""
     leader = report["coordination_leader_before"]
     if leader is None or leader["process"] != report["target"]:
         return None
-    others = [server for server in page_state.voters(before) if server != report["target"]]
+    others = [server for server in before.voters() if server != report["target"]]
     new = report["new_coordination_leader"]
     answers = [*(f"server {name.partition(':')[2]}" for name in others), "the same one again"]
     candidates = [*others, report["target"]]
@@ -46,7 +46,8 @@ def _who_leads(report: FaultReport, before: Mapping[str, Any]) -> dict[str, Any]
 
 def _who_notices(report: FaultReport) -> dict[str, Any]:
     answers = list(dict.fromkeys(_DETECTED.values()))
-    answer = _DETECTED.get(report["detected_by"]) if report["settled"] else None
+    is_known = report["detected_by"] is not None or (report["healed_ms"] is not None and not report.get("lost_brokers"))
+    answer = _DETECTED.get(report["detected_by"]) if report["settled"] and is_known else None
     truth = None if answer is None else answers.index(answer)
     if report.get("damage") == POWER_CUT:
         was = "after a real power cut, the others would, when its session ends" if truth == 0 else ""
@@ -58,11 +59,11 @@ def _how_long(report: FaultReport) -> dict[str, Any]:
     """Return the question about the longest client wait. Its ranges are scaled to the session timeout."""
     limits = [round((report["session_timeout_ms"] or 1500) / 1000 * share, 1) for share in (0.2, 0.6, 2)]
     answers = [f"less than {limits[0]:g} s", *(f"{a:g} to {b:g} s" for a, b in pairwise(limits)), "longer"]
-    waited_ms = report["unavailable_ms"]
+    waited_ms = longest_wait_ms(report)
     if waited_ms is None:
         return _question("How long do clients wait, at most?", answers, None)
     truth = sum(waited_ms / 1000 >= limit for limit in limits)
-    return _question("How long do clients wait, at most?", answers, truth, duration(waited_ms))
+    return _question("How long do clients wait, at most?", answers, truth, readable_ms(waited_ms))
 
 
 def _how_many(report: FaultReport) -> dict[str, Any]:

@@ -10,11 +10,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, cast
 
-from brokerdemo.cluster.replies import Status
 from brokerdemo.dashboard.fault_record import FaultRecord
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.observe.event_types import Event
 from brokerdemo.observe.events import JSON
+from brokerdemo.observe.model.cluster_model import ClusterModel, Update
 from brokerdemo.observe.visible_text import visible_line
 
 FAULTS_MAX: Final = 200
@@ -28,64 +28,62 @@ class Recording:
     """
 
     def __init__(self, events: Iterable[JSON] = ()) -> None:
-        self._state = PageState({})
-        self._replays: dict[str, FaultRecord] = {}
-        self._unfinished: dict[str, FaultRecord] = {}
-        self._first_id: dict[str, str] = {}
-        """For each fault of a command that hit several processes, the id of their replay."""
-        self._summaries: Values = {}
+        self._model = ClusterModel()
+        self._records: dict[str, FaultRecord] = {}
+        self._latest: FaultRecord | None = None
         self.last_seq = 0
         for event in events:
-            self.apply(event)
+            self._apply(cast("Event", event))
+        self._page = PageState(self._model.state)
+        self._summaries: Values = {f"fault {name}": record.summary() for name, record in self._records.items()}
 
     @property
     def values(self) -> Values:
-        return self._state.values | self._summaries
+        return self._page.values | self._summaries
 
-    def apply(self, recorded: JSON) -> Values:
+    def apply(self, event: JSON) -> Values:
         """Update the recording with an event, and return the changed values."""
-        event = cast("Event", recorded)
-        self.last_seq = event.get("seq", self.last_seq)
-        before = dict(self._state.values) if event["event"] == "fault_injected" else {}
-        changes = dict(self._state.apply(event))
-        # Feed a finished replay only its own events. Otherwise the time would grow with faults times events.
-        concerned = dict(self._unfinished)
-        if (own := self._find(event.get("fault", ""))) is not None:
-            concerned[own.id] = own
-        changed = [replay for replay in concerned.values() if replay.feed(event)]
-        if event["event"] == "fault_injected" and own is None:
-            self._unfinished = {name: replay for name, replay in self._unfinished.items() if not replay.is_finished}
-            self._replays[event["fault"]] = self._unfinished[event["fault"]] = FaultRecord(event, before)
-            changed.append(self._replays[event["fault"]])
-            self._first_id |= dict.fromkeys(event.get("injected_with", ()), event["fault"])
-            while len(self._replays) > FAULTS_MAX:
-                oldest = next(iter(self._replays))
-                del self._replays[oldest], self._summaries[f"fault {oldest}"]
-                self._unfinished.pop(oldest, None)
-                changes[f"fault {oldest}"] = None
-        for replay in changed:
-            changes[f"fault {replay.id}"] = self._summaries[f"fault {replay.id}"] = replay.summary()
+        update, changed = self._apply(cast("Event", event))
+        changes = self._page.update(update.changes)
+        for name in changed:
+            key = f"fault {name}"
+            if name in self._records:
+                changes[key] = self._summaries[key] = self._records[name].summary()
+            elif self._summaries.pop(key, None) is not None:
+                changes[key] = None
         return changes
 
-    def _find(self, fault: str) -> FaultRecord | None:
-        return self._replays.get(self._first_id.get(fault, fault))
+    def _apply(self, event: Event) -> tuple[Update, set[str]]:
+        """Apply an event. Return what it has changed in the model, and the ids of the summaries that are outdated."""
+        model, self.last_seq = self._model, event.get("seq", self.last_seq)
+        before = None
+        if event["event"] == "fault_injected" and event["fault"] == event.get("injected_with", [event["fault"]])[0]:
+            before = model.state_before(event["t_ns"]) if "znode" in event else model.state.copy()
+        update = model.apply(event)
+        changed = {fault.injected.get("injected_with", [name])[0] for name, fault in update.touched.items()}
+        # An event belongs to the latest fault, or to the one that it names. So the work for an event does not grow.
+        for record in {self._latest, self._find(event.get("fault", ""))}:
+            if record is not None and record.feed(event):
+                changed.add(record.id)
+        if before is not None and event["fault"] in model.faults:
+            self._records[event["fault"]] = self._latest = FaultRecord(model, model.latest, before)
+            if len(self._records) > FAULTS_MAX:
+                changed.add(self._records.pop(next(iter(self._records))).id)
+        return update, changed
 
-    def correct(self, status: Status) -> Values:
-        """Correct the current state with a reply to `status`, unless it is outdated. Return the changed values."""
-        is_current = status["last_seq"] == self.last_seq and status["coordination"]["state"] == "connected"
-        is_up = self._state.values.get("cluster", {}).get("state") == "up"
-        return self._state.correct(status) if is_current and is_up else {}
+    def _find(self, name: str) -> FaultRecord | None:
+        fault = self._model.faults.get(name)
+        return None if fault is None else self._records.get(fault.injected.get("injected_with", [name])[0])
 
     def stopped(self) -> bool:
         """Mark the cluster as stopped, which may happen without an event. Return False if that changes nothing."""
-        return self._state.stopped()
+        return self._page.stopped()
 
     def keep_only(self, *faults: str) -> None:
         """Drop the replays of all faults except these."""
-        faults = tuple(self._first_id.get(fault, fault) for fault in faults)
-        self._replays = {name: replay for name, replay in self._replays.items() if name in faults}
-        self._unfinished = {name: replay for name, replay in self._unfinished.items() if name in faults}
-        self._summaries = {key: value for key, value in self._summaries.items() if key.removeprefix("fault ") in faults}
+        kept = {record.id for record in map(self._find, faults) if record is not None}
+        self._records = {name: record for name, record in self._records.items() if name in kept}
+        self._summaries = {f"fault {name}": self._summaries[f"fault {name}"] for name in self._records}
 
     def replay(self, fault: str) -> dict[str, Any] | None:
         """Return the replay of a fault as JSON for the page, or None if the fault is unknown."""
@@ -94,7 +92,7 @@ class Recording:
 
     def replays(self) -> Mapping[str, Any]:
         """Return the replays of all faults by id, for a report."""
-        return {fault: self.replay(fault) for fault in self._replays}
+        return {fault: self.replay(fault) for fault in self._records}
 
 
 # --- the report: the page and its recordings as one self-contained HTML file

@@ -7,21 +7,23 @@ A new leader may take over before the controller learns that its write was commi
 effects. Changes of leader and the events of the fault get a caption; other events only update the displayed state.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from brokerdemo.dashboard.captions.election import ElectionCaptions
 from brokerdemo.dashboard.captions.failover import FailoverCaptions
 from brokerdemo.dashboard.captions.reassignment import ReassignmentCaptions
 from brokerdemo.dashboard.captions.target import TargetCaptions, opening
-from brokerdemo.dashboard.captions.text import GLANCE_S, READING_S, Caption, duration, some_names
-from brokerdemo.dashboard.page_state import OFFLINE, PageState, entries
+from brokerdemo.dashboard.captions.text import GLANCE_S, READING_S, Caption, some_names
+from brokerdemo.dashboard.page_state import PageState
+from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.event_types import Event
-from brokerdemo.observe.events import partition_name
+from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.joint_report import joint_report
-from brokerdemo.observe.timeline import FaultTimeline
-
-__all__ = ["duration", "steps"]
+from brokerdemo.observe.model.cluster_model import ClusterModel
+from brokerdemo.observe.model.entities import Change, PartitionChange
+from brokerdemo.observe.model.fault import Fault
+from brokerdemo.observe.model.state import State
 
 SLOWER: Final = 100
 WAIT_MAX_S: Final = 4.0
@@ -59,14 +61,17 @@ _LABELS: Final = {
 """The label of each event on the replay's time axis."""
 
 
-def steps(faults: Sequence[FaultTimeline], before: Mapping[str, Any], events: Iterable[Event]) -> list[dict[str, Any]]:
-    """Return the steps of a replay, given the page's state `before` the faults and the events since then."""
-    state, at_s, last_ms, waited_s = PageState(before), 0.0, 0.0, 0.0
-    ordered = list(_in_order(events, faults))
-    captions = _Captions(faults, state.values, [event for _, event in ordered])
+def steps(model: ClusterModel, faults: Sequence[Fault], before: State, events: Iterable[Event]) -> list[dict[str, Any]]:
+    """Return the steps of a replay, given the state `before` the faults and the events since then."""
+    state, at_s, last_ms, waited_s = before.copy(), 0.0, 0.0, 0.0
+    page, ordered = PageState(state), list(_in_order(events, faults))
+    captions = _Captions(faults, [model.report(fault) for fault in faults], state, [event for _, event in ordered])
     replay: list[dict[str, Any]] = []
     for t_ns, event in ordered:
-        changes, caption, ms = state.apply(event), captions.caption_of(event), faults[0].ms(t_ns)
+        changed = state.apply(event)
+        is_earlier = event["t_ns"] < faults[0].t0_ns  # it has only arrived after the fault
+        caption = None if is_earlier else captions.caption_of(event, changed)
+        changes, ms = page.update(changed), faults[0].ms(t_ns)
         if caption is None and not changes:
             continue
         if replay and event["event"] == "fault_injected" and t_ns == faults[0].t0_ns:
@@ -97,15 +102,15 @@ def _label(event: Event) -> str:
     return _LABELS.get(event["event"], "")
 
 
-def _in_order(events: Iterable[Event], faults: Sequence[FaultTimeline]) -> Iterator[tuple[int, Event]]:
+def _in_order(events: Iterable[Event], faults: Sequence[Fault]) -> Iterator[tuple[int, Event]]:
     """Yield the events since the fault in causal order, each with its time.
 
     A controller's write is dated no later than the first broker that acted on it. As in the fault's report, the
     prober's first acknowledgement is dated no earlier than the last new leader. The delay of a reassignment is shown
     after the failover that it overlaps, and the faults of one command are shown as simultaneous.
     """
-    known = [event for event in events if event["t_ns"] >= faults[0].t0_ns]
-    ids = {fault.fault for fault in faults}
+    known = list(events)
+    ids = {fault.id for fault in faults}
     serving_ns = max(fault.stages_ns()["serving"] or 0 for fault in faults)
     checked_ns = min((e["t_ns"] for e in known if e["event"] == "records_checked" and e.get("fault") in ids), default=0)
     moved_ns = min((e["t_ns"] for e in known if e["event"] == "assignment_planned" and e["moves"]), default=0)
@@ -133,8 +138,8 @@ def _in_order(events: Iterable[Event], faults: Sequence[FaultTimeline]) -> Itera
 
     # At equal times, a write comes before its effects.
     rank = {"fault_injected": -2, "assignment_written": -1, "first_ack": 1, "replica_moves_scheduled": 2}
-    order = sorted(known, key=lambda event: (happened_ns(event), rank.get(event["event"], 0)))
-    return ((happened_ns(event), event) for event in order)
+    dated = [(max(happened_ns(event), faults[0].t0_ns), event) for event in known]
+    return iter(sorted(dated, key=lambda entry: (entry[0], rank.get(entry[1]["event"], 0))))
 
 
 def _first_followed_ns(events: Iterable[Event]) -> dict[int, int]:
@@ -158,43 +163,44 @@ def _first_followed_ns(events: Iterable[Event]) -> dict[int, int]:
 class _Captions:
     """Chooses the caption for each event of a replay. `events` are all its events, which it must then see in order."""
 
-    def __init__(self, faults: Sequence[FaultTimeline], values: Mapping[str, Any], events: Sequence[Event]) -> None:
-        report = joint_report([fault.report() for fault in faults])
-        self._first_id = faults[0].fault
-        self._opening = opening(faults, values)
-        self._targets = [TargetCaptions(fault, values, events) for fault in faults]
-        self._subjects: list[FailoverCaptions | ReassignmentCaptions | ElectionCaptions] = [
-            FailoverCaptions(faults, report, values),
-            ReassignmentCaptions(report, values, events),
-        ]
+    def __init__(
+        self, faults: Sequence[Fault], reports: Sequence[FaultReport], state: State, events: Sequence[Event]
+    ) -> None:
+        report = joint_report(reports)
+        self._ids = [fault.id for fault in faults]
+        self._opening = opening(faults, state)
+        self._targets = [TargetCaptions(fault.injected, one, state) for fault, one in zip(faults, reports, strict=True)]
+        self._failover = FailoverCaptions(faults, report, state)
+        self._subjects: list[ReassignmentCaptions | ElectionCaptions] = [ReassignmentCaptions(report, state, events)]
         if any(isinstance(fault.target, str) for fault in faults):
-            self._subjects.append(ElectionCaptions(values))
+            self._subjects.append(ElectionCaptions(state.voters()))
         self._titles: set[str] = set()
-        self._leaders = {name: partition["leader"] for name, partition in entries(values, "partition").items()}
-        self._led = set(report["led"])
+        self._led = set(report["led"] if report["moved"] else ())
 
-    def caption_of(self, event: Event) -> Caption | None:
-        """Return the caption for an event, or None if the event only updates the displayed state."""
+    def caption_of(self, event: Event, changes: Sequence[Change]) -> Caption | None:
+        """Return the caption for an event and its changes, or None if it only updates the displayed state."""
         if event["event"] == "fault_injected":
-            return self._opening if event["fault"] == self._first_id else None
+            if event["fault"] not in self._ids:
+                return Caption(f"Fault {event['fault']} begins.", "Its replay shows what happens next.")
+            return self._opening if event["fault"] == self._ids[0] else None
         captions = [self._about_target(target, event) for target in self._targets]
+        captions.append(self._failover.caption_of(event, changes))
         captions += [subject.caption_of(event) for subject in self._subjects]
-        moved = self._about_moved_leaders(event)
+        moved = self._about_moved_leaders(changes)
         return next(filter(None, captions), moved)
 
-    def _about_moved_leaders(self, event: Event) -> Caption | None:
+    def _about_moved_leaders(self, changes: Sequence[Change]) -> Caption | None:
         """Return a caption for changes of leader that are no part of the failover, such as after a reassignment."""
-        if event["event"] != "assignment_written":
-            return None
         moves = []
-        for topic, number, leader, _epoch in event.get("changes", ()):
-            name = partition_name(topic, number)
-            if leader == OFFLINE or self._leaders.get(name, leader) == leader:
-                continue
-            self._leaders[name] = leader
-            if name not in self._led:  # the failover has its own captions
-                moves.append(f"broker {leader} leads {name}")
-            self._led.discard(name)
+        for change in changes:
+            if (
+                isinstance(change, PartitionChange)
+                and change.elected is not None
+                and change.key.topic not in OWN_TOPICS
+            ):
+                if str(change.key) not in self._led:  # the failover has its own captions
+                    moves.append(f"broker {change.elected} leads {change.key}")
+                self._led.discard(str(change.key))
         return Caption("The controller moves a leadership.", f"Now {some_names(moves)}.") if moves else None
 
     def _about_target(self, target: TargetCaptions, event: Event) -> Caption | None:

@@ -188,7 +188,10 @@ class Feed:
                     self._notify(changes=changes, causes=causes)
 
     async def _poll_status(self) -> None:
-        """Poll the supervisor's status while any page is open, and send the headline and any corrections."""
+        """Poll the supervisor's status while any page is open, and send the headline.
+
+        Each `status` reads the znodes, so changes that caused no event reach the page as `znodes_read`.
+        """
         while True:
             await self._has_viewers.wait()
             began_s, status = trio.current_time(), None
@@ -196,8 +199,7 @@ class Feed:
                 status = await self.client.call("status")
             if self._viewers:
                 self._status = status
-                changes = self.recording.correct(status) if status else {}
-                self._notify(changes={**changes, "headline": headline(self.recording.values, status)})
+                self._notify(changes={"headline": headline(self.recording.values, status)})
             pause_s = PAUSE_PER_STATUS * (trio.current_time() - began_s)
             await trio.sleep(min(max(pause_s, STATUS_EVERY_S), STATUS_EVERY_MAX_S))
 

@@ -18,13 +18,10 @@ import trio
 
 from brokerdemo.client.connection import ConnectionEnded, Connections
 from brokerdemo.cluster import event_log, targets
-from brokerdemo.cluster.cluster_state import Key
 from brokerdemo.cluster.control_socket.client import VERBS
 from brokerdemo.cluster.control_socket.server import Handler, Request
 from brokerdemo.cluster.event_log import EventLog
-from brokerdemo.cluster.fault_registry import FaultRegistry, describe, healed
 from brokerdemo.cluster.replies import (
-    BrokerState,
     BrokerSummary,
     ExternalStatus,
     FaultsReply,
@@ -43,8 +40,12 @@ from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.observe.event_types import Event, FaultInjected, RecordsChecked
 from brokerdemo.observe.events import JSON, partition_name, some
+from brokerdemo.observe.model.cluster_model import Update, roles_of
+from brokerdemo.observe.model.entities import BrokerState
+from brokerdemo.observe.model.fault import healed_event
 from brokerdemo.prober.main import Prober, ProberOptions
 from brokerdemo.prober.producer import CHECK_WITHIN_MS
+from brokerdemo.topic_partition import TopicPartition
 
 
 class ExternalCluster:
@@ -55,7 +56,6 @@ class ExternalCluster:
 
     def __init__(self, options: ExternalOptions, rng: random.Random, log: EventLog, nursery: trio.Nursery) -> None:
         self.log = log
-        self.fault_registry = FaultRegistry()
         connections = Connections(options.addresses, "brokerdemo", nursery, options.login)
         self.observer = Observer(connections, log, nursery)
         self._metadata = self.observer.metadata
@@ -69,7 +69,7 @@ class ExternalCluster:
         """The `fault_injected` event of each paused broker."""
         self._prober: Prober | None = None
         self._load = trio.CancelScope()
-        self._leaders: dict[Key, int] = {}
+        self._leaders: dict[TopicPartition, int] = {}
         """The leader of each partition at the start of the run."""
         self._created: set[str] = set()
         self._settings: dict[str, dict[str, str]] = {}
@@ -139,7 +139,7 @@ class ExternalCluster:
         """Elect the preferred leader in new partitions, and in partitions that it led before the run."""
         partitions = self._metadata.state.partitions
 
-        def is_due(key: Key) -> bool:
+        def is_due(key: TopicPartition) -> bool:
             preferred = partitions[key].replicas[0]
             led_before = self._leaders.get(key, preferred) == preferred
             return led_before and partitions[key].leader != preferred
@@ -218,7 +218,7 @@ class ExternalCluster:
         if gone := sorted(self._metadata.away & set(brokers)):
             raise ClusterError(Code.CONFLICT, f"broker {gone[0]} is already killed or paused", "", f"restart {gone[0]}")
         self._check_quorum(len((self._metadata.away | set(brokers)) & self.observer.voters))
-        reports, ids = [], [self.fault_registry.new_id() for _ in brokers]
+        reports, ids = [], self.log.model.new_fault_ids(len(brokers))
         for broker, fault_id in zip(brokers, ids, strict=True):
             injected: FaultInjected = {
                 "event": "fault_injected",
@@ -228,28 +228,28 @@ class ExternalCluster:
                 "session_timeout_ms": self._session_timeout_ms,
                 "target": broker,
             }
-            roles = describe(broker, brokers, self._metadata.state, has_prober=self._prober is not None)
+            roles = roles_of(broker, brokers, self.log.model.state, has_prober=self._prober is not None)
             injected = {**injected, **roles}
             if len(ids) > 1:
                 injected["injected_with"] = ids
-            fault = self.fault_registry.add(self.log.emit(injected))
-            reports.append(fault.report())
+            self.log.emit(injected)
+            fault = self.log.model.fault(fault_id)
+            reports.append(self.log.model.report(fault))
             if kind == "pause":
                 self._paused[broker] = fault.injected
             if self._prober is not None:
-                self._prober.ask({"do": "watch", "fault": fault.fault, "since_ns": fault.t0_ns})
+                self._prober.ask({"do": "watch", "fault": fault.id, "since_ns": fault.t0_ns})
         self._metadata.away |= set(brokers)
         await _for_all(brokers, lambda broker: self._options.run(kind, broker))
         return {"faults": reports}
 
-    def _follow_recoveries(self, event: Event) -> None:
-        """Feed an event to the open timelines, then request the prober checks and emit the events that are due."""
-        news = self.fault_registry.feed(event, has_prober=self._prober is not None)
+    def _follow_recoveries(self, _event: Event, update: Update) -> None:
+        """Request the prober's checks and emit the events that are due."""
         if self._prober is not None:
-            for fault in news.to_check:
-                self._read_back(self._prober, fault.t0_ns, fault=fault.fault)
-        for recovered in news.recovered:
-            self.log.emit(recovered)
+            for fault in update.to_check:
+                self._read_back(self._prober, fault.t0_ns, fault=fault.id)
+        for fault in update.recovered:
+            self.log.emit(fault.recovered_event(checking=self._prober is not None))
 
     async def _resume_after(self, brokers: list[int], seconds: float) -> None:
         await trio.sleep(seconds)  # the duration that the user asked for
@@ -266,7 +266,7 @@ class ExternalCluster:
         await self._options.run("resume", broker)
         self._metadata.away.discard(broker)
         if (paused := self._paused.pop(broker, None)) is not None:
-            self.log.emit(healed(paused))
+            self.log.emit(healed_event(paused))
         await self.observer.until(lambda: broker in self._metadata.live, f"broker {broker} to be back")
 
     async def restart(self, request: Request) -> RestartReply:

@@ -7,7 +7,7 @@ from contextlib import suppress
 import trio
 
 from brokerdemo.client.connection import ConnectionEnded, Connections
-from brokerdemo.cluster.cluster_state import ClusterState, Leadership, Partition
+from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.event_log import EventLog, stamped
 from brokerdemo.cluster.waiting import Timeout, wait_until
 from brokerdemo.errors import ClusterError, Code
@@ -21,7 +21,8 @@ from brokerdemo.kafka.api.metadata import (
     MetadataResponsePartition,
 )
 from brokerdemo.observe.event_types import Event
-from brokerdemo.observe.events import partition_name
+from brokerdemo.observe.model.entities import Leadership, Partition
+from brokerdemo.topic_partition import TopicPartition
 
 SOURCE = "metadata"
 POLL_S = 0.02
@@ -61,7 +62,7 @@ class StateFromMetadata:
         self.state.topics = sorted(topic.name or "" for topic in response.topics)
         for name, number in list(self.state.partitions):
             if name not in self.state.topics:
-                del self.state.partitions[name, number]
+                del self.state.partitions[TopicPartition(name, number)]
                 if number == 0:
                     emit({"event": "topic_deleted", "topic": name})
         for broker in sorted(self.live - present):
@@ -101,7 +102,7 @@ class StateFromMetadata:
             emit({"event": "broker_lost", "broker": broker, "by": "unknown"})
 
     def _partition(self, topic: str, reported: MetadataResponsePartition, emit: Callable[[Event], None]) -> None:
-        key = topic, reported.partition_index
+        key = TopicPartition(topic, reported.partition_index)
         before = self.state.partitions.get(key)
         if before is not None and reported.leader_epoch < before.leader_epoch:
             return
@@ -116,7 +117,7 @@ class StateFromMetadata:
             self._lost(before.leader, emit)
         if before is not None:
             emit(
-                {"event": "assignment_written", "controller_epoch": -1, "partitions": [partition_name(*key)]}
+                {"event": "assignment_written", "controller_epoch": -1, "partitions": [str(key)]}
             )  # clients cannot see the controller epoch
         if now.leader < 0:
             emit({"event": "partition_offline", "topic": topic, "partition": number, "isr": list(now.isr)})

@@ -3,10 +3,8 @@
     event_types.py, events.py   the type of each event, and the catalogue derived from the types
     fault_kinds.py              the catalogue of faults
     fault_report.py             the type of a fault's report
-    timeline.py                 follows a fault from its signal to the recovery
-    recovery_stages.py          finds the stages of a recovery, for brokers and for coordination servers
-    moments.py                  when clients could write again, and when all replicas were in sync again
-    client_impact.py            how long clients waited, and whether records were lost
+    model/                      the cluster's state, outages and faults, from which everything else here is derived
+    moments.py                  the words for the three moments of a recovery, and for outages
     metrics.py                  the metrics of a scenario's run
     event_line.py               formats an event as a line of text
     waterfall.py                draws a fault's stages, with the texts from fault_chart.py

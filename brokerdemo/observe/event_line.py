@@ -6,6 +6,7 @@ An event that is unknown or malformed is printed as its `key=value` fields, so t
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, cast
 
+from brokerdemo.durations import readable_ms
 from brokerdemo.observe.events import EVERY, JSON, describe_given_up, partition_of, some
 from brokerdemo.observe.fault_kinds import kind_of, lasting_fault, process_name
 from brokerdemo.observe.moments import REPLICATED, SERVING, describe_outages
@@ -122,10 +123,15 @@ def _about_faults(e: "Event") -> str | None:
             return f"{e['kind']} of {process_name(e['target'])} is over"
         case "fault_recovered":
             if e["ms"] is None:
-                return "there was no failover"
-            return f"{SERVING} after {e['ms']:.1f} ms, detected by {e.get('detected_by')}"
+                return "it has caused no failover"
+            return f"{SERVING} after {readable_ms(e['ms'])}" + (
+                f", detected by {by}" if (by := e["detected_by"]) else ""
+            )
         case "partitions_checked":
-            return describe_outages(e["outages"]) or (REPLICATED if e["replicated"] else "all partitions take writes")
+            return "; ".join(describe_outages(e["outages"])) or (REPLICATED if e["replicated"] else "no outage is seen")
+        case "znodes_read":
+            changed = [f"broker {broker}" for broker, *_ in e.get("brokers", ())] + list(e.get("partitions", ()))
+            return some([*(["the controller"] if "controller" in e else []), *changed])
         case "request_fault_armed":
             return f"{e['rule']}: {e['at']}"
         case "request_fault_struck":
@@ -208,6 +214,10 @@ def _about_clients(e: "Event") -> str | None:
             return f"{e['reached_per_s']} of {e['rate_per_s']} writes/s, {e['skipped']} skipped"
         case "writes_refused":
             return f"{partition_of(e)}: {e['error']}"
+        case "writes_stalled":
+            return f"a write to {partition_of(e)} has waited for {readable_ms((e['t_ns'] - e['since_ns']) / 1e6)}"
+        case "writes_resumed":
+            return f"{partition_of(e)} has acknowledged the stalled writes"
         case "write_failed":
             return f"{partition_of(e)}: {plural(e['records'], 'record')}, {e['error']}"
         case "records_checked":
@@ -243,7 +253,7 @@ _EVENTS_OF: Mapping[str, tuple[str, ...]] = {
     "good": (
         "broker_registered", "broker_unfenced", "cluster_ready", "config_applied", "coordination_following",
         "coordination_leading", "fault_healed", "fault_recovered", "first_ack", "group_resumed", "leader_started",
-        "replica_moves_finished",
+        "replica_moves_finished", "writes_resumed",
     ),
     "bad": (
         "config_rejected", "disk_failed", "fault_injected", "partition_offline", "process_exited", "records_given_up",
@@ -251,7 +261,7 @@ _EVENTS_OF: Mapping[str, tuple[str, ...]] = {
     ),
     "warn": (
         "broker_fenced", "broker_lost", "controller_resigned", "coordination_looking", "group_stood_still",
-        "replica_moves_scheduled", "session_closed", "session_expired", "writes_refused",
+        "replica_moves_scheduled", "session_closed", "session_expired", "writes_refused", "writes_stalled",
     ),
     "accent": (
         "assignment_planned", "assignment_written", "controller_elected", "coordination_voted", "records_checked",

@@ -139,6 +139,27 @@ class TargetRoles(TypedDict, total=False):
     coordination_leader: CoordinationLeader
 
 
+class PartitionStatus(TypedDict):
+    """The replicas and the state of a partition."""
+
+    partition: int
+    leader: int
+    """-1 if the partition is offline."""
+    leader_epoch: int
+    replicas: list[int]
+    isr: list[int]
+    adding: list[int]
+    """The replicas that a running reassignment adds."""
+    removing: list[int]
+    """The replicas that a running reassignment removes."""
+    waiting_for: list[int]
+    """For an offline partition: the brokers whose return it waits for. One of them may be enough."""
+    elected_leader: NotRequired[int]
+    """From `status`, if `leader` is -1 because the elected leader is dead, fenced or unregistered: that broker."""
+    min_isr: NotRequired[int]
+    """From `status`, if a replica is out of sync or a fault is in effect: the effective `min.insync.replicas`."""
+
+
 LostBy: TypeAlias = Literal["certificate", "session_timeout", "goodbye", "bounced", "unknown"]
 OutageEffect: TypeAlias = Literal["offline", "rejecting", "waiting"]
 
@@ -150,8 +171,11 @@ class Outage(TypedDict):
     effect: OutageEffect
     """`offline`: there is no leader. `rejecting`: the leader responds with an error. `waiting`: it does not respond."""
     why: str
+    cause: NotRequired[str]
+    """A name for `why`, such as `too_few_in_sync`. It is `stalled` if only the prober's writes show the outage."""
     until: str
-    """What will end the outage, in words that can follow "until", such as `replicas move`."""
+    """What will end the outage, in words that can follow "until", such as `replicas move`. Empty unless that is
+    certain."""
     waits_for: list[int | str]
     """The processes whose repair would end the outage. Empty if the cluster is about to end it by itself."""
     in_ms: int | None
@@ -377,7 +401,21 @@ class PartitionsChecked(Attributable):
     writable_ns: int
     """If there is no outage: the time of the event that ended the last one."""
     replicated_ns: int
-    """If `replicated`: the time of the last change of an ISR or an assignment."""
+    """If `replicated`: the time of the event with which the last replica got in sync."""
+    probed: NotRequired[bool]
+    """True if the prober has just written to each of its partitions, and reported any write that stalled."""
+
+
+class ZnodesRead(Attributable):
+    """The supervisor has read the znodes, and found changes that no event has reported. `t_ns` is when it began."""
+
+    event: Literal["znodes_read"]
+    controller: NotRequired[Controller | None]
+    """Null if `/master` does not exist."""
+    brokers: NotRequired[list[tuple[int, int | None, str, int]]]
+    """The registrations, as `[broker, broker epoch, host, port]`. The epoch is null if the registration is gone."""
+    partitions: NotRequired[dict[str, PartitionStatus | None]]
+    """Null for a partition that does not exist."""
 
 
 class RecordsGivenUp(Attributable):
@@ -828,6 +866,24 @@ class WriteFailed(Attributable):
     leader_epoch: NotRequired[int]
 
 
+class WritesStalled(Attributable):
+    """A write of the prober has waited for more than a second, which counts as an outage."""
+
+    event: Literal["writes_stalled"]
+    topic: str
+    partition: int
+    since_ns: int
+    """When that write was due."""
+
+
+class WritesResumed(Attributable):
+    """The prober's stalled writes to a partition have been acknowledged."""
+
+    event: Literal["writes_resumed"]
+    topic: str
+    partition: int
+
+
 class LoadLimited(Attributable):
     """The prober cannot keep up with the requested write rate, or has caught up again."""
 
@@ -923,7 +979,7 @@ SupervisorEvent: TypeAlias = (
     ClusterStarting | ClusterReady | ClusterStopping | ProcessStarted | ProcessExited | BrokerRemoved
     | CoordinationStarted | CoordinationSuspended | CoordinationResumed | CoordinationTakenOver
     | FaultInjected | RequestFaultArmed | RequestFaultDisarmed | FaultHealed | FaultUnnoticed | FaultRecovered
-    | PartitionsChecked | RecordsGivenUp | RegistrationEnded | SessionClosed | ConfigWritten | TopicCreated
+    | PartitionsChecked | ZnodesRead | RecordsGivenUp | RegistrationEnded | SessionClosed | ConfigWritten | TopicCreated
 )  # fmt: skip
 ElectionEvent: TypeAlias = (
     CoordinationLooking | CoordinationVoted | CoordinationLeading | CoordinationFollowing | CoordinationObserving
@@ -937,7 +993,9 @@ ControllerEvent: TypeAlias = (
     BrokerLost | AssignmentPlanned | AssignmentWritten | ReplicaMovesScheduled | ReplicaMovesFinished
     | PartitionOffline | UncleanElection | TopicDeleted
 )  # fmt: skip
-ProberEvent: TypeAlias = FirstAck | WritesRefused | WriteFailed | LoadLimited | RecordsChecked
+ProberEvent: TypeAlias = (
+    FirstAck | WritesRefused | WriteFailed | WritesStalled | WritesResumed | LoadLimited | RecordsChecked
+)
 RunnerEvent: TypeAlias = ScenarioStarted | ThresholdJudged | ScenarioEnded | ClientChecked | Mark
 
 Event: TypeAlias = SupervisorEvent | ElectionEvent | BrokerEvent | ControllerEvent | ProberEvent | RunnerEvent

@@ -5,20 +5,20 @@ that one command has injected get one chart, from the report that `joint_report`
 
 Each stage starts where the previous one ended. A stage that was not observed is marked as such, and a stage that does
 not apply says why. The text names how the failure was detected, and gives the session timeout next to every figure that
-depends on it.
+depends on it. If the next fault began before the last stage, the rows end there.
 """
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, cast
 
 from brokerdemo import znodes
+from brokerdemo.durations import readable_ms
 from brokerdemo.observe.events import JSON, describe_given_up, in_display_order, partition_name, some
-from brokerdemo.observe.fault_kinds import POWER_CUT, kind_of, processes_name
-from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.fault_kinds import GRACEFUL, POWER_CUT, kind_of, processes_name
+from brokerdemo.observe.fault_report import LABELS, STAGES, FaultReport
 from brokerdemo.observe.moments import REPLICATED, SERVING, WRITABLE, describe_outages
-from brokerdemo.observe.timeline import GRACEFUL, LABELS, STAGES
 from brokerdemo.plurals import plural
 
 SPENT_ON: Final = {
@@ -65,14 +65,15 @@ class Chart:
     """One word for what happened to the target process, such as `killed`."""
     process: str
     stages: tuple[Stage, ...]
+    cut_short: str
+    """A sentence about the next fault if it began before the last stage; otherwise empty."""
     moments: tuple[tuple[str, str], ...]
     """The name of each of the three moments, and when it came. Empty if the partitions were not checked."""
     result: str
-    """The recovery time in words or, if clients cannot write yet, the outage and what will end it."""
+    """The recovery time in words or, if clients cannot write yet, the largest outage."""
     recovered: bool
     """True if clients can write again."""
-    outage: str
-    """A sentence about the partitions that take no writes now; empty if there are none."""
+    has_outage: bool
     harmless: bool
     """True if the fault has caused no failover so far."""
     total_ms: float
@@ -81,23 +82,18 @@ class Chart:
     With a prober, that stage is the first acknowledged write. The total then exceeds the `ms` of `fault_recovered`,
     which ends when every partition has a leader.
     """
-    clients: str
-    """A sentence about what the prober experienced; empty if no prober was running."""
+    facts: tuple[str, ...]
+    """What else has happened or is awaited, one fact each: further outages, and the other two moments."""
+    effects: tuple[str, ...]
+    """The effects on clients, one fact each: the longest wait, and lost records."""
     hurt: bool
     """True if records were lost, duplicated or unreadable, or if clients are still waiting."""
     remarks: tuple[str, ...]
-    degraded: tuple[str, ...]
+    """Explanations, the most important first."""
     repair: tuple[str, ...]
     """The commands that bring the fault's processes back, unless they are back or return by themselves."""
     is_over: bool
     """True if the fault has ended without a failover, so there is no next step to suggest."""
-    effects: tuple[str, ...]
-    """The effects on clients in a few words each: offline partitions, the longest wait, and lost records."""
-
-    @property
-    def outcome(self) -> str:
-        """The result and the effects on clients, in one line."""
-        return "; ".join([self.result, *self.effects])
 
     @property
     def shares(self) -> list[tuple[str, float]]:
@@ -113,6 +109,55 @@ class Chart:
 def chart_of(report: JSON) -> Chart:
     """Build the chart for a fault report. Fields that a report of another version lacks are omitted, never guessed."""
     fault = cast("FaultReport", report)
+    kind, moments, following = kind_of(fault), fault.get("moments"), fault.get("next_fault")
+    outages, writable_ms = (describe_outages(moments["outages"]), moments["writable_ms"]) if moments else ([], None)
+    has_leaders, healed = bool(fault.get("recovered")), fault.get("healed_ms") is not None
+    staged_ms = max(filter(None, fault.get("stages_ms", {}).values()), default=0.0)
+    harmless = not staged_ms and (has_leaders or bool(kind.part) or healed)
+    total_ms = max(staged_ms, writable_ms or 0.0)
+    stages, cut_short = _stages(fault), ""
+    if following and (staged_ms > following["ms"] or not (has_leaders or fault["settled"])):
+        stages = [stage for stage in stages if stage.end_ms is not None and stage.end_ms <= following["ms"]]
+        cut_short = f"fault {following['fault']} began after {readable_ms(following['ms'])}; the stages end there"
+    if staged_ms and (total_ms > (staged_ms if not cut_short else 0) or (outages and writable_ms is None)):
+        start_ms = max((stage.end_ms or 0.0 for stage in stages), default=0.0)
+        stages.append(
+            Stage("writable", "writable", start_ms, writable_ms, WRITABLE if writable_ms else "not yet", True)
+        )
+    if moments is None:
+        recovered = has_leaders and not (fault.get("refused") and fault.get("unavailable_ms") is None)
+    else:
+        recovered = writable_ms is not None and not outages and (has_leaders or bool(writable_ms))
+    if outages:
+        result = f"{'writes fail again' if writable_ms else 'not recovered yet'}: {outages[0]}"
+    else:
+        result = _result(fault, total_ms, recovered=recovered, harmless=harmless)
+    return Chart(
+        fault=str(fault.get("fault", "?")),
+        headline=_headline(fault),
+        did="asked" if fault.get("signal") in GRACEFUL else kind.state or kind.name,
+        process=f"pid {fault['pid']}" if fault.get("pid") and "targets" not in fault else "",
+        stages=tuple(stages),
+        cut_short=cut_short,
+        moments=tuple(_moments(fault).items()),
+        result=result,
+        recovered=recovered,
+        has_outage=bool(outages),
+        harmless=harmless,
+        total_ms=total_ms,
+        facts=(*outages[1:], *_facts(fault, is_cut_short=bool(cut_short))),
+        effects=(
+            *filter(None, [_wait(fault, total_ms), records_of(fault)]),
+            *describe_given_up(fault.get("given_up", ())),
+        ),
+        hurt=any(fault.get(what) for what in ("given_up", "acked_lost", "duplicates", "unreadable", "waiting_ms")),
+        remarks=tuple(_remarks(fault, total_ms if recovered and not cut_short else 0)),
+        repair=tuple(_repair(fault)),
+        is_over=harmless and not outages and (healed or (has_leaders and not kind.part and fault["kind"] != "pause")),
+    )
+
+
+def _stages(fault: FaultReport) -> list[Stage]:
     times = {name: fault.get("stages_ms", {}).get(name) for name in STAGES}
     leader = fault.get("new_coordination_leader")
     if leader and times["serving"] is not None:
@@ -125,87 +170,85 @@ def chart_of(report: JSON) -> Chart:
         applies = _applies(name, fault)
         detail = _detail(name, fault) if times[name] is not None or not applies else _unseen(name, fault)
         label = "leader" if leader and name == "controller" else LABELS.get(name, name).replace("_", " ")
-        stages.append(
-            Stage(name, label, start_ms, times[name], detail, applies, name in fault.get("awaited_broker", ()))
-        )
-    staged_ms = max((t for t in times.values() if t is not None), default=0.0)
-    has_leaders, healed = bool(fault.get("recovered")), fault.get("healed_ms") is not None
-    kind, moments = kind_of(fault), fault.get("moments")
-    outage, writable_ms = (describe_outages(moments["outages"]), moments["writable_ms"]) if moments else ("", None)
-    harmless = not staged_ms and (has_leaders or bool(kind.part) or healed)
-    if moments is None:
-        recovered = has_leaders and not (fault.get("refused") and fault.get("unavailable_ms") is None)
-    else:
-        recovered = writable_ms is not None and (has_leaders or bool(writable_ms))
-    total_ms = max(staged_ms, writable_ms or 0.0)
-    if staged_ms and (outage or total_ms > staged_ms):
-        stages.append(Stage("writable", "writable", staged_ms, writable_ms, "not yet" if outage else WRITABLE, True))
-    offline = (fault.get("degraded") or {"offline": 0})["offline"]
-    effects = [
-        f"{plural(offline, 'partition')} offline" if offline and not outage else "",
-        _wait(fault),
-        records_of(fault),
-    ]
-    return Chart(
-        fault=str(fault.get("fault", "?")),
-        headline=_headline(fault),
-        did="asked" if fault.get("signal") in GRACEFUL else kind.state or kind.name,
-        process=f"pid {fault['pid']}" if fault.get("pid") and "targets" not in fault else "",
-        stages=tuple(stages),
-        moments=tuple(_moments(fault)),
-        result=_result(fault, outage, total_ms, recovered=recovered, harmless=harmless),
-        recovered=recovered,
-        outage=outage,
-        harmless=harmless,
-        total_ms=total_ms,
-        clients=_clients(fault),
-        hurt=any(fault.get(what) for what in ("given_up", "acked_lost", "duplicates", "unreadable", "waiting_ms")),
-        remarks=(*_remarks(fault, total_ms if recovered else 0), *_replica_moves(fault)),
-        degraded=tuple(_degraded(fault)),
-        repair=tuple(_repair(fault)),
-        is_over=harmless and not outage and (healed or (has_leaders and fault.get("kind") != "pause")),
-        effects=(*filter(None, effects), *describe_given_up(fault.get("given_up", ()))),
-    )
+        awaited_broker = name in fault.get("awaited_broker", ())
+        stages.append(Stage(name, label, start_ms, times[name], detail, applies, awaited_broker))
+    return stages
 
 
-def _result(fault: FaultReport, outage: str, total_ms: float, *, recovered: bool, harmless: bool) -> str:
-    serving_ms = fault.get("stages_ms", {}).get("serving")
-    if outage:
-        has_new_leaders = serving_ms is not None and fault.get("moved")
-        return f"new leaders after {serving_ms:.1f} ms; {outage}" if has_new_leaders else f"not recovered yet: {outage}"
-    if not harmless:
-        if "moments" in fault and fault["moments"]["writable_ms"] == 0:
-            return f"recovered in {total_ms:.1f} ms, without an outage" if recovered else "no outage so far"
-        return f"recovered in {total_ms:.1f} ms" if recovered else "not recovered yet"
-    so_far = "" if fault.get("recovered") else " so far"
-    if total_ms:
-        return f"recovered in {total_ms:.1f} ms, without a failover{so_far}"
-    if fault.get("kind") == "delete" and not so_far:
+def _result(fault: FaultReport, total_ms: float, *, recovered: bool, harmless: bool) -> str:
+    """Return the first line of the verdict on a fault while no partition is in an outage."""
+    moments, took = fault.get("moments"), f"recovered in {readable_ms(total_ms)}"
+    if fault.get("kind") == "delete" and harmless and not total_ms:
         return "recovered before the deletion was seen"
-    return f"no broker was lost{so_far}" if so_far else "nothing to recover from"
+    if moments is None:
+        if not harmless:
+            return took if recovered else "not recovered yet"
+        return "it has caused no failover" + ("" if fault.get("recovered") else " so far")
+    if "not_measured" in moments:
+        return f"not judged: {moments['not_measured']}"
+    if moments["writable_ms"] is None:
+        if harmless or fault["recovered"]:
+            return "not judged yet: the fault may still act, or writes have not been checked since"
+        return "not recovered yet"
+    if moments["writable_ms"]:
+        shared = _shared(fault, "writable")
+        return took + (shared or (", without a failover" if harmless and not fault.get("lost_brokers") else ""))
+    if recovered and not harmless:
+        return f"{took}, without an outage"
+    if following := fault.get("next_fault"):
+        return f"no outage was seen before fault {following['fault']}"
+    return "no outage was seen" + (" so far" if fault["healed_ms"] is None else "")
 
 
-def _moments(fault: FaultReport) -> Iterable[tuple[str, str]]:
-    """Yield the name of each moment, and when it came or why it has not."""
+def _shared(fault: FaultReport, moment: str) -> str:
+    """Name the later faults that share a moment, as in `, shared with f2`."""
+    faults = fault["moments"].get("shared_with", {}).get(moment, [])
+    return f", shared with {', '.join(faults[:3])}{' and more' if faults[3:] else ''}" if faults else ""
+
+
+def _moments(fault: FaultReport) -> dict[str, str]:
+    """Return when each moment came or why it has not, by the name of the moment."""
     if "moments" not in fault:
-        return
+        return {}
 
-    def when(ms: float | None, if_zero: str) -> str:
-        return "not yet" if ms is None else f"after {ms:.1f} ms" if ms else if_zero
+    def when(moment: str, ms: float | None, if_zero: str) -> str:
+        return (
+            if_zero if ms == 0 else ("not yet" if ms is None else f"after {readable_ms(ms)}") + _shared(fault, moment)
+        )
 
     stages, moments, moves = fault["stages_ms"], fault["moments"], fault["replica_moves"]
     keeps_leaders = _is_server(fault) or not (fault["led"] or fault["probed"])
-    is_replaced = stages["detected"] is not None or not (fault["recovered"] or kind_of(fault).part)
-    yield SERVING, when(stages["serving"], "") if is_replaced and not keeps_leaders else "no leader was replaced"
-    yield WRITABLE, when(moments["writable_ms"], "no outage was seen")
-    replicated = when(moments["replicated_ms"], "none fell behind")
-    due_ms = moves["due_ms"] if moves and not (moves["started_ms"] or moves["returned_ms"]) else None
-    if moments["replicated_ms"] is None and due_ms and fault["healed_ms"] is None:
+    is_replaced = any(stages.values()) or not (fault["recovered"] or kind_of(fault).part)
+    replicated = when("replicated", moments["replicated_ms"], "none was seen to fall behind")
+    if moments["replicated_ms"] is None and moves and moves.get("is_scheduled") and (due_ms := moves["due_ms"]):
         if fault.get("for_ms", due_ms) < due_ms:
             replicated += f"; the fault lasts {fault['for_ms'] / 1000:g} s"
         else:
             replicated += f"; replicas move {due_ms / 1000:.0f} s after the fault"
-    yield REPLICATED, replicated
+    writable = when("writable", moments["writable_ms"], "no outage was seen")
+    return {
+        SERVING: when("serving", stages["serving"], "") if is_replaced and not keeps_leaders else "not needed",
+        WRITABLE: "not judged" if "not_measured" in moments else writable,
+        REPLICATED: replicated,
+    }
+
+
+def _facts(fault: FaultReport, *, is_cut_short: bool) -> Iterator[str]:
+    """Yield the moments and outages that neither the rows nor the result show."""
+    if "moments" not in fault:
+        return
+    moments, when = fault["moments"], _moments(fault)
+    if is_cut_short and fault["moved"] and fault["stages_ms"]["serving"] is not None:
+        yield f"{SERVING}: {when[SERVING]}"
+    if moments["outages"] and moments["writable_ms"] is None and (shared := _shared(fault, "writable")):
+        yield f"the outage is{shared.removeprefix(',')}"
+    if ended := [ended_ms for _began_ms, ended_ms in moments.get("later_outages", ()) if ended_ms is not None]:
+        yield f"{plural(len(ended), 'later outage')} during the fault; the last ended after {readable_ms(ended[-1])}"
+    if moments["replicated_ms"] != 0 and (
+        moments["replicated_ms"] or fault["settled"] or moments["writable_ms"] is not None
+    ):
+        is_same = moments["replicated_ms"] and moments["replicated_ms"] == moments["writable_ms"]
+        yield f"{REPLICATED}: {'at the same time' if is_same else when[REPLICATED]}"
 
 
 def _headline(fault: FaultReport) -> str:
@@ -242,7 +285,7 @@ def _new_server(fault: FaultReport) -> str:
 
 
 def _is_server(fault: FaultReport) -> bool:
-    return str(fault.get("target")).startswith("coordination")
+    return isinstance(fault.get("target"), str)
 
 
 def _applies(name: str, fault: FaultReport) -> bool:
@@ -250,7 +293,7 @@ def _applies(name: str, fault: FaultReport) -> bool:
     if _is_server(fault):
         return name in ("detected", "serving") or (name == "controller" and bool(fault.get("new_coordination_leader")))
     if fault.get("recovered") and fault.get("stages_ms", {}).get("detected") is None:
-        return False
+        return fault["stages_ms"].get(name) is not None
     if fault.get("znode") == znodes.MASTER:
         return name in ("detected", "controller")
     if name == "controller":
@@ -269,7 +312,7 @@ def _detail(name: str, fault: FaultReport) -> str:
         serving = "it answers again, on the same port" if alone else "its clients are served again"
         return {"detected": "its parent saw it exit", "serving": serving}.get(name, "not concerned")
     if not applies and fault.get("stages_ms", {}).get("detected") is None:
-        return "it went unnoticed" if fault.get("recovered") else "not concerned"
+        return "not concerned"
     moved = {partition_name(move["topic"], move["partition"]): move["to"] for move in fault.get("moved") or ()}
     match name:
         case "detected":
@@ -285,7 +328,9 @@ def _detail(name: str, fault: FaultReport) -> str:
                 return some((f"{name} -> {moved[name]}" for name in in_display_order(moved)), 2)
             if fault.get("offline"):
                 return "no replica can take over"
-            return "removed from the ISRs" if fault.get("led") == [] else "new leaders written"
+            if fault.get("led") == []:
+                return "removed from the ISRs" if fault.get("follows") else "it was in no ISR"
+            return "new leaders written"
         case "first_ack":
             return f"a write to {some(fault.get('probed') or (), 2)}"
         case _:
@@ -334,20 +379,21 @@ def _how_detected(fault: FaultReport) -> str:
     }.get(by, f"by {by}")
 
 
-def _clients(fault: FaultReport) -> str:
-    if fault.get("acked") is None:
-        return ""
-    first_ack_ms = fault.get("stages_ms", {}).get("first_ack")
-    waits = ["" if first_ack_ms is None else f"first acknowledgement after {first_ack_ms:.0f} ms", _wait(fault)]
-    text = "; ".join(filter(None, [", ".join(filter(None, waits)), records_of(fault)]))
-    return text[0].upper() + text[1:]
+def longest_wait_ms(fault: FaultReport) -> float | None:
+    """Return the longest time that a client of any partition had to wait, or None if that is not known yet."""
+    waited_ms, moments = fault.get("unavailable_ms"), fault.get("moments")
+    if waited_ms is None or moments is None:
+        return waited_ms
+    return None if moments["outages"] else max(waited_ms, moments.get("longest_outage_ms") or 0.0)
 
 
-def _wait(fault: FaultReport) -> str:
-    if (waited_ms := fault.get("unavailable_ms")) is not None:
-        return f"longest wait {waited_ms:.0f} ms"
-    waiting_ms = fault.get("waiting_ms")
-    return "" if waiting_ms is None else f"longest wait: still waiting, more than {waiting_ms:.0f} ms"
+def _wait(fault: FaultReport, total_ms: float) -> str:
+    """Describe the longest wait, unless it only repeats the time of the recovery."""
+    if (waiting_ms := fault.get("waiting_ms")) is not None:
+        return f"a write has been waiting for more than {readable_ms(waiting_ms)}"
+    waited_ms = longest_wait_ms(fault)
+    is_new = waited_ms is not None and abs(waited_ms - total_ms) > total_ms / 4
+    return f"longest wait of a write: {readable_ms(waited_ms)}" if waited_ms is not None and is_new else ""
 
 
 def records_of(fault: FaultReport) -> str:
@@ -363,37 +409,30 @@ def records_of(fault: FaultReport) -> str:
     return f"{fault.get('acked_lost')} of {records} lost{twice} (the prober's)"
 
 
-def _replica_moves(fault: FaultReport) -> Iterable[str]:
-    """Yield a sentence about the reassignment of the lost broker's replicas, if one was scheduled."""
+def _replica_moves(fault: FaultReport) -> Iterator[str]:
+    """Yield a sentence about the reassignment of the lost broker's replicas, if it has begun or was called off."""
     moves = fault.get("replica_moves")
-    if not moves:
-        return
-    several = "targets" in fault
-    if moves["started_ms"] is not None:
-        moved, end = "began to move", "they are not in sync yet"
-        if moves["finished_ms"] is not None:
-            moved, end = "moved", f"in sync {moves['finished_ms'] - moves['started_ms']:.0f} ms later"
-        replicas = plural(moves["moves"], "replica")
-        yield f"After {moves['started_ms'] / 1000:.1f} s {replicas} {moved} to other brokers; {end}."
-    elif moves["returned_ms"] is not None:
-        who, whose = ("They", "their") if several else ("It", "its")
-        yield f"{who} returned after {moves['returned_ms'] / 1000:.1f} s, so {whose} replicas stay where they were."
-    elif moves["due_ms"] is not None:
-        whose, returns = ("their", "they return") if several else ("its", "it returns")
-        yield (
-            f"{moves['due_ms'] / 1000:.0f} s after the fault {whose} replicas move to other brokers, unless {returns}"
-            " before (reassign.delay.ms)."
-        )
+    if moves and moves["started_ms"] is not None:
+        began = f"After {readable_ms(moves['started_ms'])} {plural(moves['moves'], 'replica')} began to move"
+        if moves["finished_ms"] is None:
+            yield f"{began} to other brokers."
+        else:
+            yield f"{began}; they were in sync {readable_ms(moves['finished_ms'] - moves['started_ms'])} later."
+    elif moves and moves["returned_ms"] is not None and "targets" not in fault:
+        yield f"It returned after {readable_ms(moves['returned_ms'])}, before its replicas were due to move."
 
 
 def _remarks(fault: FaultReport, total_ms: float) -> Iterable[str]:
     timeout_ms, by = fault.get("session_timeout_ms"), fault.get("detected_by")
     stages = fault.get("stages_ms", {})
-    yield from describe_given_up(fault.get("given_up", ()))
     if "strike" in fault:
         yield f"{fault['strike']} ({fault['at']})."
     if fault.get("kind") == "request":
         return  # the cluster itself was not harmed
+    yield from fault.get("notes") or ()
+    yield from _replica_moves(fault)
+    if (leader := fault.get("new_coordination_leader")) and stages.get("serving") is None:
+        yield f"{_new_server(fault)}, after {readable_ms(leader['ms'])}"
     if by == "session_timeout" and (detected_ms := stages.get("detected")) is not None and total_ms:
         named = f" (session timeout {timeout_ms:.0f} ms, from its last heartbeat)" if timeout_ms else ""
         yield f"{detected_ms / total_ms:.0%} of this was waiting for the session to expire{named}."
@@ -407,26 +446,7 @@ def _remarks(fault: FaultReport, total_ms: float) -> Iterable[str]:
     conditions = fault.get("conditions")
     if conditions and conditions["cpus"] and conditions["machine_load"] > BUSY * conditions["cpus"]:
         busy = f"a load of {conditions['machine_load']:.1f} on {conditions['cpus']} CPUs"
-        yield f"The machine was busy, with {busy}. On a calm one everything is quicker."
-    if (leader := fault.get("new_coordination_leader")) and stages.get("serving") is None:
-        yield f"{_new_server(fault)}, after {leader['ms']:.0f} ms"
-    for note in fault.get("notes") or ():
-        # The chart's rows already say this.
-        if "serving = reassigned" not in note:
-            yield note
-
-
-def _degraded(fault: FaultReport) -> Iterable[str]:
-    state, target = fault.get("degraded"), fault.get("target")
-    if not state:
-        return
-    of = f"of {plural(state['partitions'], 'partition')}" if state.get("partitions") else "partitions"
-    returns = f" while broker {target} is away" if isinstance(target, int) and "targets" not in fault else ""
-    if state.get("under_replicated"):
-        yield f"{state['under_replicated']} {of} under-replicated{returns}"
-    if state.get("offline"):
-        why = ": no live replica in sync" if fault.get("offline") else ", without a new leader"
-        yield f"{state['offline']} {of} offline{why}{returns}"
+        yield f"The machine was busy, with {busy}."
 
 
 def _repair(fault: FaultReport) -> Iterable[str]:

@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 LOSE_DISK: Final = "lose-disk"
 POWER_CUT: Final = "power-cut"
 """The `damage` that a kill can do to a broker's data."""
+GRACEFUL: Final = ("TERM", "INT")
+"""The signals that cause a controlled shutdown."""
 
 
 class ControlRequest(NamedTuple):
@@ -180,6 +182,12 @@ def processes_name(targets: Sequence[object]) -> str:
     elif brokers:
         names.insert(0, f"{noun_for(len(brokers), 'broker')} {','.join(map(str, brokers))}")
     return " and ".join(names)
+
+
+def listed(names: Sequence[object], conjunction: str = "and") -> str:
+    """Join names as in English: `1, 2 and 3`."""
+    *first, last = map(str, names) if names else [""]
+    return f"{', '.join(first)} {conjunction} {last}" if first else last
 
 
 def fill(text: str, fault: JSON, **more: str) -> str:

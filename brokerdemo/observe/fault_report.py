@@ -1,9 +1,9 @@
-"""The type of a fault report, the JSON object `brokerdemo.fault/1`. `FaultTimeline.report` builds it.
+"""The type of a fault report, the JSON object `brokerdemo.fault/1`. `ClusterModel.report` builds it.
 
 Unless a field says otherwise, a time in milliseconds counts from just before the fault's signal was sent.
 """
 
-from typing import NotRequired, TypedDict
+from typing import Final, NotRequired, TypedDict
 
 from brokerdemo.observe.event_types import (
     Conditions,
@@ -14,6 +14,13 @@ from brokerdemo.observe.event_types import (
     GivenUp,
     Outage,
 )
+
+STAGES: Final = ("detected", "controller", "reassigned", "serving", "first_ack")
+LABELS: Final = {"reassigned": "elected"}
+"""The name that is displayed for a stage, if it differs from the stage's key in JSON.
+
+`reassigned` is displayed as `elected`, because the stage elects leaders, while a reassignment in Kafka moves replicas.
+"""
 
 MovedLeader = TypedDict(
     "MovedLeader", {"topic": str, "partition": int, "from": int | str, "to": int, "leader_epoch": int, "ms": float}
@@ -42,6 +49,15 @@ class ReplicaMovesReport(TypedDict):
     """When the broker registered again, if it did so before the moves began."""
     started_ms: float | None
     finished_ms: float | None
+    is_scheduled: NotRequired[bool]
+    """Whether the moves have not begun, and the present controller has announced them."""
+
+
+class NextFault(TypedDict):
+    """The first fault of the next command, and when it began."""
+
+    fault: str
+    ms: float
 
 
 class Degraded(TypedDict):
@@ -56,11 +72,21 @@ class MomentsReport(TypedDict):
     """The second and the third moment of a recovery. The first, when new leaders serve, is the stage `serving`."""
 
     writable_ms: float | None
-    """When clients could write to every partition again; 0 if they always could, and null if they cannot yet."""
+    """When clients could write to every partition again; 0 if they always could. Null if they cannot yet, if the fault
+    may still act, or if it is `not_measured`. Only a 0 can still change, and only while the fault lasts."""
     replicated_ms: float | None
     """When every partition had all its replicas in sync again; 0 if it always had, and null if it has not yet."""
     outages: list[Outage]
     """What keeps clients from writing now."""
+    not_measured: NotRequired[str]
+    """Why `writable_ms` will have no value."""
+    longest_outage_ms: NotRequired[float | None]
+    """The longest time for which one partition took no writes, up to `writable_ms`."""
+    later_outages: NotRequired[list[tuple[float, float | None]]]
+    """The outages of a second or more that began after `writable_ms`, while a network or disk fault lasted and before
+    the next fault, as `[began_ms, ended_ms]`. `ended_ms` is null for one that is not over."""
+    shared_with: NotRequired[dict[str, list[str]]]
+    """For each of `serving`, `writable` and `replicated`: the first ten later faults that began before that moment."""
 
 
 class ClientReport(TypedDict):
@@ -137,6 +163,10 @@ class FaultReport(ClientReport, FaultDetails):
     """Sentences about anything else that is notable."""
     moments: NotRequired[MomentsReport]
     """Absent for a request fault and in an external cluster, where the partitions are not checked."""
+    lost_brokers: NotRequired[list[int]]
+    """The brokers whose registrations ended during this fault, and before the next one."""
+    next_fault: NotRequired[NextFault]
+    """Present once another fault has begun. A stage after that has a value only if it is certain to be this fault's."""
     given_up: NotRequired[list[GivenUp]]
     """The records of any topic that the fault, or an unclean election after it, has given up."""
     awaited_broker: NotRequired[list[str]]

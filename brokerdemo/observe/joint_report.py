@@ -5,18 +5,15 @@ recovery and one check by the prober: a stage is reached when it is reached for 
 every report counts, is lost once.
 """
 
-import re
 from collections.abc import Iterable, Sequence
 from typing import Final, cast
 
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe.events import JSON
-from brokerdemo.observe.fault_kinds import kind_of, processes_name
-from brokerdemo.observe.fault_report import FaultReport, MomentsReport, ReplicaMovesReport
-from brokerdemo.observe.timeline import STAGES
+from brokerdemo.observe.fault_kinds import kind_of
+from brokerdemo.observe.fault_report import STAGES, FaultReport, MomentsReport, ReplicaMovesReport
 
-_LISTS: Final = ("roles", "led", "follows", "offline", "refused", "probed")
-_PARTITION: Final = re.compile(r"\S+/\d+")
+_LISTS: Final = ("roles", "led", "follows", "offline", "refused", "probed", "notes")
 
 
 def joint_report(reports: Sequence[FaultReport]) -> FaultReport:
@@ -35,10 +32,12 @@ def joint_report(reports: Sequence[FaultReport]) -> FaultReport:
     for field in _LISTS:
         joint[field] = _union(cast("JSON", report).get(field, ()) for report in reports)
     joint["moved"] = [move for report in reports for move in report.get("moved", ())]
-    joint["notes"] = _notes(reports)
+    joint["lost_brokers"] = sorted({broker for report in reports for broker in report.get("lost_brokers", ())})
     joint["replica_moves"] = _replica_moves(reports)
     if given_up := max((report.get("given_up", []) for report in reports), key=len):
         joint["given_up"] = given_up
+    if "next_fault" in first:
+        joint["next_fault"] = first["next_fault"]
     if awaited := _union(report.get("awaited_broker", ()) for report in reports):
         joint["awaited_broker"] = awaited
     if "moments" in joint:
@@ -55,7 +54,7 @@ def _is_signal(report: FaultReport) -> bool:
 
 def _needs_failover(report: FaultReport) -> bool:
     """Return False for a fault that went unnoticed, and for a network or disk fault that has not been noticed yet."""
-    return report["stages_ms"]["detected"] is not None or (_is_signal(report) and not report["recovered"])
+    return any(report["stages_ms"].values()) or (_is_signal(report) and not report["recovered"])
 
 
 def _slowness(report: FaultReport) -> tuple[bool, float]:
@@ -88,6 +87,7 @@ def _moments(reports: Sequence[FaultReport], t0_ns: int) -> MomentsReport:
 
     moments = [report["moments"] for report in reports]
     return {
+        **max(moments, key=lambda one: ("not_measured" in one, one["writable_ms"] is None, one["writable_ms"])),
         "writable_ms": latest([one["writable_ms"] for one in moments]),
         "replicated_ms": latest([one["replicated_ms"] for one in moments]),
         "outages": max((one["outages"] for one in moments), key=len),
@@ -96,16 +96,6 @@ def _moments(reports: Sequence[FaultReport], t0_ns: int) -> MomentsReport:
 
 def _union(lists: Iterable[Iterable[str]]) -> list[str]:
     return list(dict.fromkeys(name for names in lists for name in names))
-
-
-def _notes(reports: Sequence[FaultReport]) -> list[str]:
-    """Return each note once. A note that calls a process "it" begins with the processes that it is about."""
-    notes = []
-    for note in _union(report.get("notes", ()) for report in reports):
-        owners = [report["target"] for report in reports if note in report.get("notes", ())]
-        is_about_process = "it" in note.split() and not _PARTITION.match(note)
-        notes.append(f"{processes_name(owners)}: {note}" if is_about_process else note)
-    return notes
 
 
 def _replica_moves(reports: Sequence[FaultReport]) -> ReplicaMovesReport | None:

@@ -8,9 +8,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, cast
 
 from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.observe.events import JSON, partition_of
+from brokerdemo.observe.events import JSON
+from brokerdemo.observe.model.entities import PartitionChange
+from brokerdemo.observe.model.state import State
 from brokerdemo.observe.moments import REPLICATED, SERVING, WRITABLE, describe_outages
 from brokerdemo.plurals import plural
+from brokerdemo.topic_partition import TopicPartition
 
 if TYPE_CHECKING:
     from brokerdemo.observe.event_types import Event, RecordsChecked
@@ -46,7 +49,12 @@ BUILT_IN: Final[Mapping[str, Metric]] = {
     "reassign_ms": Metric("ms", "detection or election", "the last new leader is elected; no replica moves", _REPLACED),
     "serve_ms": Metric("ms", "the write of the last new leader", "the last new leader is serving", _REPLACED),
     "recovery_ms": Metric("ms", "the signal", f"{SERVING}, even if they reject writes", _REPLACED),
-    "writable_ms": Metric("ms", "the signal", f"{WRITABLE}; 0 if they always could", _ENDS_FIRST),
+    "writable_ms": Metric(
+        "ms",
+        "the signal",
+        f"{WRITABLE}; 0 if they always could",
+        f"{_ENDS_FIRST}, or a link or disk is slow and there is no load",
+    ),
     "replicated_ms": Metric("ms", "the signal", f"{REPLICATED}; 0 if they always were", _ENDS_FIRST),
     "first_ack_ms": Metric(
         "ms", "the signal", "the last new leader has acknowledged a write", f"there is no load, or {_REPLACED}"
@@ -85,11 +93,10 @@ def of_fault(report: JSON) -> dict[str, Value]:
     """Compute the metrics of one fault from its report."""
     fault = cast("FaultReport", report)
     stages = fault["stages_ms"]
-    notes = [*fault.get("notes", ())]
     if not fault["recovered"]:
         why = "it is not recovered"
     elif stages["detected"] is None:
-        why = notes[0] if notes else "it was noticed by nobody"
+        why = "it caused no failover of its own"
     else:
         why = "no broker was replaced"
 
@@ -114,9 +121,12 @@ def of_moments(fault: "FaultReport") -> dict[str, Value]:
     """Compute `writable_ms` and `replicated_ms` from the report of a fault."""
     if "moments" not in fault:
         return dict.fromkeys(("writable_ms", "replicated_ms"), NOT_CHECKED)
-    writable_ms, replicated_ms = fault["moments"]["writable_ms"], fault["moments"]["replicated_ms"]
-    outage = describe_outages(fault["moments"]["outages"]) or "the failover was not complete"
-    unwritable = f"at the end, {outage}; wait with `await cluster.writable(fault)`"
+    moments = fault["moments"]
+    writable_ms, replicated_ms = moments["writable_ms"], moments["replicated_ms"]
+    if later := moments.get("later_outages"):
+        writable_ms = later[-1][1]
+    outage = "; ".join(describe_outages(moments["outages"])) or "the fault could still act"
+    unwritable = moments.get("not_measured", f"at the end, {outage}; wait with `await cluster.writable(fault)`")
     behind = "at the end, some replicas were not in sync; wait with `await cluster.replicated(fault)`"
     return {
         "writable_ms": unwritable if writable_ms is None else writable_ms,
@@ -166,14 +176,13 @@ def of_cluster(events: Sequence[JSON], before: Assignment) -> dict[str, Value]:
 
     `before` has the leaders at the start. The same leader at a new epoch does not count as a change.
     """
-    names = [event["event"] for event in events]
-    leaders = {partition: leader for partition, (leader, _epoch) in before.items()}
-    moves = 0
-    for event in cast("Sequence[Event]", events):
-        if event["event"] == "leader_started" and event["topic"] not in OWN_TOPICS:
-            partition, broker = partition_of(event), event["broker"]
-            moves += leaders.get(partition, broker) != broker
-            leaders[partition] = broker
+    state, names, moves = State(), [event["event"] for event in events], 0
+    leaders = {TopicPartition.parse(name): leader for name, (leader, _epoch) in before.items()}
+    for change in (change for event in events for change in state.apply(cast("Event", event))):
+        if isinstance(change, PartitionChange) and change.after and change.is_takeover:
+            leader = change.after.leader
+            moves += leaders.get(change.key, leader) != leader and change.key.topic not in OWN_TOPICS
+            leaders[change.key] = leader
     return {
         "leader_moves": moves,
         "epoch_changes": names.count("controller_elected"),

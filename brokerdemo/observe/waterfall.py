@@ -6,9 +6,10 @@ short to see is drawn as a tick.
 
 import math
 import textwrap
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from html import escape
 
+from brokerdemo.durations import readable_ms
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.fault_chart import Chart, Stage, chart_of
 from brokerdemo.observe.visible_text import visible_lines
@@ -18,6 +19,8 @@ Paint = Callable[[str, str], str]
 MARGIN = "  "
 STAMP_W, LABEL_W = 10, 11
 BAR_MIN_W, BAR_MAX_W = 14, 44
+LINES_MAX = 23
+"""Explanations that would not fit on a terminal of 24 lines are left out."""
 
 _ROLES = {"detected": "warn", "controller": "accent", "reassigned": "accent", "writable": "warn"}
 
@@ -27,17 +30,16 @@ def render(
 ) -> list[str]:
     """Render a fault report as lines of text. They fit into `width` columns, which must be at least 80.
 
-    With `brief`, the chart is followed only by the result and the next step, without explanations.
+    With `brief`, the chart is followed only by the verdict and the next step, without explanations.
     """
     chart = chart_of(fault)
-    stamp_w = max(STAMP_W, len(f"+{chart.total_ms:.1f} ms"))
-    before_bar = stamp_w + len(MARGIN) + LABEL_W
-    beside_details = width - before_bar - len(MARGIN) - max(len(stage.detail) for stage in chart.stages)
+    before_bar = STAMP_W + len(MARGIN) + LABEL_W
+    beside_details = width - before_bar - len(MARGIN) - max((len(one.detail) for one in chart.stages), default=0)
     bar_w = max(BAR_MIN_W, min(BAR_MAX_W, (max(width, 80) - before_bar - 6) // 2, beside_details))
     detail_w = max(20, width - (before_bar + bar_w + len(MARGIN)))
 
     def row(stamp: str, label: str, bar: str, detail: str, role: str, detail_role: str, stamp_role: str = "") -> str:
-        left = paint(stamp.rjust(stamp_w), stamp_role or role) + MARGIN + paint(label.ljust(LABEL_W), role)
+        left = paint(stamp.rjust(STAMP_W), stamp_role or role) + MARGIN + paint(label.ljust(LABEL_W), role)
         return left + bar + MARGIN + paint(detail, detail_role)
 
     def stage_row(stage: Stage) -> str:
@@ -48,55 +50,41 @@ def render(
             return row("?", stage.label.upper(), " " * bar_w, detail, "bad", "bad")
         role = _ROLES.get(stage.name, "good")
         drawn = paint(bar(stage.start_ms, stage.end_ms, chart.total_ms, bar_w, unicode=unicode), role)
-        stamp = f"{'+' if stage.end_ms else ''}{stage.end_ms:.1f} ms"
+        stamp = f"{'+' if stage.end_ms else ''}{readable_ms(stage.end_ms)}"
         return row(stamp, stage.label.upper(), drawn, detail, role, "", "strong")
 
+    def wrapped(texts: Iterable[str], role: str, indent: str = "") -> list[str]:
+        lines = (textwrap.wrap(text, width, initial_indent=indent, subsequent_indent=MARGIN) for text in texts)
+        return [paint(line, role) for paragraph in lines for line in paragraph]
+
     tag = f"fault {chart.fault}"
-    gap = max(2, min(width, before_bar + bar_w + 40) - len(chart.headline) - len(tag))
-    title = paint(chart.headline, "strong") + " " * gap + paint(tag, "dim")
-    clients = [paint(line, "bad" if chart.hurt else "good") for line in textwrap.wrap(chart.clients, width)]
+    headline = cut(chart.headline, width - len(tag) - len(MARGIN), unicode)
+    gap = max(len(MARGIN), min(width, before_bar + bar_w + 40) - len(headline) - len(tag))
+    lines = [paint(headline, "strong") + " " * gap + paint(tag, "dim")]
+    if not chart.harmless:
+        signal = row("0.0 ms", chart.did, paint(_tick(unicode).ljust(bar_w), "bad"), chart.process, "dim", "")
+        lines += ["", signal, *map(stage_row, chart.stages), ""]
+    lines += wrapped([chart.cut_short], "warn")
+    if "strike" not in fault or not chart.harmless:
+        lines += wrapped([chart.result], _role(chart))
+    lines += wrapped(chart.facts, "") + wrapped(chart.effects, "bad" if chart.hurt else "good")
     timeline = f"brokerdemo timeline {chart.fault}"
     next_step = _next([*chart.repair, timeline if brief else f"{timeline} --svg {chart.fault}.svg"], width)
-    moments = [MARGIN + line for line in _moment_lines(chart)]
-    remarks = [
-        MARGIN + paint(line, "accent") for text in chart.remarks for line in textwrap.wrap(text, width - len(MARGIN))
-    ]
-    if chart.harmless:
-        summary = [paint(line, "bad" if chart.outage else "good") for line in textwrap.wrap(chart.result, width)]
-        if chart.outage or chart.total_ms:
-            summary += moments
-        if len(summary) == 1 and len("   ".join([chart.result, *chart.remarks])) <= width:
-            summary = ["   ".join([*summary, *chart.remarks])]
-        else:
-            summary += remarks
-        if "strike" in fault:
-            summary = textwrap.wrap(" ".join(chart.remarks), width)
-        return [title, *summary, *clients, *(() if chart.is_over else next_step)]
-    drawing = [
-        title,
-        "",
-        row("0.0 ms", chart.did, paint(_tick(unicode).ljust(bar_w), "bad"), chart.process, "dim", ""),
-        *map(stage_row, chart.stages),
-        paint(" " * before_bar + "0" + f"{chart.total_ms:.1f} ms".rjust(bar_w - 1), "dim"),
-        "",
-        *([*moments, ""] if moments else []),
-    ]
-    if brief:
-        role = "good" if chart.recovered and not chart.hurt else "bad"
-        return [*drawing, *(paint(line, role) for line in textwrap.wrap(chart.outcome, width)), *next_step]
-    return [
-        *drawing,
-        *_result(chart, width, paint),
-        *clients,
-        *remarks,
-        *(MARGIN + paint("still degraded: ", "warn") + text for text in chart.degraded),
-        *next_step,
-    ]
+    next_step = [] if chart.is_over else next_step
+    shares = [f"{name} {share:.0%}" for name, share in chart.shares if chart.recovered and not chart.cut_short]
+    remarks = [*chart.remarks, *([f"time spent on {', '.join(shares)}"] if len(shares) > 1 else [])]
+    for remark in remarks if chart.harmless or not brief else ():
+        paragraph = wrapped([remark], "accent", MARGIN)
+        if len(lines) + len(paragraph) + len(next_step) <= LINES_MAX:
+            lines += paragraph
+    return lines + next_step
 
 
-def _moment_lines(chart: Chart) -> list[str]:
-    name_w = max((len(name) for name, _when in chart.moments), default=0)
-    return [f"{name:<{name_w}}  {when}" for name, when in chart.moments]
+def _role(chart: Chart) -> str:
+    """Return the colour role of the result."""
+    if chart.recovered:
+        return "good"
+    return "warn" if chart.harmless and not chart.has_outage else "bad"
 
 
 def bar(start_ms: float, end_ms: float, total_ms: float, width: int, *, unicode: bool = True) -> str:
@@ -124,18 +112,6 @@ def cut(text: str, width: int, unicode: bool) -> str:
     return text[: room if space < 0 else space] + mark
 
 
-def _result(chart: Chart, width: int, paint: Paint) -> list[str]:
-    """Return the total recovery time and each activity's share of it, on one line if they fit."""
-    if not chart.recovered:
-        return [paint(line, "bad") for line in textwrap.wrap(chart.result, width)]
-    result, spent = paint(chart.result, "good"), "   ".join(f"{name} {share:.0%}" for name, share in chart.shares)
-    if len(chart.shares) < 2:
-        return [result]
-    if len(chart.result) + 5 + len(spent) <= width:
-        return [result + "     " + spent]
-    return [result, *textwrap.wrap(spent.replace("   ", "  "), width, initial_indent=MARGIN, subsequent_indent=MARGIN)]
-
-
 def _next(commands: list[str], width: int) -> list[str]:
     """Return the suggested next commands, on one line if they fit."""
     joined = MARGIN + "next: " + "     ".join(commands)
@@ -158,12 +134,12 @@ _STYLE = """
   text { font: 13px ui-monospace, SFMono-Regular, Menlo, Consolas, monospace; fill: #1f2328; }
   .paper { fill: #ffffff; } .title { font-weight: 700; font-size: 15px; } .dim { fill: #59636e; }
   .grid { stroke: #d1d9e0; stroke-width: 1; } .signal { stroke: #b3261e; stroke-width: 2; }
-  .detected, .writable { fill: #9a5b00; } .controller { fill: #0b57d0; } .reassigned { fill: #6f42c1; }
+  .detected, .writable, .warn { fill: #9a5b00; } .controller { fill: #0b57d0; } .reassigned { fill: #6f42c1; }
   .serving, .first_ack { fill: #116329; }
   .bad { fill: #b3261e; font-weight: 700; } .good { fill: #116329; font-weight: 700; }
   @media (prefers-color-scheme: dark) {
     text { fill: #e6edf3; } .paper { fill: #0d1117; } .dim { fill: #9198a1; } .grid { stroke: #3d444d; }
-    .signal { stroke: #ff8a80; } .detected, .writable { fill: #f0b429; } .controller { fill: #79b8ff; }
+    .signal { stroke: #ff8a80; } .detected, .writable, .warn { fill: #f0b429; } .controller { fill: #79b8ff; }
     .reassigned { fill: #c297ff; } .serving, .first_ack, .good { fill: #57d37c; } .bad { fill: #ff8a80; }
   }
 """.strip("\n")
@@ -172,12 +148,7 @@ _STYLE = """
 def draw(fault: JSON) -> str:
     """Render a fault report as an SVG document. It has no scripts, fonts or links, so a README can embed it."""
     chart = chart_of(fault)
-    notes = [
-        *(f"{name}: {when}" for name, when in chart.moments),
-        *([chart.clients] if chart.clients else []),
-        *chart.remarks,
-    ]
-    notes += [f"still degraded: {text}" for text in chart.degraded]
+    notes = [*filter(None, [chart.cut_short]), *chart.facts, *chart.effects, *chart.remarks]
     # Make the drawing wide enough for its longest text, because SVG text does not wrap.
     detail_w = max((len(stage.detail) for stage in chart.stages), default=0) * CHARACTER
     note_w = max(map(len, [chart.result, *notes])) * CHARACTER
@@ -193,12 +164,10 @@ def draw(fault: JSON) -> str:
         *_axis(chart, bottom),
         f'<line class="signal" x1="{LEFT}" y1="{TOP - 18}" x2="{LEFT}" y2="{bottom}"/>',
         *(line for number, stage in enumerate(chart.stages) for line in _row(stage, chart, TOP + ROW * number)),
-        _text(
-            20, result_y, chart.result, "good" if chart.recovered or (chart.harmless and not chart.outage) else "bad"
-        ),
+        _text(20, result_y, chart.result, _role(chart)),
         *(_text(20, result_y + 22 + 20 * n, note, "dim") for n, note in enumerate(notes)),
     ]
-    seen = [f"{s.label} not seen" if s.end_ms is None else f"{s.label} {s.end_ms:.1f} ms" for s in chart.stages]
+    seen = [f"{s.label} not seen" if s.end_ms is None else f"{s.label} {readable_ms(s.end_ms)}" for s in chart.stages]
     return visible_lines(
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}" height="{height}" '
         f'role="img" aria-labelledby="t d">\n<title id="t">{_escaped(chart.headline)}</title>\n'
@@ -219,14 +188,16 @@ def _axis(chart: Chart, bottom: int) -> list[str]:
     for ms in (step * number for number in range(count + 1)):
         x = LEFT + (PLOT * ms / chart.total_ms if ms else 0)
         drawn.append(f'<line class="grid" x1="{x:.1f}" y1="{TOP - 18}" x2="{x:.1f}" y2="{bottom}"/>')
-        drawn.append(_text(x, bottom + 16, f"{ms:g} ms" if ms else "0", "dim", anchor="middle"))
+        drawn.append(
+            _text(x, bottom + 16, f"{ms / 1000:g} s" if step >= 1000 else f"{ms:g} ms", "dim", anchor="middle")
+        )
     return drawn
 
 
 def _row(stage: Stage, chart: Chart, y: int) -> list[str]:
     stamp, look = "-", "dim"
     if stage.applies:
-        stamp, look = ("?", "bad") if stage.end_ms is None else (f"+{stage.end_ms:.1f} ms", stage.name)
+        stamp, look = ("?", "bad") if stage.end_ms is None else (f"+{readable_ms(stage.end_ms)}", stage.name)
     row = [_text(105, y + 4, stamp, look, anchor="end"), _text(117, y + 4, stage.label.upper(), look)]
     if stage.applies and stage.end_ms is not None and chart.total_ms:
         x = LEFT + PLOT * stage.start_ms / chart.total_ms

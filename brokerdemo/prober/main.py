@@ -13,9 +13,11 @@ The supervisor sends each request as one JSON line:
         Add partitions to the topic, because brokers were added.
     {"do": "acks", "since_ns": ..., "number": ...}
         Reply with `{"number": ..., "acks": [...]}`; see `ScheduledProducer.acks`.
+    {"do": "probe", "number": ...}
+        Write to every partition. Reply with `{"number": ..., "acks": []}` once each of these writes has been
+        acknowledged, or reported as stalled.
 
-The prober sends its events on the same socket, and `{"stalled": [...]}` whenever the partitions change in which its
-writes are stuck. It exits when the supervisor does.
+The prober sends its events on the same socket. It exits when the supervisor does.
 """
 
 import json
@@ -35,6 +37,7 @@ from brokerdemo.client.connection import PLAIN_PORT, Connection, ConnectionEnded
 from brokerdemo.client.event_loops import FETCH_BY_NAME, ProducerLoop
 from brokerdemo.client.producer import Report
 from brokerdemo.client.security_settings import Login
+from brokerdemo.durations import NS_PER_S
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic, PartitionData
 from brokerdemo.kafka.api.list_offsets import (
@@ -47,6 +50,7 @@ from brokerdemo.kafka.api.list_offsets import (
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.event_types import LoadLimited, ProberEvent, RecordsChecked
 from brokerdemo.observe.events import JSON
+from brokerdemo.observe.moments import STALL_NS
 from brokerdemo.prober.history import CheckResult, Reading
 from brokerdemo.prober.producer import Schedule, ScheduledProducer
 
@@ -60,7 +64,6 @@ FETCH_BYTES_MAX = 1 << 20
 FETCH_WAIT_MS = 50
 RETRY_S = 0.02
 RATE_INTERVAL_S = 2.0
-STALLS_INTERVAL_S = 0.25
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -150,17 +153,17 @@ class Prober:
 
     async def run(self) -> None:
         self._nursery.start_soon(self._report_rate)
-        self._nursery.start_soon(self._report_stalls)
         await self._sending.run()
 
-    async def _report_stalls(self) -> None:
-        reported: list[int] = []
-        while True:
-            await trio.sleep(STALLS_INTERVAL_S)
-            stalled = self._producer.stalled(time.monotonic_ns())
-            if stalled != reported:
-                self._reply({"stalled": stalled})
-                reported = stalled
+    async def _probe(self, number: int) -> None:
+        due_ns = time.monotonic_ns()
+        self._producer.write_everywhere(due_ns)
+        self._sending.recheck()
+        with trio.move_on_after(STALL_NS / NS_PER_S):
+            await self._sending.until(partial(self._producer.written, due_ns))
+        for report in self._producer.stall_reports(time.monotonic_ns()):
+            self._emit(report)
+        self._reply({"number": number, "acks": []})
 
     async def _report_rate(self) -> None:
         """Emit `load_limited` periodically while writes are being skipped, and once more when that stops."""
@@ -189,6 +192,8 @@ class Prober:
         elif request["do"] == "acks":
             acks = self._producer.acks(request["since_ns"], time.monotonic_ns())
             self._reply({"number": request["number"], "acks": acks})
+        elif request["do"] == "probe":
+            self._nursery.start_soon(self._probe, request["number"])
         elif request["do"] == "check":
             self._nursery.start_soon(self._check, request["since_ns"], request["within_ms"] / 1000, request["about"])
 

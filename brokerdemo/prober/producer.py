@@ -6,20 +6,22 @@ whatever the configured load is.
 
 from typing import NamedTuple
 
-from brokerdemo.client.producer import Action, Due, Producer, Send
+from brokerdemo.client.producer import Action, Due, Producer, Report, Send
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.produce import PartitionProduceResponse
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record
 from brokerdemo.observe.event_types import Ack
+from brokerdemo.observe.moments import STALL_NS
 from brokerdemo.prober.history import AckedBatches
 
 CHECK_WITHIN_MS = 10_000
 """How long a check waits by default for all writes to be acknowledged and readable."""
 WATCHING_PER_S = 250
 """The minimum write rate while a fault is being measured."""
-STALLED_AFTER_NS = NS_PER_S
+OVERLOADED_RECORDS = 1_000
+"""With this many writes queued for a partition, the prober itself may be why they wait."""
 BACKLOG_MAX = 100_000
 """The maximum number of pending writes (about 25 MB). Further ones are skipped: the oldest measures the outage."""
 
@@ -115,6 +117,9 @@ class ScheduledProducer(Producer):
         self._wall_clock_ns = wall_clock_ns
         self._turn = 0
         self._written: list[int] = []
+        self._stalled: set[int] = set()
+        """The partitions for which `writes_stalled` was reported, and `writes_resumed` not yet."""
+        self._reports: list[Report] = []
         self.grow(partitions)
 
     def grow(self, partitions: int) -> None:
@@ -144,10 +149,24 @@ class ScheduledProducer(Producer):
         """Return True if every write that was due by `until_ns` has been acknowledged."""
         return all(p.waiting_since_ns is None or p.waiting_since_ns > until_ns for p in self._partitions)
 
-    def stalled(self, now_ns: int) -> list[int]:
-        """Return the partitions in which a write has been waiting for more than `STALLED_AFTER_NS`."""
-        since = {partition.number: partition.waiting_since_ns for partition in self._partitions}
-        return [number for number, t_ns in since.items() if t_ns is not None and now_ns - t_ns > STALLED_AFTER_NS]
+    def stall_reports(self, now_ns: int) -> list[Report]:
+        """Return the reports of the stalls that have begun or ended since the last call."""
+        for partition in self._partitions:
+            self._note_stall(partition.number, now_ns)
+        reports, self._reports = self._reports, []
+        return reports
+
+    def _note_stall(self, number: int, now_ns: int) -> None:
+        """Queue a report if a partition's oldest write has now waited for `STALL_NS`, or no longer has."""
+        partition = self._partitions[number]
+        since_ns = partition.waiting_since_ns
+        if since_ns is not None and len(partition.due) >= OVERLOADED_RECORDS:
+            since_ns = max(since_ns, self.histories[number].newest_ns)  # only a lack of progress counts
+        is_stalled = since_ns is not None and now_ns - since_ns > STALL_NS
+        if is_stalled != (number in self._stalled):
+            self._stalled ^= {number}
+            fields = {"topic": self.topic, "partition": number, **({"since_ns": since_ns} if is_stalled else {})}
+            self._reports.append(Report("writes_stalled" if is_stalled else "writes_resumed", now_ns, fields))
 
     def _write(self, partition: int, due_ns: int) -> None:
         self._written[partition] += 1
@@ -156,6 +175,7 @@ class ScheduledProducer(Producer):
 
     def produced(self, attempt: Send, response: PartitionProduceResponse | None, now_ns: int) -> None:
         batch, partition = attempt.batch, self._partitions[attempt.batch.partition]
+        self._note_stall(batch.partition, now_ns)  # before this response ends the wait
         if response is not None and response.error_code == ErrorCode.NONE and not batch.acked:
             self.histories[batch.partition].acknowledge(
                 response.base_offset, batch.count, batch.checksum, batch.due_ns, now_ns
@@ -190,7 +210,7 @@ class ScheduledProducer(Producer):
             else:
                 self._schedule.skipped += 1
             self._turn = (self._turn + 1) % len(self.histories)
-        return super().take(now_ns)
+        return [*self.stall_reports(now_ns), *super().take(now_ns)]
 
     @property
     def next_ns(self) -> int:

@@ -98,18 +98,19 @@ class _Restart:
         """Restart a coordination server: kill it and wait for the automatic restart, or start it if it is down."""
         fault = None
         if server.alive:
-            faults, state = self.context.faults, self.context.coordination.last_known
-            fault = faults.inject([server.name], "restart", signal.SIGKILL, state)[0]
-            if unmet := await wait_recovered(self.context, [fault], self.request.timeout()):
-                raise not_recovered(unmet, [fault.report()])
-            ready_ms = fault.report()["stages_ms"]["serving"]
+            (fault,) = self.context.faults.inject([server.name], "restart", signal.SIGKILL)
+            unmet = await wait_recovered(self.context, [fault], self.request.timeout())
+            report = self.context.model.report(fault)
+            if unmet:
+                raise not_recovered(unmet, [report])
+            ready_ms = report["stages_ms"]["serving"]
         else:
             await server.start(self.context.nursery, again=True)
             ready_ms = server.ready_ms
         assert server.child is not None
         entry = RestartedServer(process=server.name, ready_ms=ready_ms, pid=server.child.pid)
         if fault is not None:
-            entry["fault"] = fault.fault
+            entry["fault"] = fault.id
         self.done.append(entry)
 
     async def brokers(self, ids: list[int]) -> None:
@@ -216,7 +217,7 @@ async def _wait_until_share_is_due(context: ClusterContext, broker: int) -> None
     """
 
     async def check() -> str:
-        is_due = any(due["broker"] == broker for due in context.from_events.replica_moves_due())
+        is_due = broker in context.model.state.moves_due()
         return "" if is_due else "the controller to schedule its share"
 
     await wait_until(context.log, check, Timeout(SHARE_SCHEDULED_WITHIN_MS))
@@ -312,8 +313,7 @@ async def remove(context: ClusterContext, request: Request) -> RemoveReply:
     ):
         _check_not_last(context, ids)  # another command may have removed the others
         with trio.CancelScope(shield=True):
-            present = context.fault_registry.present
-            await context.faults.heal([name for name, one in present.items() if one["target"] in ids])
+            await context.faults.heal([fault["fault"] for fault in context.faults.present if fault["target"] in ids])
             await _stop(context, brokers, request)
             given_up = await _remove_data(context, brokers, "remove")
             for broker in brokers:

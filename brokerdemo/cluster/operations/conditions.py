@@ -14,7 +14,7 @@ from brokerdemo.cluster.waiting import Obstacle, Timeout, Unmet, wait_until
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_report import FaultReport
-from brokerdemo.observe.timeline import FaultTimeline
+from brokerdemo.observe.model.fault import Fault
 
 SLOW_READ_S = 5.0
 """How long a wait lets the coordination service be silent before it starts another read."""
@@ -108,7 +108,7 @@ async def raise_if_exited(broker: LocalBroker) -> None:
 
 async def wait_recovered(
     context: ClusterContext,
-    faults: Sequence[FaultTimeline],
+    faults: Sequence[Fault],
     timeout: Timeout,
     on_progress: Callable[[], None] = lambda: None,
 ) -> Unmet | None:
@@ -118,7 +118,7 @@ async def wait_recovered(
         on_progress()
         if late := [fault for fault in faults if not fault.settled]:
             return some(dict.fromkeys(step for fault in late for step in fault.missing()), 8)
-        return "the prober's check" if context.fault_registry.unchecked & {fault.fault for fault in faults} else ""
+        return "the prober's check" if context.faults.unchecked & {fault.id for fault in faults} else ""
 
     def find_obstacle() -> Obstacle | None:
         late = [fault for fault in faults if not fault.settled]

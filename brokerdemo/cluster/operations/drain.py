@@ -12,7 +12,7 @@ import trio
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.cluster.cluster_state import ClusterState, Key
+from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.operations.conditions import wait_for_state
@@ -22,6 +22,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.events import in_display_order, partition_name, some
 from brokerdemo.plurals import plural
+from brokerdemo.topic_partition import TopicPartition
 
 RETRY_AFTER_S = 0.5
 CLEAN_UP_WAIT_S = 5.0
@@ -47,7 +48,7 @@ async def drained(
 async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], within_ms: float, request: Request) -> None:
     timeout, state = Timeout(within_ms), await context.coordination.read()
     is_marked, reported = False, ""
-    held: list[Key] = []
+    held: list[TopicPartition] = []
 
     async def check(state: ClusterState) -> str:
         nonlocal is_marked, reported, held
@@ -85,7 +86,7 @@ async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], within
         raise unmet.error("the drain is not complete", do, f"{left}; none was stopped, and the reassignment continues")
 
 
-def _held(state: ClusterState, ids: frozenset[int]) -> list[Key]:
+def _held(state: ClusterState, ids: frozenset[int]) -> list[TopicPartition]:
     return [key for key, partition in state.partitions.items() if not ids.isdisjoint(partition.replicas)]
 
 
@@ -96,10 +97,10 @@ def _check_possible(state: ClusterState, ids: frozenset[int]) -> None:
         raise ClusterError(Code.CONFLICT, obstacle, "no replica was moved and no broker was stopped", "brokerdemo add")
 
 
-def _fewer_prober_replicas(state: ClusterState, ids: frozenset[int]) -> dict[Key, tuple[int, ...]]:
+def _fewer_prober_replicas(state: ClusterState, ids: frozenset[int]) -> dict[tuple[str, int], tuple[int, ...]]:
     """Return new replicas for the prober's partitions that have more replicas than the remaining brokers can hold."""
     left = state.racks.keys() - ids
-    shrunk = {}
+    shrunk: dict[tuple[str, int], tuple[int, ...]] = {}
     for key in _held(state, ids):
         replicas = state.partitions[key].target
         if key[0] == PROBER_TOPIC and 0 < len(left) < len(replicas):
@@ -130,7 +131,7 @@ async def _request_moves(context: ClusterContext, state: ClusterState, ids: froz
     """
     if state.controller is None:
         return
-    moves: Mapping[Key, tuple[int, ...]] = _fewer_prober_replicas(state, ids)
+    moves: Mapping[tuple[str, int], tuple[int, ...]] = _fewer_prober_replicas(state, ids)
     if not moves and state.controller.broker not in context.brokers.by_id:
         moves = off_brokers(state.targets, state.racks, ids).targets
     if moves:

@@ -20,7 +20,7 @@ from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.fault_injection import DELAY_MS_MAX, FOR_MS_MAX, SIGNALS
 from brokerdemo.cluster.lost_records import reporting_losses
 from brokerdemo.cluster.operations.conditions import not_recovered, wait_recovered
-from brokerdemo.cluster.operations.status import as_served
+from brokerdemo.cluster.operations.status import degraded
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.fault_table import BOTH, CLIENTS, IN, OUT
 from brokerdemo.cluster.replies import FaultsReply, HealReply, Reregistered, ResumeReply
@@ -31,7 +31,7 @@ from brokerdemo.observe.event_types import FaultCause
 from brokerdemo.observe.events import JSON, some
 from brokerdemo.observe.fault_kinds import KINDS, LOSE_DISK, POWER_CUT
 from brokerdemo.observe.fault_report import FaultReport
-from brokerdemo.observe.timeline import FaultTimeline
+from brokerdemo.observe.model.fault import Fault
 
 
 async def targets(context: ClusterContext, request: Request) -> JSON:
@@ -41,15 +41,15 @@ async def targets(context: ClusterContext, request: Request) -> JSON:
 
 async def timeline(context: ClusterContext, request: Request) -> FaultReport:
     """Return a fault's report and events, and the commands that would repair its processes as they are now."""
-    if context.fault_registry.get(request.text("fault", "last")).needs_checks:
+    if context.model.fault(request.text("fault", "last")).has_moments:
         await context.partition_checks.check_now()
-    report, known = await event_log.timeline(context, request), context.fault_registry.all
+    report, known = await event_log.timeline(context, request), context.model.faults
     faults = [known[name] for name in report.get("injected_with", [report["fault"]]) if name in known]
     report["repair"] = _repairs(context, faults, report)
     return report
 
 
-def _repairs(context: ClusterContext, faults: list[FaultTimeline], report: FaultReport) -> list[str]:
+def _repairs(context: ClusterContext, faults: list[Fault], report: FaultReport) -> list[str]:
     """Return the commands that bring back the targets of these faults, and the processes that clients wait for."""
     targets = {fault.target for fault in faults}
     for outage in report["moments"]["outages"] if "moments" in report else ():
@@ -87,13 +87,13 @@ async def kill(context: ClusterContext, request: Request) -> FaultsReply:
     if damage:
         faults = await _kill_with_damage(context, targets, state, damage)
     else:
-        faults = context.faults.inject(targets, "pause" if name == "STOP" else "kill", SIGNALS[name], state)
+        faults = context.faults.inject(targets, "pause" if name == "STOP" else "kill", SIGNALS[name])
     return await _report(context, request, faults, wait=request.flag("wait", True))
 
 
 async def _kill_with_damage(
     context: ClusterContext, targets: list[Target], state: ClusterState, damage: str
-) -> list[FaultTimeline]:
+) -> list[Fault]:
     """Kill brokers and damage their data, holding their locks so that no other command restarts them in between."""
     ids = brokers_among(targets)
     if len(ids) < len(targets):
@@ -103,7 +103,7 @@ async def _kill_with_damage(
         )  # fmt: skip
     async with context.brokers.changing(ids, "kill", context.faults.session_timeout_ms / 1000) as brokers:
         fields = {target: FaultCause(damage=damage) for target in targets}
-        faults = context.faults.inject(targets, "kill", signal.SIGKILL, state, fields=fields)
+        faults = context.faults.inject(targets, "kill", signal.SIGKILL, fields=fields)
         with trio.CancelScope(shield=True):  # a client that disconnects must not leave the damage half done
             for broker in brokers:
                 assert broker.child is not None
@@ -116,8 +116,8 @@ async def _kill_with_damage(
 
 async def pause(context: ClusterContext, request: Request) -> FaultsReply:
     for_ms = request.whole("for_ms", most=FOR_MS_MAX)
-    targets, state = await _find_live(context, request)
-    faults = context.faults.inject(targets, "pause", signal.SIGSTOP, state, for_ms=for_ms)
+    targets, _state = await _find_live(context, request)
+    faults = context.faults.inject(targets, "pause", signal.SIGSTOP, for_ms=for_ms)
     if for_ms is not None:
         for target, fault in zip(targets, faults, strict=True):
             # Use the supervisor's nursery, so that the pause ends even if the client disconnects.
@@ -134,12 +134,12 @@ async def _find_live(context: ClusterContext, request: Request) -> tuple[list[Ta
     return targets, state
 
 
-async def _resume_after(context: ClusterContext, target: Target, fault: FaultTimeline, seconds: float) -> None:
+async def _resume_after(context: ClusterContext, target: Target, fault: Fault, seconds: float) -> None:
     await trio.sleep(seconds)  # the duration that the user asked for
-    context.faults.resume(target, fault)
+    context.faults.resume(target, only=fault.id)
 
 
-async def _report(context: ClusterContext, request: Request, faults: list[FaultTimeline], *, wait: bool) -> FaultsReply:
+async def _report(context: ClusterContext, request: Request, faults: list[Fault], *, wait: bool) -> FaultsReply:
     """Return the reports of these faults. With `wait`, first wait until the cluster has recovered from them."""
     ensemble = context.ensemble
     for fault in faults:
@@ -152,29 +152,33 @@ async def _report(context: ClusterContext, request: Request, faults: list[FaultT
         """Stream each newly reached stage to the client. `brokerdemo kill` ignores these and uses the final report."""
         for fault in faults:
             for stage, t_ns in fault.stages_ns().items():
-                if t_ns is not None and (fault.fault, stage) not in streamed:
-                    streamed.add((fault.fault, stage))
-                    fields = {"fault": fault.fault, "target": fault.target, "stage": stage, "ms": fault.ms(t_ns)}
+                if t_ns is not None and (fault.id, stage) not in streamed:
+                    streamed.add((fault.id, stage))
+                    fields = {"fault": fault.id, "target": fault.target, "stage": stage, "ms": fault.ms(t_ns)}
                     request.stream({"step": fields})
 
     timeout = request.timeout()
     unmet = await wait_recovered(context, faults, timeout, stream_stages) if wait else None
-    at_timeout = [fault.report(time.monotonic_ns()) for fault in faults] if unmet else []
+    at_timeout = _reports(context, faults) if unmet else []
     if wait:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(context.partition_checks.check_now)
-            state, fresh = await context.coordination.read_or_last_known()
-    reports = at_timeout or [fault.report(time.monotonic_ns()) for fault in faults]
+            _state, fresh = await context.coordination.read_or_last_known()
+    reports = at_timeout or _reports(context, faults)
     for report in reports:
         report["repair"] = _repairs(context, faults, report)
         if wait:
-            report["degraded"] = as_served(context, state, fresh).degraded() if fresh else None
+            report["degraded"] = degraded(context.model.state) if fresh else None
     if unmet:
         raise not_recovered(unmet, reports)
     return {"faults": reports}
 
 
-async def _report_take_over(context: ClusterContext, fault: FaultTimeline, others: str) -> None:
+def _reports(context: ClusterContext, faults: list[Fault]) -> list[FaultReport]:
+    return [context.model.report(fault, time.monotonic_ns()) for fault in faults]
+
+
+async def _report_take_over(context: ClusterContext, fault: Fault, others: str) -> None:
     """Emit `coordination_taken_over` once the rest of the ensemble serves the clients of a paused member.
 
     This waits a session timeout first, because until then a broker may not have noticed that its server hangs.
@@ -186,7 +190,7 @@ async def _report_take_over(context: ClusterContext, fault: FaultTimeline, other
                 break  # creating a session is a txn, so the other members form a quorum
     while not fault.settled:
         if all(b.registered for b in context.brokers.by_id.values() if b.alive and not b.paused):
-            context.log.emit({"event": "coordination_taken_over", "process": str(fault.target), "fault": fault.fault})
+            context.log.emit({"event": "coordination_taken_over", "process": str(fault.target), "fault": fault.id})
             return
         await context.log.wait_change()
 
@@ -207,7 +211,7 @@ async def resume(context: ClusterContext, request: Request) -> ResumeReply:
         resumed.append(target)
         if isinstance(process, LocalBroker) and not process.registered:
             lost.append(process)
-            faults += [fault.fault] if fault is not None else []
+            faults += [fault["fault"]] if fault is not None else []
     fenced: dict[str, Reregistered] = {}
     result: ResumeReply = {"resumed": resumed, "faults": faults, "fenced": fenced}
     if not request.flag("wait", True):
@@ -253,10 +257,10 @@ async def disk(context: ClusterContext, request: Request) -> FaultsReply:
             f"kind {kind!r}, delay_ms {delay_ms}", "brokerdemo disk 2 slow 200ms",
         )  # fmt: skip
     for_ms = request.whole("for_ms", most=FOR_MS_MAX)
-    targets, state = await _find_targets(context, request.targets())
+    targets, _state = await _find_targets(context, request.targets())
     fields: FaultCause = {"disk": {"kind": kind, "delay_ms": delay_ms or 0}}
-    faults = await context.faults.begin("disk", dict.fromkeys(targets, fields), state, for_ms)
-    return {"faults": [fault.report() for fault in faults]}
+    faults = await context.faults.begin("disk", dict.fromkeys(targets, fields), for_ms)
+    return {"faults": _reports(context, faults)}
 
 
 async def heal(context: ClusterContext, request: Request) -> HealReply:
@@ -267,8 +271,8 @@ async def heal(context: ClusterContext, request: Request) -> HealReply:
 
 async def _begin_on_links(context: ClusterContext, request: Request, fields: FaultCause) -> FaultsReply:
     for_ms, kind = request.whole("for_ms", most=FOR_MS_MAX), request.verb
-    targets, state = await _find_ends(context, request.targets())
-    peers = (await _find_ends(context, request.targets("peers")))[0] if request.get("peers") is not None else []
+    targets = await _find_ends(context, request.targets())
+    peers = await _find_ends(context, request.targets("peers")) if request.get("peers") is not None else []
     direction = OUT if request.flag("one_way") else BOTH
     brokers = sorted(context.brokers.by_id)
     if targets == [CLIENTS] or (peers and not brokers_among(targets) and brokers_among(peers)):
@@ -294,20 +298,16 @@ async def _begin_on_links(context: ClusterContext, request: Request, fields: Fau
                 Code.USAGE, f"there is no link between {target} and {_text(peers)}", "", f"brokerdemo {kind} 1 2"
             )
         links[target] = {"peers": known, "direction": direction, **fields}
-    faults = await context.faults.begin(kind, links, state, for_ms)
-    return {"faults": [fault.report() for fault in faults]}
+    faults = await context.faults.begin(kind, links, for_ms)
+    return {"faults": _reports(context, faults)}
 
 
-async def _find_ends(context: ClusterContext, texts: list[str | int]) -> tuple[list[Target], ClusterState]:
+async def _find_ends(context: ClusterContext, texts: list[str | int]) -> list[Target]:
     """Resolve one end of a network fault. In addition to target expressions, it may name `clients`."""
     pieces = [piece.strip() for text in texts for piece in str(text).split(",")]
     rest: list[str | int] = [piece for piece in pieces if piece != CLIENTS]
-    if not rest:
-        return [CLIENTS], context.coordination.last_known
-    targets, state = await _find_targets(context, rest)
-    if CLIENTS in pieces:
-        targets.append(CLIENTS)
-    return targets, state
+    targets = (await _find_targets(context, rest))[0] if rest else []
+    return [*targets, CLIENTS] if CLIENTS in pieces else targets
 
 
 def _text(targets: list[Target]) -> str:

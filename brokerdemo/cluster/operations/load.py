@@ -46,7 +46,6 @@ async def change(context: ClusterContext, rate_per_s: int, topic: str = TOPIC) -
 
 async def _ensure_topic(context: ClusterContext) -> int:
     brokers = len(context.brokers.by_id)
-    since = context.log.last_seq
     try:
         await topics.create(context, TOPIC, brokers, min(3, brokers), TOPIC_CONFIG)
     except ClusterError as error:
@@ -54,7 +53,7 @@ async def _ensure_topic(context: ClusterContext) -> int:
             raise
         # The topic exists already: from kept data, an earlier load, or another host's prober.
         return await _partitions_of(context, TOPIC)
-    await topics.wait_led(context, TOPIC, brokers, since, Timeout(math.inf))
+    await topics.wait_led(context, TOPIC, brokers, Timeout(math.inf))
     return brokers
 
 
@@ -71,7 +70,8 @@ async def _spread_leaders(context: ClusterContext) -> None:
             if topic == TOPIC and partition.replicas[0] in partition.isr and partition.leader != partition.replicas[0]
         )
         if led_by_others:
-            with suppress(ClusterError):  # no election is possible while the coordination service is down
+            # No election is possible while the coordination service is down, or if an ACL forbids the request.
+            with suppress(ClusterError, coordination.CoordinationError):
                 async with context.coordination.client("the election of the prober's leaders") as zk:
                     request = znodes.ElectionRequest(led_by_others).encode()
                     try:

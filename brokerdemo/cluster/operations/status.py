@@ -1,28 +1,22 @@
 """The requests `ping` and `status`.
 
-`status` always replies. While the coordination service is unreachable, it returns the last known state and its age.
+`status` reads the znodes, which corrects the model, and then reports the model's state. It always replies: while the
+coordination service is unreachable, it says how old the last read is.
 """
 
 import os
 import time
-from functools import partial
+from collections import Counter
+from dataclasses import replace
 
-import trio
-
-import coordination
-from brokerdemo import znodes
-from brokerdemo.broker.config.config_znodes import read_config
-from brokerdemo.broker.metadata.controller_context import side_by_side
 from brokerdemo.cluster import stalls
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.coordination_client import READ_EXTENSION_S, READ_WITHIN_S
-from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer
 from brokerdemo.cluster.processes.host import rss_bytes
 from brokerdemo.cluster.replies import (
-    BrokerState,
+    ActiveFault,
     BrokerStatus,
     MemberStatus,
     PingReply,
@@ -30,10 +24,17 @@ from brokerdemo.cluster.replies import (
     Status,
     TopicStatus,
 )
-from brokerdemo.errors import ClusterError
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.listeners import PLAINTEXT, added_listeners
-from brokerdemo.settings import model
-from brokerdemo.settings.definitions import MIN_INSYNC_REPLICAS, SETTINGS
+from brokerdemo.observe.event_types import FaultInjected
+from brokerdemo.observe.fault_kinds import details_of
+from brokerdemo.observe.fault_report import Degraded
+from brokerdemo.observe.model.entities import NO_LEADER, Broker
+from brokerdemo.observe.model.outage_ends import healed_ns
+from brokerdemo.observe.model.outages import has_leader
+from brokerdemo.observe.model.state import State
+from brokerdemo.topic_partition import TopicPartition
 from coordination.connect_string import host_and_port
 
 STATUS_SCHEMA = "brokerdemo.status/1"
@@ -49,18 +50,13 @@ async def ping(context: ClusterContext, request: Request) -> PingReply:
 
 
 async def status(context: ClusterContext, request: Request) -> Status:
-    return await read_status(context)
-
-
-async def read_status(context: ClusterContext) -> Status:
-    """Read the znodes, and return the state of the cluster as `status` reports it."""
     last_seq = context.log.last_seq  # from before the read, so that a client can wait for changes after this state
-    stored, fresh = await context.coordination.read_or_last_known()
-    min_isr = await _min_insync_replicas(context, stored, fresh)
-    state = as_served(context, stored, fresh)
-    controller, last, prober = state.controller, context.fault_registry.last, context.prober.running
-    servers = {server.name: _coordination(server) for server in context.coordination_servers}
-    brokers = _brokers(context, state, fresh)
+    read, fresh = await context.coordination.read_or_last_known()
+    model, known = context.model, context.model.state
+    state = as_served(context, read)
+    controller, prober = known.controller, context.prober.running
+    servers = {server.name: _coordination(server, known) for server in context.coordination_servers}
+    brokers = _brokers(context, state)
     reply: Status = {
         "schema": STATUS_SCHEMA,
         "cluster": context.options.name,
@@ -77,28 +73,28 @@ async def read_status(context: ClusterContext) -> Status:
         else {"id": None, "epoch": None},
         "brokers": brokers,
         "listeners": _listeners(state),
-        "topics": _explained(state.topics_json(), stored, min_isr),
+        "topics": _explained(state.topics_json(), known),
         "replica_moves_due": _replica_moves_due(context, state),
-        "internal_topics": _explained(state.topics_json(internal=True), stored, min_isr),
+        "internal_topics": _explained(state.topics_json(internal=True), known),
         "prober": None
         if prober is None
         else {
             "topic": context.prober.topic,
             "rate_per_s": context.prober.rate_per_s,
             "reached_per_s": context.prober.reached_per_s,
-            "stalled": context.prober.stalled,
+            "stalled": [key.partition for key in model.outages.stalled],
             "pid": prober.pid,
             "rss_mib": _mib(prober.pid),
         },
         "session_timeout_ms": context.faults.session_timeout_ms,
         "certificates": context.options.certificates,
         "last_seq": last_seq,
-        "last_fault": last.fault if last else None,
+        "last_fault": model.latest[-1].id if model.latest else None,
         "supervisor": {"pid": os.getpid(), "zygote_pid": context.zygote_pid, "rss_mib": _mib(os.getpid())},
-        "faults": context.fault_registry.present_json(time.monotonic_ns()) + context.request_faults.present_json(),
+        "faults": [*map(_active, context.faults.present), *context.request_faults.present_json()],
         "problems": list(state.problems),
         "stalls": _stalls(context, state, brokers) if fresh else [],
-        "unsafe": context.safety_off.now,
+        "unsafe": known.safety_off.now,
         "config_rejected": context.rejected_settings.now(state.unreadable if fresh else None),
         "as_of_ms": round((time.monotonic_ns() - state.read_ns) / 1e6, 3) if not fresh else 0.0,
     }
@@ -109,47 +105,49 @@ async def read_status(context: ClusterContext) -> Status:
     return reply
 
 
-async def _min_insync_replicas(context: ClusterContext, state: ClusterState, fresh: bool) -> dict[str, int]:
-    """Return `min.insync.replicas` of each topic that may have too few in-sync replicas.
-
-    These are all topics while a fault is in effect, and otherwise the topics with an under-replicated partition. If the
-    settings cannot be read from the znodes, return the values from the last successful read.
-    """
-    brokers, known = context.brokers.by_id.values(), context.coordination.min_insync_replicas
-    has_fault = context.fault_registry.present or any(
-        state_of(broker, broker.registered) != "live" for broker in brokers
-    )
-    topics = {topic for (topic, _), one in state.partitions.items() if has_fault or len(one.isr) < len(one.replicas)}
-    scopes = {znodes.CONFIG_CLUSTER: model.CLUSTER} | {znodes.topic_config_path(topic): model.TOPIC for topic in topics}
-    values = {}
-
-    async def read(path: str) -> None:
-        config, _version = await read_config(await context.coordination.session(), path)
-        values[path] = SETTINGS.check(scopes[path], config.config)[0]
-
-    if topics and fresh:
-        with trio.move_on_after(READ_WITHIN_S + READ_EXTENSION_S * len(scopes)):
-            try:
-                await side_by_side([partial(read, path) for path in scopes])
-                settings = model.Settings.of({}, values, -1)
-                known |= {topic: settings.find(MIN_INSYNC_REPLICAS, topic)[0] for topic in topics}
-            except* (ClusterError, coordination.CoordinationError):
-                pass
-    return {topic: known[topic] for topic in topics if topic in known}
+def as_served(context: ClusterContext, read: ClusterState) -> ClusterState:
+    """Return a read with the model's partitions as clients experience them: a dead or fenced leader is no leader."""
+    known = context.model.state
+    served = {
+        key: one if has_leader(known, one) else one._replace(leader=NO_LEADER) for key, one in known.partitions.items()
+    }
+    return replace(read, partitions=served)
 
 
-def _explained(topics: list[TopicStatus], stored: ClusterState, min_isr: dict[str, int]) -> list[TopicStatus]:
-    """Add the fields that explain why a partition accepts no writes. `stored` is the state in the znodes."""
+def degraded(known: State) -> Degraded:
+    """Count the user partitions, and those among them that are under-replicated or offline."""
+    partitions = [partition for key, partition in known.partitions.items() if key.topic not in OWN_TOPICS]
+    return {
+        "partitions": len(partitions),
+        "under_replicated": sum(1 for one in partitions if set(one.replicas) - set(one.isr)),
+        "offline": sum(1 for one in partitions if not has_leader(known, one)),
+    }
+
+
+def _explained(topics: list[TopicStatus], known: State) -> list[TopicStatus]:
+    """Add the fields that explain why a partition accepts no writes."""
+    is_disturbed = known.faults or any(broker.state != "live" for broker in known.brokers.values())
     for topic in topics:
         for entry in topic["partitions"]:
-            partition = stored.partitions[topic["name"], entry["partition"]]
+            key = TopicPartition(topic["name"], entry["partition"])
+            partition = known.partitions[key]
             if entry["leader"] != partition.leader:
                 entry["elected_leader"] = partition.leader
-            if topic["name"] in min_isr:
-                # As in `replication.partition`, the setting is capped at the old and the new number of replicas.
-                counts = len(partition.original or partition.replicas), len(partition.target)
-                entry["min_isr"] = min(min_isr[topic["name"]], *counts)
+            if is_disturbed or len(partition.isr) < len(partition.replicas):
+                entry["min_isr"] = known.min_isr(key, partition)
     return topics
+
+
+def _active(fault: FaultInjected) -> ActiveFault:
+    active = ActiveFault(fault=fault["fault"], kind=fault["kind"], target=fault["target"])
+    active = {**active, **details_of(fault)}
+    if (until_ns := healed_ns([fault])) is not None:
+        active["left_ms"] = _ms_until(until_ns)
+    return active
+
+
+def _ms_until(t_ns: int) -> int:
+    return max(0, t_ns - time.monotonic_ns()) // NS_PER_MS
 
 
 def _replica_moves_due(context: ClusterContext, state: ClusterState) -> list[ScheduledMove]:
@@ -158,8 +156,11 @@ def _replica_moves_due(context: ClusterContext, state: ClusterState) -> list[Sch
     No event withdraws the share of a broker that has since left, is being drained, or was given replicas on request.
     """
     unbalanced = {b for b in state.racks if state.balanced.broker_epochs.get(b) != state.workers[b].epoch}
-    scheduled = context.from_events.replica_moves_due(state.workers)
-    return [due for due in scheduled if due["reason"] != "broker_joined" or due["broker"] in unbalanced]
+    return [
+        {"broker": broker, "in_ms": _ms_until(due_ns), "reason": reason}
+        for broker, (due_ns, reason) in context.model.state.moves_due().items()
+        if reason != "broker_joined" or broker in unbalanced
+    ]
 
 
 def _stalls(context: ClusterContext, state: ClusterState, brokers: list[BrokerStatus]) -> list[str]:
@@ -168,7 +169,7 @@ def _stalls(context: ClusterContext, state: ClusterState, brokers: list[BrokerSt
     return [
         *stalls.topics_without_partitions(state),
         *stalls.stalled_moves(state, live, data_dirs),
-        *stalls.repeated_fencing(context.from_events.fencings, context.faults.session_timeout_ms),
+        *stalls.repeated_fencing(context.model, context.faults.session_timeout_ms),
     ]
 
 
@@ -181,26 +182,28 @@ def _listeners(state: ClusterState) -> dict[str, str]:
     return {name: ",".join(found) for name, found in addresses.items()}
 
 
-def _brokers(context: ClusterContext, state: ClusterState, fresh: bool) -> list[BrokerStatus]:
-    local, remote = context.brokers.by_id, context.remote_brokers.seen
-    options, users = context.options, state.users()
+def _brokers(context: ClusterContext, state: ClusterState) -> list[BrokerStatus]:
+    local, remote, known = context.brokers.by_id, context.remote_brokers.seen, context.model.state
+    users = state.users().partitions.values()
+    leaders = Counter(partition.leader for partition in users)
+    in_sync = Counter(broker for partition in users for broker in partition.isr)
+    default_host = context.options.advertised_at(0).get(PLAINTEXT, (context.options.host, 0))[0]
     entries = []
     for broker_id in sorted(local.keys() | state.workers.keys() | remote.keys()):
         broker, registration = local.get(broker_id), state.workers.get(broker_id)
         worker = registration.worker if registration else remote.get(broker_id)
-        child = None if broker is None else broker.running
-        its_state = state_of(broker, registration is not None, fresh)
+        child, seen = None if broker is None else broker.running, known.brokers.get(broker_id, Broker(epoch=None))
         entry: BrokerStatus = {
             "id": broker_id,
-            "state": its_state,
+            "state": seen.state,
             "pid": None if child is None else child.pid,
-            "host": worker.host if worker else options.advertised_at(0).get(PLAINTEXT, (options.host, 0))[0],
+            "host": worker.host if worker else default_host,
             "port": worker.port if worker else (broker.port if broker else 0),
-            "epoch": registration.epoch if registration else None,
-            "fenced": its_state == "suspect" and broker is not None and broker.alive and broker.fenced,
+            "epoch": seen.epoch,
+            "fenced": seen.is_fenced and seen.state == "suspect",
             "rack": worker.rack if worker else (broker.options.get("rack", "") if broker else ""),
-            "leads": len(users.led_by(broker_id)),
-            "follows": 0 if its_state == "dead" else len(users.followed_by(broker_id)),
+            "leads": leaders[broker_id],
+            "follows": 0 if seen.state == "dead" else in_sync[broker_id] - leaders[broker_id],
             "draining": broker_id in state.draining.brokers,
             "out_of_sync": state.out_of_sync(broker_id),
             "local": broker is not None,
@@ -209,52 +212,20 @@ def _brokers(context: ClusterContext, state: ClusterState, fresh: bool) -> list[
         if child is not None:
             entry["uptime_ms"] = round((time.monotonic_ns() - child.started_ns) / 1e6, 1)
             entry["rss_mib"] = _mib(child.pid)
-            if child.stopped and (resumes_in_ms := context.faults.resumes_in_ms(broker_id)) is not None:
-                entry["resumes_in_ms"] = resumes_in_ms
+            if (pause := context.faults.pause_of(broker_id)) and (until_ns := healed_ns([pause])) is not None:
+                entry["resumes_in_ms"] = _ms_until(until_ns)
         entries.append(entry)
     return entries
 
 
-def as_served(context: ClusterContext, state: ClusterState, fresh: bool) -> ClusterState:
-    """Return the state as clients experience it: a partition whose leader is dead or fenced has no leader.
-
-    A paused leader counts as long as it is registered, because it may resume and continue.
-    """
-    local = context.brokers.by_id
-    states = {
-        broker: state_of(local.get(broker), broker in state.workers, fresh)
-        for broker in {partition.leader for partition in state.partitions.values()}
-    }
-    hanging = {broker for broker in states if states[broker] == "paused" and (broker in state.workers or not fresh)}
-    return state.led_only_by({broker for broker in states if states[broker] == "live"} | hanging)
-
-
-def _coordination(server: CoordinationServer) -> MemberStatus:
+def _coordination(server: CoordinationServer, known: State) -> MemberStatus:
     child = server.running
     if child is None:
         return {"state": "dead", "pid": None}
     member: MemberStatus = {"state": "paused" if child.stopped else "live", "pid": child.pid}
-    if server.role:
-        member |= {"role": server.role, "epoch": server.epoch}
+    if (seen := known.servers.get(server.name)) and seen.role:
+        member |= {"role": seen.role, "epoch": seen.epoch or 0}
     return member
-
-
-def state_of(broker: LocalBroker | None, registered: bool, fresh: bool = True) -> BrokerState:
-    """Return the state that `status` shows for a broker. Unless it is `fresh`, `registered` is the last known value.
-
-    A broker is `suspect` while its process and its registration disagree: it is running but not registered (starting or
-    fenced), or it is dead but its session has not ended yet.
-    """
-    if broker is None:
-        # The broker runs on another host, so only its registration is known.
-        return "live" if registered else "dead"
-    if not fresh:
-        registered = broker.registered
-    if broker.paused:
-        return "paused"
-    if broker.alive:
-        return "live" if registered and not broker.doomed else "suspect"
-    return "suspect" if registered else "dead"
 
 
 def _mib(pid: int) -> float | None:

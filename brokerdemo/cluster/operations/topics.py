@@ -29,7 +29,9 @@ from brokerdemo.controller.limits import check_partitions
 from brokerdemo.controller.placement import assign_new_topic
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import partition_name, some
+from brokerdemo.observe.model.entities import NO_LEADER, Partition
 from brokerdemo.plurals import plural
+from brokerdemo.topic_partition import TopicPartition
 
 REBALANCE_WITHIN_MS = 600_000
 
@@ -54,7 +56,7 @@ async def create(
     except ValueError as error:
         raise ClusterError(Code.USAGE, str(error), "", "brokerdemo topics list") from None
     try:
-        existing = {key: p.replicas for key, p in state.partitions.items()}
+        existing = {(topic, number): p.replicas for (topic, number), p in state.partitions.items()}
         placed = assign_new_topic(partitions, rf, racks, existing, absent)
     except ValueError as error:
         raise ClusterError(
@@ -85,24 +87,21 @@ async def create(
     context.log.emit({"event": "topic_created", "topic": name, "partitions": partitions, "rf": rf})
 
 
-async def wait_led(context: ClusterContext, name: str, partitions: int, since: int, timeout: Timeout) -> Unmet | None:
-    """Wait until every partition of a topic has a leader: an elected remote one, or a local one that is serving.
+async def wait_led(context: ClusterContext, name: str, partitions: int, timeout: Timeout) -> Unmet | None:
+    """Wait until every partition of a topic has a leader: an elected remote one, or a local one that is serving."""
+    state, unled = context.model.state, [TopicPartition(name, number) for number in range(partitions)]
 
-    A local leader counts only if it began to serve after the event `since`.
-    """
-    unled = [(name, number) for number in range(partitions)]
+    def is_led(partition: Partition | None) -> bool:
+        if partition is None or partition.leader == NO_LEADER:
+            return False
+        return partition.is_served or partition.leader not in context.brokers.by_id
 
     async def check() -> str:
         nonlocal unled
-        unled = [key for key in unled if context.from_events.led_at_seq.get(key, 0) <= since]
-        if unled and context.remote_brokers.seen:
-            state, fresh = await context.coordination.read_or_last_known(SLOW_READ_S)
-            remote = state.workers.keys() - context.brokers.by_id.keys()
-            if fresh:
-                unled = [
-                    key for key in unled if key not in state.partitions or state.partitions[key].leader not in remote
-                ]
-        return f"a leader for {some(partition_name(*key) for key in unled)}" if unled else ""
+        if context.remote_brokers.seen:
+            await context.coordination.read_or_last_known(SLOW_READ_S)
+        unled = [key for key in unled if not is_led(state.partitions.get(key))]
+        return f"a leader for {some(unled)}" if unled else ""
 
     return await wait_until(context.log, check, timeout, partial(obstacles.of_controller, context))
 
@@ -113,9 +112,8 @@ async def topics_create(context: ClusterContext, request: Request) -> CreatedTop
     rf = request.whole("rf", 3, least=1, most=200)
     timeout = request.timeout()
     began_ns = time.monotonic_ns()
-    since = context.log.last_seq
     await create(context, name, partitions, rf, request.mapping("configs"))
-    unmet = await wait_led(context, name, partitions, since, timeout)
+    unmet = await wait_led(context, name, partitions, timeout)
     state = (await context.coordination.read_or_last_known())[0]
     ms = round((time.monotonic_ns() - began_ns) / 1e6, 3)
     result: CreatedTopic = {"name": name, "partitions": state.partitions_json(name), "ms": ms}
@@ -126,7 +124,7 @@ async def topics_create(context: ClusterContext, request: Request) -> CreatedTop
 
 
 async def topics_list(context: ClusterContext, request: Request) -> TopicsReply:
-    return {"topics": as_served(context, await context.coordination.read(), True).topics_json()}
+    return {"topics": as_served(context, await context.coordination.read()).topics_json()}
 
 
 async def topics_describe(context: ClusterContext, request: Request) -> DescribedTopic:
@@ -136,7 +134,7 @@ async def topics_describe(context: ClusterContext, request: Request) -> Describe
         raise no_topic(name, state.topics)
     async with context.coordination.client("topics describe") as zk:
         config, _version = await read_config(zk, znodes.topic_config_path(name))
-    partitions = as_served(context, state, True).partitions_json(name)
+    partitions = as_served(context, state).partitions_json(name)
     return {"name": name, "partitions": partitions, "config": dict(config.config)}
 
 

@@ -23,12 +23,13 @@ import trio
 
 import coordination
 from brokerdemo.broker.membership.data_directory import simulate_power_cut
+from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.child import Child, ForkServer, Process, read_lines
 from brokerdemo.cluster.processes.host import log_tail
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.event_types import Event, LostBy, ProcessExited
-from brokerdemo.observe.fault_kinds import LOSE_DISK
+from brokerdemo.observe.event_types import Event, FaultInjected, LostBy, ProcessExited
+from brokerdemo.observe.fault_kinds import LOSE_DISK, kind_of, lasting_fault
 from brokerdemo.settings.startup import StartSettings
 
 RETRY_AFTER_S = 0.2
@@ -75,12 +76,8 @@ class LocalBroker(Process):
         self.place = place
         """The offset of this broker's ports from those of the first broker: 2 for port 19094 if the first has 19092."""
         self.port: int = options["port"]
-        self.registered = False
-        """Whether the broker is registered and not fenced, according to its latest events."""
         self.registered_ns: int | None = None
         """When the broker's current process last registered; None if it has not yet."""
-        self.fenced = False
-        """Whether the broker's latest process has fenced itself, and has not been unfenced since."""
         self.change = trio.Lock()
         """Held by the command that restarts or removes this broker (`LocalBrokers.changing`)."""
         self.changed_by: str | None = None
@@ -92,6 +89,17 @@ class LocalBroker(Process):
         self._forking = trio.Lock()
 
     @property
+    def registered(self) -> bool:
+        """Whether the broker's current process is registered and not fenced."""
+        known = self._brokers.log.model.state.broker(self.broker_id)
+        return self.alive and self.registered_ns is not None and known.is_registered and not known.is_fenced
+
+    @property
+    def disk_faults(self) -> list[FaultInjected]:
+        """The injected faults that make the broker's next write to its disk fail."""
+        return [one for one in self._brokers.log.model.state.faults_of(self.broker_id) if kind_of(one).ends_process]
+
+    @property
     def stderr_log(self) -> Path:
         return self.directory / "stderr"
 
@@ -100,7 +108,7 @@ class LocalBroker(Process):
         """The settings with which the broker starts. They include the ports that the operating system has chosen."""
         return StartSettings(**self.options | {"port": self.port})
 
-    async def start(self, nursery: trio.Nursery) -> Child:
+    async def start(self, nursery: Background) -> Child:
         """Fork the broker's process and monitor it in `nursery`.
 
         Raises ClusterError if the broker is already running, the cluster is stopping, or the zygote has exited.
@@ -111,7 +119,7 @@ class LocalBroker(Process):
                 child = await self._start(nursery)
         return child
 
-    async def _start(self, nursery: trio.Nursery) -> Child:
+    async def _start(self, nursery: Background) -> Child:
         self._brokers.check_not_stopping()
         if self.alive:
             raise ClusterError(
@@ -125,7 +133,7 @@ class LocalBroker(Process):
         self._previous = self._run if self._run is not None and not self._run.loss_reported else None
         run = self._run = _Run(child)
         self.child = child
-        self.registered, self.registered_ns, self.fenced = False, None, False
+        self.registered_ns = None
         self._brokers.log.emit(
             {
                 "event": "process_started",
@@ -162,9 +170,10 @@ class LocalBroker(Process):
 
     # --- handling the broker's exit
 
-    async def _watch_end(self, run: _Run, nursery: trio.Nursery) -> None:
+    async def _watch_end(self, run: _Run, nursery: Background) -> None:
         ended_ns = await run.child.wait_ended()
-        self._brokers.note_unexpected_exit(self, run.child, ended_ns)
+        if run is self._run:
+            self._brokers.note_unexpected_exit(self, ended_ns)
         nursery.start_soon(self._report_end, run.child)
         # Close the session in the task that the pidfd woke, because any delay here adds to the failover time.
         await self._close_session(run)
@@ -173,8 +182,6 @@ class LocalBroker(Process):
         # The exit code comes from the zygote, a moment after the pidfd.
         await child.wait_reaped()
         child.close()
-        if self.child is child:
-            self.registered = False
         self._brokers.log.emit(child.exit_event(self.name) | {"broker": self.broker_id})
 
     async def _close_session(self, run: _Run) -> None:
@@ -232,14 +239,11 @@ class LocalBroker(Process):
             return "unknown"
         if not self.alive:
             self._run.loss_reported = True
-        if self.paused or not self.alive:
-            # A running broker sends `broker_fenced` itself.
-            self.registered = False
         return self._run.lost_by()
 
     # --- the broker's event channel
 
-    def _handle_line(self, run: _Run, nursery: trio.Nursery, line: bytes) -> None:
+    def _handle_line(self, run: _Run, nursery: Background, line: bytes) -> None:
         try:
             message = json.loads(line)
             if "certificate" in message:
@@ -256,24 +260,12 @@ class LocalBroker(Process):
             return
         event["source"] = self.name
         run.shuts_down |= event["event"] == "broker_stopping"
-        if run is self._run:
-            self._note_membership(event)
+        if run is self._run and event["event"] == "broker_registered":
+            self.registered_ns, self.port = event["t_ns"], event.get("port") or self.port
+            self.options["secure_port"] = event.get("secure_port", 0)
+            self.options["listener_ports"] = event.get("listener_ports", {})
         self._brokers.add_cause_of_loss(event)
         self._brokers.log.append(event)
-
-    def _note_membership(self, event: Event) -> None:
-        match event["event"]:
-            case "broker_registered":
-                self.registered, self.registered_ns, self.fenced = self.alive, event["t_ns"], False
-                port = event.get("port")
-                if isinstance(port, int) and port > 0:
-                    self.port = port
-                self.options["secure_port"] = event.get("secure_port", 0)
-                self.options["listener_ports"] = event.get("listener_ports", {})
-            case "broker_fenced":
-                self.registered, self.fenced = False, True
-            case "broker_unfenced":
-                self.registered, self.fenced = self.alive, False
 
 
 class LocalBrokers:
@@ -290,7 +282,7 @@ class LocalBrokers:
         """For each broker, the number of commands that are draining it."""
         self.stopping = False
         """True once the cluster is stopping. No process may be started after that."""
-        self.note_unexpected_exit: Callable[[LocalBroker, Child, int], None]
+        self.note_unexpected_exit: Callable[[LocalBroker, int], None]
         """A callback set by `ClusterContext`.
 
         It records the fault before a controller can report the broker as lost.
@@ -321,8 +313,22 @@ class LocalBrokers:
             if lost is not None:
                 lost_by = lost.note_loss()
                 if event.get("by") not in ("bounced", "goodbye"):
-                    event["by"] = lost_by
+                    event["by"] = self._if_plausible(lost, lost_by)
             event.setdefault("by", "unknown")
+
+    def report_registration_ended(self, broker_id: int) -> None:
+        """Emit `registration_ended` for a broker that has left /workers, if it runs on this host."""
+        if (broker := self.by_id.get(broker_id)) is not None and not self.stopping:
+            by = self._if_plausible(broker, broker.lost_by())
+            self.log.emit({"event": "registration_ended", "broker": broker_id, "by": by})
+
+    def _if_plausible(self, broker: LocalBroker, by: LostBy) -> LostBy:
+        """Return `by`, but blame a session timeout only if the broker may have missed heartbeats.
+
+        The coordination service does not say why an ephemeral znode is gone, and a client may have deleted it.
+        """
+        is_silent = not broker.alive or self.log.model.may_be_silent(broker.broker_id)
+        return "unknown" if by == "session_timeout" and not is_silent else by
 
     @asynccontextmanager
     async def changing(
@@ -390,6 +396,10 @@ def start_failed(broker: LocalBroker, exited: ProcessExited) -> ClusterError:
             f"brokerdemo restart {broker.broker_id}",
         )
     why = log_tail(broker.stderr_log) or log_tail(broker.directory / "log.ndjson") or "it logged nothing"
+    if disk_faults := broker.disk_faults:
+        what = f"{broker.name} cannot start: {lasting_fault(disk_faults[0])}"
+        heal = f"brokerdemo heal {' '.join(fault['fault'] for fault in disk_faults)}"
+        return ClusterError(Code.ENVIRONMENT, what, why, f"{heal}\nbrokerdemo restart {broker.broker_id}")
     is_id_taken = code == Code.CONFLICT and "another cluster" not in why
     return ClusterError(
         Code(code) if code in (Code.CONFLICT, Code.ENVIRONMENT) else Code.BUG,

@@ -218,8 +218,11 @@ class ForkServer:
         finally:
             self._forked.close()
             for child in self._children.values():
-                if child.stopped:  # resume it, so that it notices the supervisor's exit
-                    child.send(signal.SIGCONT)
+                # Nobody will report these exits any more, so end every wait for one.
+                child.expected_end = True
+                child.send(signal.SIGKILL)
+                child.reaped.set()
+                child.note_end()
 
     async def _receive(self) -> bool:
         await trio.lowlevel.wait_readable(self._zygote.sock)

@@ -11,13 +11,14 @@ import os
 import random
 import signal
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
-from typing import Any, Final, Literal, NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 import trio
 
+from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.cluster.processes.child import Child, Process, read_lines
 from brokerdemo.cluster.processes.host import log_tail
@@ -42,11 +43,6 @@ RESTARTS_MAX = 5
 """After this many failed restarts in a row, not counting disk errors, a server stays down until it is restarted by
 hand.
 """
-_ROLES: Final[Mapping[str, Literal["leader", "follower", "observer"]]] = {
-    "leading": "leader",
-    "following": "follower",
-    "observing": "observer",
-}
 
 
 class _Ports(NamedTuple):
@@ -163,10 +159,6 @@ class CoordinationServer(Process):
         self._ensemble = ensemble
         self.ready_ms: float | None = None
         """How long the server's most recent start took."""
-        self.role: Literal["", "looking", "leader", "follower", "observer"] = ""
-        """The role in the ensemble that the server last reported."""
-        self.epoch = 0
-        """The last epoch in which this server led or followed."""
         self._brokers = brokers
         self._bind = bind
         self._data_dir = data_dir
@@ -175,10 +167,6 @@ class CoordinationServer(Process):
         self._ready_port: int | None = None
         self._disk_failed = False
         """True if the previous process exited because of a disk error."""
-
-    @property
-    def leads(self) -> bool:
-        return self.alive and self.role == "leader"
 
     @property
     def ports(self) -> list[int]:
@@ -201,7 +189,7 @@ class CoordinationServer(Process):
             "--min-session-timeout", "100ms", "--max-session-timeout", "60s", "--4lw", "all",
         ]  # fmt: skip
 
-    async def start(self, nursery: trio.Nursery, *, again: bool = False) -> None:
+    async def start(self, nursery: Background, *, again: bool = False) -> None:
         """Start the server unless it is running, and wait until it accepts clients.
 
         Raises ClusterError: ENVIRONMENT if it exits first or takes more than 10 s, and CONFLICT if its port is in use
@@ -211,7 +199,7 @@ class CoordinationServer(Process):
             if not self.alive:
                 await self._start(nursery, again=again)
 
-    async def _start(self, nursery: trio.Nursery, *, again: bool) -> None:
+    async def _start(self, nursery: Background, *, again: bool) -> None:
         self._brokers.check_not_stopping()
         began_ns = time.monotonic_ns()
         self._data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -274,7 +262,7 @@ class CoordinationServer(Process):
             answered.set()
 
     def _report_election(self, logged: dict[str, Any]) -> None:
-        """Update the server's role and emit an event, if the log line is about an election."""
+        """Emit an event if the log line is about an election."""
         name = f"coordination_{logged['event']}"
         if self._ensemble is None or name not in ELECTION_EVENTS:
             return
@@ -284,8 +272,6 @@ class CoordinationServer(Process):
         if "zxid" in logged:
             event["zxid"] = int(logged["zxid"], 16)
         event |= {field: logged[field] for field in ("epoch", "round", "reason") if field in logged}
-        self.role = _ROLES.get(logged["event"], "looking")
-        self.epoch = event["epoch"] if self.role != "looking" else self.epoch
         self._brokers.log.append(cast("ElectionEvent", event))
 
     async def stop(self, *, grace_s: float) -> bool:
@@ -298,7 +284,7 @@ class CoordinationServer(Process):
                 await self.running.stop(grace_s=0)
         return was_alive
 
-    async def _watch_end(self, child: Child, nursery: trio.Nursery) -> None:
+    async def _watch_end(self, child: Child, nursery: Background) -> None:
         await child.wait_ended()
         if self._ensemble is None:  # an ensemble stays available without one member
             self._brokers.service_up = trio.Event()
@@ -315,7 +301,7 @@ class CoordinationServer(Process):
         self._brokers.log.emit(child.exit_event(self.name))
         return code
 
-    async def _restart(self, nursery: trio.Nursery) -> None:
+    async def _restart(self, nursery: Background) -> None:
         failed, pause_s = 0, PAUSE_AFTER_DISK_ERROR_S
         while failed < RESTARTS_MAX and not self._brokers.stopping:
             if self._disk_failed:

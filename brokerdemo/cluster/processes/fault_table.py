@@ -18,6 +18,7 @@ from typing import Any, Final, TypeAlias
 
 import trio
 
+from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.targets import Target
 from brokerdemo.observe.event_types import FaultInjected
 from coordination.faults import sockets as network
@@ -84,7 +85,7 @@ class _Process:
 class FaultTable:
     """Distributes the active faults to all processes. `nursery` must outlive those processes."""
 
-    def __init__(self, nursery: trio.Nursery) -> None:
+    def __init__(self, nursery: Background) -> None:
         self._nursery = nursery
         self._parts: dict[str, Mapping[Target, Any]] = {}
         self._number = 1

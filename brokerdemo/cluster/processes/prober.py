@@ -12,6 +12,7 @@ from typing import Any
 
 import trio
 
+from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.cluster.processes.child import Child, Process, read_lines
 from brokerdemo.cluster.processes.host import log_tail
@@ -28,6 +29,7 @@ AFTER_FAULT_WITHIN_MS = 1_000
 """The timeout of the check after a fault. It is short, because `kill` must not wait for offline partitions."""
 RESTART_AFTER_S = 0.2
 ACKS_WITHIN_S = 1.0
+PROBE_WITHIN_S = 3.0
 
 
 class ProberProcess(Process):
@@ -38,8 +40,6 @@ class ProberProcess(Process):
         self.rate_per_s = 0.0
         self.reached_per_s: float | None = None
         """The rate of acknowledged writes while the prober cannot keep up with `rate_per_s`, else None."""
-        self.stalled: list[int] = []
-        """The partitions in which the prober's writes are stuck."""
         self.partitions = 0
         self.changing = trio.Lock()
         """Held while the prober's write rate is being changed."""
@@ -50,7 +50,7 @@ class ProberProcess(Process):
         self._checks = 0
         self._asked = 0
         self._answers: dict[int, list[list[Ack]] | None] = {}
-        """The prober's replies to `acks` requests, by request number; None while a reply is pending."""
+        """The prober's replies to `acks` and `probe` requests, by request number; None while a reply is pending."""
         self._answered = trio.lowlevel.ParkingLot()
 
     @property
@@ -60,18 +60,18 @@ class ProberProcess(Process):
             return self.reached_per_s
         return max(self.rate_per_s, WATCHING_PER_S) if self.alive else 0
 
-    async def start(self, topic: str, partitions: int, rate_per_s: float, nursery: trio.Nursery) -> None:
+    async def start(self, topic: str, partitions: int, rate_per_s: float, nursery: Background) -> None:
         """Start the prober, replacing a running one. Raise ClusterError if the cluster is stopping or cannot fork."""
         await self.stop()
         self._brokers.check_not_stopping()
         self.rate_per_s, self.topic, self.partitions = rate_per_s, topic, partitions
         await self._fork(nursery)
 
-    async def _fork(self, nursery: trio.Nursery) -> None:
+    async def _fork(self, nursery: Background) -> None:
         addresses = [b.start_settings.advertised()[PLAINTEXT] for b in self._brokers.by_id.values()]
         options = {"topic": self.topic, "partitions": self.partitions, "brokers": addresses}
         options["rate_per_s"] = self.rate_per_s
-        self.reached_per_s, self.stalled = None, []
+        self.reached_per_s = None
         with trio.CancelScope(shield=True):  # never lose track of a forked child
             self.child, self._socket = child, channel = await self._brokers.forks.fork_with_socket(
                 "prober", "prober", options, self._log_file
@@ -127,17 +127,24 @@ class ProberProcess(Process):
 
     async def acks(self, since_ns: int) -> list[list[Ack]]:
         """Return each partition's batches acknowledged since `since_ns`; empty if there is no reply within a second."""
+        return await self._call({"do": "acks", "since_ns": since_ns}, ACKS_WITHIN_S) or []
+
+    async def probe(self) -> bool:
+        """Have the prober write to every partition and report any stall. Return False if it has not done so."""
+        return await self._call({"do": "probe"}, PROBE_WITHIN_S) is not None
+
+    async def _call(self, request: dict[str, Any], within_s: float) -> list[list[Ack]] | None:
         self._asked += 1
         number = self._asked
         self._answers[number] = None
-        self._ask({"do": "acks", "since_ns": since_ns, "number": number})
+        self._ask({**request, "number": number})
         try:
-            with trio.move_on_after(ACKS_WITHIN_S):
+            with trio.move_on_after(within_s):
                 while self._answers[number] is None and self.alive:
                     await self._answered.park()
         finally:
             acks = self._answers.pop(number)
-        return acks or []
+        return acks
 
     def _ask(self, request: dict[str, Any]) -> None:
         if self._socket is not None and self.alive:
@@ -146,7 +153,7 @@ class ProberProcess(Process):
 
     # --- monitoring the process
 
-    async def _run(self, child: Child, stream: trio.SocketStream, nursery: trio.Nursery) -> None:
+    async def _run(self, child: Child, stream: trio.SocketStream, nursery: Background) -> None:
         await read_lines(stream, self._handle_line)
         await child.wait_ended()
         await child.wait_reaped()
@@ -166,8 +173,6 @@ class ProberProcess(Process):
             self.reached_per_s = message["reached_per_s"] if message["skipped"] else None
         if "event" in message:
             self._brokers.log.append(message)
-        elif "stalled" in message:
-            self.stalled = message["stalled"]
         elif message["number"] in self._answers:
             self._answers[message["number"]] = message["acks"]
             self._answered.unpark_all()

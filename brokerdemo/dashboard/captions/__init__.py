@@ -2,8 +2,8 @@
 coordination servers, and the reassignment of replicas.
 
 Each module has a class that sees the replay's events in order, and returns a `Caption` for the important ones. Its
-`values` are the page's state, which the caller updates with each event before it asks for the caption.
+`state` is a copy of the model's, which the caller updates with each event before it asks for the caption.
 
-A caption states only what its event, the displayed state or the fault's report shows. Times and losses come from that
+A caption states only what its event, that state or the fault's report shows. Times and losses come from that
 report, which is the one that `timeline` prints.
 """

@@ -1,10 +1,8 @@
 """The captions of an election among the coordination servers."""
 
-from collections.abc import Mapping
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from brokerdemo.dashboard.captions.text import GLANCE_S, READING_S, Caption, server_number
-from brokerdemo.dashboard.page_state import voters
 from brokerdemo.observe.event_types import CoordinationLooking, CoordinationVoted, Event
 from brokerdemo.plurals import plural
 
@@ -20,8 +18,8 @@ class _Vote(NamedTuple):
 class ElectionCaptions:
     """Explains each vote that follows the fault of a coordination server."""
 
-    def __init__(self, values: Mapping[str, Any]) -> None:
-        self._voters = voters(values)
+    def __init__(self, voters: list[str]) -> None:
+        self._voters = voters
         self._votes: dict[str, _Vote] = {}
         """The last vote of each coordination server."""
 

@@ -1,23 +1,16 @@
 """The captions about the processes that a fault hits: the fault itself, its detection, and their return."""
 
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final, TypeGuard
+from collections.abc import Sequence
+from typing import Final
 
-from brokerdemo.dashboard.captions.text import (
-    Caption,
-    server_name,
-    some_partitions,
-)
-from brokerdemo.dashboard.page_state import fault_label, is_silenced, listed, voters
-from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe.event_types import (
-    BrokerLost,
-    Event,
-    FaultInjected,
-    SessionExpired,
-)
-from brokerdemo.observe.fault_kinds import POWER_CUT, fill, kind_of, processes_name
-from brokerdemo.observe.timeline import GRACEFUL, FaultTimeline
+from brokerdemo.dashboard.captions.text import Caption, server_name, some_partitions
+from brokerdemo.dashboard.page_state import fault_label
+from brokerdemo.observe.event_types import Event, FaultInjected
+from brokerdemo.observe.fault_kinds import GRACEFUL, POWER_CUT, fill, kind_of, listed, processes_name
+from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.model.entities import NO_LEADER
+from brokerdemo.observe.model.fault import Fault
+from brokerdemo.observe.model.state import State
 from brokerdemo.plurals import noun_for
 
 _ROLES: Final = {
@@ -32,7 +25,7 @@ _OF_TARGET: Final = {
 """The events that get a caption only if they are about the fault's target."""
 
 
-def opening(faults: Sequence[FaultTimeline], values: Mapping[str, Any]) -> Caption:
+def opening(faults: Sequence[Fault], before: State) -> Caption:
     """Return the first caption of a replay, such as `Broker 2 is killed.` It does not reveal the outcome."""
     event, targets = faults[0].injected, [fault.target for fault in faults]
     kind, is_one = kind_of(event), len(faults) == 1
@@ -47,7 +40,9 @@ def opening(faults: Sequence[FaultTimeline], values: Mapping[str, Any]) -> Capti
         detail = f"{who} is alive, and so is its session. Watches report the deletion."
     if detail:
         return Caption(title, detail)
-    if event["kind"] in ("pause", "cut") and isinstance(event["target"], int) and is_silenced(event):
+    after, target = before.copy(), event["target"]
+    after.apply(event)
+    if event["kind"] in ("pause", "cut") and isinstance(target, int) and after.broker(target).silence:
         lasts = "Its session lasts" if is_one else "Their sessions last"
         return Caption(title, f"{lasts} {event['session_timeout_ms']} ms without a heartbeat.")
     roles = []
@@ -56,17 +51,17 @@ def opening(faults: Sequence[FaultTimeline], values: Mapping[str, Any]) -> Capti
     if led := [name for fault in faults for name in fault.injected.get("led") or ()]:
         roles.append(f"led {some_partitions(led)}")
     if is_one and isinstance(event["target"], str):
-        roles.append(_role_of_server(event, values))
+        roles.append(_role_of_server(event, before))
     return Caption(title, f"{'It' if is_one else 'They'} {' and '.join(roles) or 'led no partition'}.")
 
 
-def _role_of_server(event: FaultInjected, values: Mapping[str, Any]) -> str:
+def _role_of_server(event: FaultInjected, before: State) -> str:
     leader = event.get("coordination_leader")
     if leader is None:
-        return "holds the sessions and the znodes"
+        return "holds the sessions and the znodes" if len(before.servers) < 2 else "is a member of the ensemble"
     if leader["process"] == event["target"]:
         return f"led the others, in epoch {leader['epoch']}"
-    return "was a follower" if event["target"] in voters(values) else "was an observer"
+    return "was a follower" if event["target"] in before.voters() else "was an observer"
 
 
 def _name(target: int | str) -> str:
@@ -74,18 +69,17 @@ def _name(target: int | str) -> str:
 
 
 class TargetCaptions:
-    """Follows one process that a fault has hit. `events` are all events of the replay."""
+    """Follows one process that a fault has hit."""
 
-    def __init__(self, fault: FaultTimeline, values: Mapping[str, Any], events: Iterable[Event]) -> None:
-        self.who = _name(fault.target)
+    def __init__(self, injected: FaultInjected, report: FaultReport, state: State) -> None:
+        self.who = _name(injected["target"])
         self._is_lost = False
         """True once a caption has said that the target's session has ended."""
-        self._report = fault.report()
-        self._values = values
-        self._expired = sorted({event["broker"] for event in events if _is_expiry(event)})
-        self._injected = fault.injected
-        self._target = fault.target
-        self._was_controller = "controller" in fault.injected and fault.injected["controller"]["id"] == fault.target
+        self._report = report
+        self._state = state
+        self._injected = injected
+        self._target = injected["target"]
+        self._was_controller = "controller" in injected and injected["controller"]["id"] == self._target
         self._exited = False
         self._is_over = False
         """True once the fault is healed. Later captions describe the return of a broker that was replaced meanwhile."""
@@ -121,15 +115,17 @@ class TargetCaptions:
             case "session_expired" if self._is_over:
                 why = "Its session has ended. Nothing that it wants to write counts any more."
                 return Caption("It is rejected.", why)
-            case "broker_registered" if self._is_over and self._is_lost and self._was_replaced_before(event):
+            case "broker_registered" if self._is_over and self._is_lost and self._is_replaced():
                 return Caption("It is back, as an ordinary broker.", "It follows the current leaders.")
             case "broker_registered" if self._exited or self._is_lost:
                 return Caption("It is back.", f"It has a new session, and has created /workers/{self._target} again.")
         return None
 
-    def _was_replaced_before(self, event: Event) -> bool:
-        serving_ms = self._report["stages_ms"]["serving"]
-        return serving_ms is not None and serving_ms <= (event["t_ns"] - self._report["t_ns"]) / NS_PER_MS
+    def _is_replaced(self) -> bool:
+        """Return True if there is another controller, and other brokers lead all partitions of the target."""
+        leaders = {one.leader for one in self._state.partitions.values() if self._target in one.replicas}
+        controller = self._state.controller
+        return controller is not None and leaders.union([controller.broker]).isdisjoint([self._target, NO_LEADER])
 
     def _about_session(self, event: Event) -> Caption | None:
         match event["event"]:
@@ -155,7 +151,7 @@ class TargetCaptions:
         match event["event"]:
             case "coordination_started" if event.get("process", "coordination") == self._target:
                 if in_ensemble:
-                    role = self._values[f"server {self._target}"].get("role")
+                    role = self._state.servers[str(self._target)].role or ""
                     return Caption(f"{self.who} is back.", _ROLES.get(role, "It accepts clients again."))
                 return Caption("It answers again.", self._sessions())
             case "coordination_resumed" if in_ensemble and self._injected.get("signal") == "KILL":
@@ -163,25 +159,31 @@ class TargetCaptions:
         return None
 
     def _sessions(self) -> str:
-        """Say which brokers have lost their sessions during a fault of a coordination server."""
-        if not self._expired:
-            return "All sessions have survived."
-        whose = noun_for(len(self._expired), "session of broker", "sessions of brokers")
-        return f"The {whose} {listed(self._expired)} did not survive."
+        """Say which brokers have lost their sessions during a fault of a coordination server, once that is known."""
+        if lost := self._report.get("lost_brokers"):
+            return (
+                f"The {noun_for(len(lost), 'session of broker', 'sessions of brokers')} {listed(lost)} did not survive."
+            )
+        moments = self._report.get("moments")
+        is_final = moments is None or (moments["writable_ms"] is not None and not moments["shared_with"]["writable"])
+        return "All sessions have survived." if self._report["recovered"] and is_final else ""
 
     def _on_process_exited(self) -> Caption:
+        report = self._report
         if isinstance(self._target, str):
-            return Caption("Its parent sees it end.", "It is started again at once.")
-        if self._report["certificate_ms"] is not None and self._report.get("damage") == POWER_CUT:
+            return Caption("Its parent sees it end.", "The supervisor starts it again.")
+        if report["certificate_ms"] is not None and report.get("damage") == POWER_CUT:
             why = "That is simulated. A real power cut would cost the session timeout."
             return Caption("Its death is reported at once.", why)
-        if self._report["certificate_ms"] is not None:
+        if report["certificate_ms"] is not None:
             return Caption("The kernel proves its death.", "A missing heartbeat would only be a guess.")
-        if self._report["detected_by"] == "goodbye":
+        if report["detected_by"] == "goodbye":
             return Caption("It has ended.", "It closed its session, so no detection was needed.")
-        if f"znode /workers/{self._target}" not in self._values:
+        if not self._state.broker(self._target).is_registered:
             return Caption("It has ended.", "It had no session any more.")
-        timeout_ms = self._report["session_timeout_ms"]
+        if report["detected_by"] in (None, "certificate"):
+            return Caption("It has ended.", "")
+        timeout_ms = report["session_timeout_ms"]
         lasts = f" Its session lasts {timeout_ms} ms without a heartbeat." if timeout_ms else ""
         return Caption("Nobody tells the other brokers.", f"They see only silence.{lasts}")
 
@@ -203,15 +205,12 @@ class TargetCaptions:
         is_resumed, part = self._injected.get("signal") == "STOP", kind_of(self._injected).part
         if self._is_lost and is_resumed and beliefs:
             return Caption(f"{self.who} wakes up.", f"It believes that it still {' and '.join(beliefs)}.")
-        title = f"Its {part} works normally again." if part else f"{self.who} goes on."
+        title = f"This {part} fault is healed." if part else f"{self.who} continues."
         if isinstance(self._target, str):
             return Caption(title, self._sessions())
-        if self._report["detected_by"] is not None:
-            return Caption(
-                title, "Its session has ended meanwhile." if self._is_lost else "Its session is about to end."
-            )
-        return Caption(title, "Its session has survived." if self._report["recovered"] else "")
-
-
-def _is_expiry(event: Event) -> TypeGuard[BrokerLost | SessionExpired]:
-    return event["event"] == "session_expired" or (event["event"] == "broker_lost" and event["by"] == "session_timeout")
+        if self._is_lost:
+            return Caption(title, "Its session has ended meanwhile.")
+        has_survived = self._report["recovered"] and self._target not in self._report.get("lost_brokers", ())
+        return Caption(
+            title, "Its session has survived." if has_survived and self._injected.get("registered", True) else ""
+        )

@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from brokerdemo.dashboard.page_state import listed
 from brokerdemo.observe.events import in_display_order
+from brokerdemo.observe.fault_kinds import listed
 
 READING_S: Final = 1.6
 """How long the replay pauses at a caption."""
@@ -18,11 +18,6 @@ class Caption(NamedTuple):
     title: str
     detail: str
     stands_s: float = READING_S
-
-
-def duration(ms: float) -> str:
-    """Format milliseconds like `duration` in elements.js: 31.4 ms, 118 ms, 1.65 s."""
-    return f"{ms / 1000:.2f} s" if ms >= 1000 else f"{ms:.0f} ms" if ms >= 100 else f"{ms:.1f} ms"
 
 
 def some_names(names: list[str]) -> str:

@@ -32,8 +32,8 @@ function setText(node, text) {
 
 /** Format milliseconds for display: 31.4 ms, 118 ms, 1.65 s. */
 function duration(ms) {
-  if (ms >= 1000) return `${(ms / 1000).toFixed(2)} s`;
-  return `${ms < 100 ? ms.toFixed(1) : Math.round(ms)} ms`;
+  if (ms >= 999.5) return `${(ms / 1000).toFixed(ms < 9995 ? 2 : 1)} s`;
+  return `${ms < 99.95 ? ms.toFixed(1) : Math.round(ms)} ms`;
 }
 
 /** Return the display name of a fault's target, such as "broker 3" or "coordination server". */

@@ -401,6 +401,8 @@ class Cluster(ClusterObserver):
             report = await self.timeline(fault.id)
             if "moments" not in report:
                 return unmet(await self.refresh())
+            if metric == "writable_ms" and "not_measured" in report["moments"]:
+                return []
             return [f"the moment when {MOMENTS[metric]}"] if isinstance(of_moments(report)[metric], str) else []
 
         try:

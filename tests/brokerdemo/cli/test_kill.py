@@ -41,9 +41,10 @@ def test_kill_draws_the_waterfall(fake: Fake, cli: Cli) -> None:
     assert out.startswith("SIGKILL -> broker 2 (controller, leads demo/1, demo/4)")
     for said in ("+11.8 ms  DETECTED", "by a death certificate", "broker 3, epoch 1 -> 2", "recovered in 36.0 ms"):
         assert said in out
-    assert out.splitlines()[-3:] == [
+    assert out.splitlines()[-4:] == [
         "",
-        "recovered in 36.0 ms; longest wait 38 ms; 0 of 120 acknowledged records lost (the prober's)",
+        "recovered in 36.0 ms",
+        "0 of 120 acknowledged records lost (the prober's)",
         "  next: brokerdemo restart 2     brokerdemo timeline f7",
     ]
     assert max(map(len, out.splitlines())) <= 100
@@ -59,7 +60,7 @@ def test_kill_of_several_draws_one_chart_that_ends_with_the_slowest_recovery(fak
     ran = cli("kill 3 2", COLUMNS="100")
     assert ran.lines[0].startswith("SIGKILL -> brokers 2,3 (controller, leaders of demo/1 and 1 more)")
     assert ran.out.count("DETECTED") == 1
-    assert ran.lines[-2].startswith("recovered in 90.0 ms")
+    assert "recovered in 90.0 ms" in ran.lines
 
 
 def test_kill_of_several_has_the_same_shape(fake: Fake, cli: Cli) -> None:

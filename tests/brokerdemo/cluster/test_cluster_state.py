@@ -1,9 +1,10 @@
-"""Tests for the supervisor's view of the cluster: user topics, scheduled replica moves and rejected settings."""
+"""Tests for the supervisor's view of the cluster: user topics and rejected settings."""
 
-import time
 from typing import Any
 
-from brokerdemo.cluster.cluster_state import ClusterState, Partition, RejectedSettings, StateFromEvents
+from brokerdemo.cluster.cluster_state import ClusterState
+from brokerdemo.cluster.rejected_settings import RejectedSettings
+from brokerdemo.observe.model.entities import Partition
 
 
 def test_topics_of_users_may_begin_with_underscores() -> None:
@@ -12,20 +13,6 @@ def test_topics_of_users_may_begin_with_underscores() -> None:
     state = ClusterState(topics=names, partitions={(name, 0): offline for name in names})
     assert [topic["name"] for topic in state.topics_json()] == names[:2]
     assert [topic["name"] for topic in state.topics_json(internal=True)] == names[2:]
-    assert state.degraded()["offline"] == 2
-
-
-def test_replicas_of_a_broker_that_has_returned_do_not_move() -> None:
-    """A new controller may plan with a stale view, and report its schedule after the broker has registered."""
-    seen = StateFromEvents()
-    seen.listen({"event": "broker_registered", "t_ns": time.monotonic_ns(), "broker": 1})
-    for broker, reason in ((1, "broker_lost"), (2, "broker_lost"), (3, "broker_joined")):
-        seen.listen({
-            "event": "replica_moves_scheduled", "t_ns": time.monotonic_ns(),
-            "broker": broker, "in_ms": 10_000, "reason": reason,
-        })  # fmt: skip
-    assert [due["broker"] for due in seen.replica_moves_due()] == [1, 2, 3]
-    assert [due["broker"] for due in seen.replica_moves_due(registered={1, 3})] == [2, 3]
 
 
 # --- rejected settings

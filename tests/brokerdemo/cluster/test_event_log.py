@@ -11,20 +11,21 @@ import trio.testing
 from brokerdemo.cluster.event_log import EventLog, FellBehindError
 
 
-async def test_seq_rises_and_listeners_come_in_order() -> None:
-    log = EventLog()
-    heard: list[tuple[int, str]] = []
+@pytest.mark.parametrize("step", [1, -1])
+async def test_each_listener_sees_the_events_in_order_whatever_the_others_do(step: int, capsys) -> None:
+    log, heard = EventLog(), []
 
-    def listen(event: dict[str, object]) -> None:
-        heard.append((int(str(event["seq"])), str(event["event"])))
+    def answer(event, _update) -> None:
         if event["event"] == "one":
             log.emit({"event": "answer"})
+            raise KeyError("a bug")
 
-    log.listeners.append(listen)
+    log.listeners += [answer, lambda event, _update: heard.append((event["seq"], event["event"]))][::step]
     log.emit({"event": "one"})
     log.emit({"event": "two"})
     assert heard == [(1, "one"), (2, "answer"), (3, "two")]
     assert [e["event"] for e in log.kept(1)] == ["answer", "two"]
+    assert "a bug" in capsys.readouterr().err
 
 
 async def test_followers_see_everything_once_whenever_they_come() -> None:

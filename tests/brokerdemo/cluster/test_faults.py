@@ -56,10 +56,10 @@ def test_pause_is_detected_by_timeout_and_the_zombie_is_fenced(cluster: Cluster)
 
 def test_resume_of_a_paused_broker_with_a_pending_sigterm(cluster: Cluster) -> None:
     """A paused process handles SIGTERM only when it is resumed, so it exits instead of registering again."""
-    cluster.call("pause", targets=2, wait=True)
-    (term,) = cluster.call("kill", targets=2, signal="TERM", wait=False)["faults"]
+    (pause,) = cluster.call("pause", targets=2, wait=True)["faults"]
+    cluster.call("kill", targets=2, signal="TERM", wait=False)
     resumed = cluster.call("resume", targets=2, within_ms=20_000)
-    assert resumed == {"resumed": [2], "faults": [term["fault"]], "fenced": {}}
+    assert resumed == {"resumed": [2], "faults": [pause["fault"]], "fenced": {}}
     assert states(cluster)[2] == "dead"
 
 

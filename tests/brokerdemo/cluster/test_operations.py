@@ -206,7 +206,7 @@ def test_a_broker_killed_from_outside_is_a_fault_too(cluster: Cluster) -> None:
     assert fault["kind"] == "exit"
     assert fault["target"] == 2
     assert fault["detected_by"] == "certificate"
-    assert "from outside" in fault["notes"][-1]
+    assert "without a command" in fault["notes"][-1]
 
 
 def test_config_reaches_every_broker(cluster: Cluster) -> None:

@@ -8,9 +8,12 @@ from types import SimpleNamespace
 import pytest
 
 from brokerdemo.cluster import stalls
-from brokerdemo.cluster.cluster_state import ClusterState, Partition, Registration, StateFromEvents
+from brokerdemo.cluster.cluster_state import ClusterState, Registration
 from brokerdemo.cluster.operations.status import _replica_moves_due
 from brokerdemo.controller.model import Draining
+from brokerdemo.observe.model.cluster_model import ClusterModel
+from brokerdemo.observe.model.entities import Partition
+from brokerdemo.topic_partition import TopicPartition
 from brokerdemo.znodes import BalancedBrokers, Worker
 
 LONG_AGO_S = 60
@@ -27,10 +30,9 @@ LONG_AGO_S = 60
     ],
 )
 def test_a_share_is_announced_only_while_it_is_due(change: dict[str, object], is_announced: bool) -> None:
-    events = StateFromEvents()
-    events.listen({"event": "replica_moves_scheduled", "broker": 2, "t_ns": 0, "in_ms": 0, "reason": "broker_joined"})
+    scheduled = {"event": "replica_moves_scheduled", "broker": 2, "t_ns": 0, "in_ms": 0, "reason": "broker_joined"}
     state = ClusterState(**{"workers": {2: Registration(Worker("h", 1, "", "", ""), epoch=7)}, **change})
-    assert bool(_replica_moves_due(SimpleNamespace(from_events=events), state)) == is_announced
+    assert bool(_replica_moves_due(SimpleNamespace(model=ClusterModel([scheduled])), state)) == is_announced
 
 
 @pytest.mark.parametrize(
@@ -49,7 +51,9 @@ def test_a_move_without_progress_is_reported(
     tmp_path: Path, leader: int, adding: int, begun_s_ago: int, written_s_ago: int | None, why: str
 ) -> None:
     moving = Partition((adding, 1), leader, 0, isr=(1,), adding=(adding,), removing=(1,))
-    state = ClusterState(partitions={("t", 0): moving}, assigned_ms={"t": int((time.time() - begun_s_ago) * 1000)})
+    state = ClusterState(
+        partitions={TopicPartition("t", 0): moving}, assigned_ms={"t": int((time.time() - begun_s_ago) * 1000)}
+    )
     if written_s_ago is not None:
         segment = tmp_path / "t-0" / "0.log"
         segment.parent.mkdir()
@@ -65,12 +69,13 @@ def test_a_move_without_progress_is_reported(
 )
 def test_a_broker_that_keeps_fencing_itself_is_reported(history: list[int | str], is_reported: bool) -> None:
     """A number in the history is a fencing that many seconds ago."""
-    seen = StateFromEvents()
+    model, t_ns = ClusterModel(), 0
     for entry in history:
         if isinstance(entry, str):
-            seen.listen({"event": entry})
+            model.apply({"event": entry, "t_ns": t_ns, "fault": "f1", "kind": "kill", "target": 1})
         else:
             t_ns = time.monotonic_ns() - entry * 10**9
-            seen.listen({"event": "broker_fenced", "broker": 2, "t_ns": t_ns, "reason": "not heard"})
-    reported = list(stalls.repeated_fencing(seen.fencings, 1500))
+            model.apply({"event": "broker_fenced", "broker": 2, "t_ns": t_ns, "reason": "not heard"})
+            model.apply({"event": "broker_unfenced", "broker": 2, "t_ns": t_ns})
+    reported = list(stalls.repeated_fencing(model, 1500))
     assert reported == ["broker 2 keeps fencing itself: not heard"] * is_reported

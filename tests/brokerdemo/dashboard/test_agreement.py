@@ -14,8 +14,9 @@ import time
 import pytest
 
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.dashboard.replay import duration
+from brokerdemo.durations import readable_ms
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+from brokerdemo.observe.fault_chart import longest_wait_ms
 from brokerdemo.observe.joint_report import joint_report
 from tests.brokerdemo.dashboard.conftest import Dashboard, cut_texts
 
@@ -85,7 +86,7 @@ def assert_last_fault_agrees(page):
     row = page.locator("#faults li").first.inner_text()
     assert report.get("damage", "").replace("power-cut", "power cut").replace("lose-disk", "lost disk") in row
     if report["recovered"] and writable_ms is not None:
-        assert (duration(total_ms) if total_ms else "no failover") in row
+        assert (readable_ms(total_ms) if total_ms else "no failover") in row
     else:
         assert re.search("not recovered|active", row)
     if lost := report["acked_lost"]:
@@ -97,7 +98,7 @@ def assert_last_fault_agrees(page):
     assert ("Records are lost." in captions) == bool(report.get("given_up")), captions
     counts = re.findall(r"(\d+) of \d+ acknowledged records? (?:is|are) lost", captions)
     assert counts[-1:] == ([str(lost)] if lost else []), captions
-    assert set(re.findall(r"waited up to ([\d.]+ m?s)", captions)) <= {duration(report["unavailable_ms"] or 0)}
+    assert set(re.findall(r"waited up to ([\d.]+ m?s)", captions)) <= {readable_ms(longest_wait_ms(report) or 0)}
 
 
 def assert_agrees_soon(page, cluster, command):

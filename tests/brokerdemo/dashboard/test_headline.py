@@ -1,9 +1,8 @@
-"""The headline of the live page, and the corrections of its state. Both come from a reply to `status`."""
+"""The headline of the live page, which comes from a reply to `status`."""
 
 import pytest
 
 from brokerdemo.dashboard.headline import DETAIL_MAX, headline
-from brokerdemo.dashboard.page_state import PageState
 from tests.brokerdemo.cli.conftest import STATUS
 
 UP = {"cluster": {"state": "up"}}
@@ -53,13 +52,3 @@ def test_problems_that_do_not_fit_are_counted_and_kept():
     assert len(shown["detail"]) <= DETAIL_MAX
     assert shown["detail"].endswith(f"; and {len(shown['more'])} more.")
     assert shown["detail"].count("is cut") + len(shown["more"]) == 9
-
-
-def test_the_status_corrects_what_no_event_reports():
-    """When all brokers are dead, no controller is left to report that their sessions have ended."""
-    state = PageState({})
-    state.correct(status())
-    assert (state.values["znode /master"], state.values["partition demo/0"]["serving"]) == ("broker 2", True)
-    state.correct(ALL_DEAD)
-    assert [key for key in state.values if key.startswith("znode /workers") or key == "znode /master"] == []
-    assert not state.values["partition demo/0"]["serving"]

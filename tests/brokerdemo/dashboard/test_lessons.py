@@ -131,4 +131,4 @@ def test_the_headline_says_why_clients_cannot_write(start):
     reason = "fewer replicas than min.insync.replicas=2 are in sync"
     assert detail.startswith(f"Clients cannot write to t/0 until broker 2 returns: {reason}")
     cluster.call("config_set", scope="topic:t", settings={"min.insync.replicas": "1"})
-    assert health.unwritable(cluster.call("status")) == {}
+    assert health.unwritable(cluster.call("status")) == []

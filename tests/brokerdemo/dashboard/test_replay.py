@@ -2,22 +2,19 @@
 
 import json
 import re
-from itertools import permutations
-from pathlib import Path
+from itertools import takewhile
 from typing import Any
 
 import pytest
 
-from brokerdemo.dashboard.page_state import PageState, voters
 from brokerdemo.dashboard.recording import Recording, page_with
-from brokerdemo.observe.recovery_stages import faults_in
-from brokerdemo.observe.timeline import FaultTimeline
-
-GOLDEN = Path(__file__).parents[1] / "observe" / "golden"
+from tests.brokerdemo.observe.recorded import GOLDEN, Log, load, t_ns
 
 
 def golden(name: str) -> list[dict[str, Any]]:
-    return [json.loads(line) for line in (GOLDEN / f"{name}.ndjson").read_text().splitlines()]
+    """Return a recorded log up to its second fault."""
+    first, *events = load(name)
+    return [first, *takewhile(lambda event: event["event"] != "fault_injected", events)]
 
 
 def recording(name: str) -> Recording:
@@ -35,7 +32,7 @@ STORIES = {
         Its session is closed. /workers/1 and /master disappear.
         Broker 3 is the new controller. It created /master first. The epoch rises to 2.
         New leaders are written. demo/0 to broker 2 and demo/5 to broker 3.
-        Broker 3 leads demo/5. Still without a leader: demo/0.
+        Broker 3 leads demo/5. Not served yet: demo/0.
         Broker 2 leads demo/0. Every partition has a leader again.""",
     ("pause_controller", "f5"): """
         Broker 5 hangs. Its session lasts 1500 ms without a heartbeat.
@@ -44,10 +41,10 @@ STORIES = {
         Broker 1 leads demo/3. Every partition has a leader again.""",
     ("pause_unnoticed", "f8"): """
         Broker 1 hangs. Its session lasts 1500 ms without a heartbeat.
-        Broker 1 goes on. Its session has survived.""",
+        Broker 1 continues. Its session has survived.""",
     ("kill_coordination", "f6"): """
         The coordination server is killed. It holds the sessions and the znodes.
-        Its parent sees it end. It is started again at once.
+        Its parent sees it end. The supervisor starts it again.
         It answers again. All sessions have survived.""",
 }
 
@@ -160,7 +157,7 @@ def test_a_resumed_broker_that_was_replaced_is_rejected() -> None:
     names = ("fault_healed", "broker_fenced", "session_expired", "broker_registered")
     seen = []
     for number, name in enumerate(names):
-        fields = {"fault": "f5", "target": 5} if name == "fault_healed" else {"broker": 5}
+        fields = {"fault": "f5", "target": 5} if name == "fault_healed" else {"broker": 5, "zxid": 9}
         recorded.apply({"event": name, "t_ns": events[0]["t_ns"] + 3_000_000_000 + number, **fields})
         seen.append(recorded.values["broker 5"]["state"])
     assert seen == ["stale", "fenced", "fenced", "live"]
@@ -174,17 +171,30 @@ def test_a_resumed_broker_that_was_replaced_is_rejected() -> None:
     ]
 
 
+def page_of(log: Log) -> dict[str, Any]:
+    """Return the values of a page that was open from the start, after checking that a new page has the same."""
+    live, values = Recording(), {}
+    for event in log.events:
+        values |= live.apply(event)
+    shown = Recording(log.events).values
+    assert {key: value for key, value in values.items() if value is not None} == shown
+    return shown
+
+
 def test_a_session_runs_down_while_its_broker_is_silent() -> None:
-    view = PageState({})
-    registered = {"event": "broker_registered", "t_ns": 0, "broker": 3, "host": "h", "port": 1}
-    paused = {"event": "fault_injected", "t_ns": 2_000_000_000, "target": 3, "signal": "STOP", "kind": "pause"}
-    view.apply(registered)
-    assert view.apply({**paused, "fault": "f1", "session_timeout_ms": 1500})["broker 3"] == {
-        "state": "paused", "port": 1, "session": {"until_ms": 3500.0, "timeout_ms": 1500}, "faults": {}, "away": True,
-    }  # fmt: skip
-    lost = view.apply({"event": "broker_lost", "t_ns": 3_400_000_000, "broker": 3, "by": "session_timeout"})
-    assert lost["broker 3"]["session"] is None
-    assert lost["znode /workers/3"] is None
+    log = Log()
+    log.inject(2_000, "pause", 3)
+    session = {"until_ms": t_ns(3_500) / 1e6, "timeout_ms": 1500}
+    assert page_of(log)["broker 3"] == {"state": "paused", "port": 3, "session": session, "faults": {}, "away": True}
+    log.lose(3_400, 3, "session_timeout")
+    assert page_of(log)["broker 3"]["session"] is None
+    assert "znode /workers/3" not in page_of(log)
+
+
+def test_the_page_shows_what_only_a_read_of_the_znodes_has_found() -> None:
+    log = Log()
+    log.add(0, "znodes_read", controller=None, brokers=[[4, None, "", 0]])
+    assert {"znode /master", "znode /workers/4"}.isdisjoint(page_of(log))
 
 
 def test_a_killed_broker_is_shown_as_dead_before_it_is_detected() -> None:
@@ -195,62 +205,29 @@ def test_a_killed_broker_is_shown_as_dead_before_it_is_detected() -> None:
 @pytest.mark.parametrize(
     ("peers", "text", "away", "is_silent"),
     [
-        ([1, "coordination:1", "coordination:2", "coordination:3", "clients"], "cut off", True, True),
+        ([1, "coordination", "clients"], "cut off", True, True),
         (["coordination"], "cut from coordination", False, True),
         ([1], "cut from 1", False, False),
     ],
 )
 def test_only_a_fully_isolated_broker_is_away(peers: list[Any], text: str, away: bool, is_silent: bool) -> None:
-    view = PageState({})
-    view.apply({"event": "broker_registered", "t_ns": 0, "broker": 3, "host": "h", "port": 1})
-    cut = {"event": "fault_injected", "t_ns": 0, "fault": "f1", "target": 3, "kind": "cut", "direction": "both"}
-    found = view.apply({**cut, "peers": peers, "session_timeout_ms": 1500})["broker 3"]
+    log = Log()
+    log.inject(0, "cut", 3, peers=peers)
+    found = page_of(log)["broker 3"]
     assert (found["faults"], found["away"], found["session"] is not None) == ({"f1": text}, away, is_silent)
 
 
 def test_a_removed_broker_leaves_the_page() -> None:
-    view = PageState({})
-    view.apply({"event": "broker_registered", "t_ns": 0, "broker": 3, "host": "h", "port": 1})
-    assert view.apply({"event": "broker_removed", "t_ns": 1, "broker": 3}) == {
-        "broker 3": None,
-        "znode /workers/3": None,
-    }
-    assert view.apply({"event": "process_exited", "t_ns": 0, "broker": 3, "process": "broker 3"}) == {}
-
-
-def test_a_stale_follower_started_does_not_add_a_replica() -> None:
-    """A returning broker may still start to follow a partition whose replica was moved away from it."""
-    view = PageState({})
-    about = {"t_ns": 0, "topic": "demo", "partition": 0}
-    written = {"event": "assignment_written", "t_ns": 0}
-    view.apply({**written, "changes": [["demo", 0, 1, 0]], "replicas": [["demo", 0, [1, 2]]]})
-    assert view.values["partition demo/0"]["isr"] == [1, 2]
-    view.apply({**written, "replicas": [["demo", 0, [1, 2, 3]]]})
-    view.apply({**about, "event": "isr_changed", "isr": [1, 3]})
-    view.apply({**written, "replicas": [["demo", 0, [1, 3]]]})
-    view.apply({"event": "replica_moves_finished", "t_ns": 0, "partitions": ["demo/0"]})
-    view.apply({**about, "event": "follower_started", "broker": 2, "leader_epoch": 1})
-    assert view.values["partition demo/0"]["replicas"] == [1, 3]
-
-
-def test_a_new_partition_has_a_full_isr_whichever_process_reports_first() -> None:
-    where = {"topic": "demo", "partition": 0, "leader_epoch": 0}
-    events: list[Any] = [
-        {"event": "assignment_written", "changes": [["demo", 0, 4, 0]], "replicas": [["demo", 0, [4, 5, 1]]]},
-        {"event": "leader_started", "broker": 4, **where},
-        {"event": "follower_started", "broker": 5, **where},
-        {"event": "follower_started", "broker": 1, **where},
-    ]
-    for order in permutations(events):
-        state = PageState({})
-        for event in order:
-            state.apply(event)
-        assert state.values["znode /topics/demo/partitions/0/state"] == "leader 4, epoch 0, isr 1,4,5", order
+    log = Log()
+    log.add(0, "broker_removed", broker=3)
+    log.add(1, "process_exited", broker=3, process="broker 3", pid=1, certainty="proven")
+    assert {"broker 3", "znode /workers/3"}.isdisjoint(page_of(log))
 
 
 def test_a_death_without_a_certificate_is_not_called_proven() -> None:
-    registered = {"event": "broker_registered", "t_ns": 0, "broker": 1}
+    registered = {"event": "broker_registered", "t_ns": 0, "broker": 1, "zxid": 9}
     events = [event for event in golden("kill_controller") if event["event"] != "session_closed"]
+    events = [event | {"by": "session_timeout"} if "by" in event else event for event in events]
     second = sentences(Recording([registered, *events]).replay("f1"))[1]
     assert second.startswith("Nobody tells the other brokers. They see only silence.")
 
@@ -280,19 +257,19 @@ def test_a_pause_that_was_healed_in_time_is_not_listed_as_unrecovered() -> None:
 
 
 def test_an_observer_does_not_become_a_voter_by_losing_its_leader_or_its_process() -> None:
-    state = PageState({})
     server = {"process": "coordination:4", "t_ns": 0, "leader": "coordination:1", "epoch": 1}
-    state.apply({"event": "coordination_leading", **server, "process": "coordination:1"})
+    recorded = Recording([{"event": "coordination_leading", **server, "process": "coordination:1"}])
     for name in ("coordination_observing", "coordination_looking", "process_exited", "process_started"):
-        state.apply({"event": name, **server})
-        assert voters(state.values) == ["coordination:1"], name
+        recorded.apply({"event": name, **server})
+        assert recorded.values["server coordination:4"]["observes"], name
 
 
 def test_healing_a_link_does_not_resume_a_paused_broker() -> None:
-    state, fault = PageState({}), {"t_ns": 0, "target": 3, "session_timeout_ms": 1500}
-    state.apply({"event": "fault_injected", "fault": "f1", "kind": "pause", "signal": "STOP", **fault})
-    state.apply({"event": "fault_healed", "fault": "f2", "kind": "slow", **fault})
-    assert state.values["broker 3"]["state"] == "paused"
+    log = Log()
+    log.inject(0, "slow", 3, peers=[1], delay_ms=5)
+    log.inject(1, "pause", 3)
+    log.heal(2, "f1")
+    assert page_of(log)["broker 3"]["state"] == "paused"
 
 
 def test_a_report_is_self_contained() -> None:
@@ -315,20 +292,3 @@ def test_the_page_of_one_fault_holds_no_other() -> None:
     recorded.keep_only(injected["fault"])
     assert (list(recorded.replays()), len(page_with("", [recorded])) < len(whole)) == ([injected["fault"]], True)
     assert [key for key in recorded.values if key.startswith("fault ")] == [f"fault {injected['fault']}"]
-
-
-def test_a_finished_replay_is_not_fed_the_events_of_later_faults(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise the time to build a report would be quadratic in the number of faults."""
-    log = Path(__file__).parents[1] / "observe" / "golden" / "kill_controller.ndjson"
-    one = [json.loads(line) for line in log.read_text().splitlines()]
-    one = [event for event in one if event["event"] != "replica_moves_scheduled"]
-    events = [
-        event | {"t_ns": event["t_ns"] + run * 10**11, "seq": 0} | ({"fault": f"f{run}"} if "fault" in event else {})
-        for run in range(30)
-        for event in one
-    ]
-    fed = []
-    feed = FaultTimeline.feed
-    monkeypatch.setattr(FaultTimeline, "feed", lambda self, event: fed.append(event) or feed(self, event))
-    assert len(Recording(events).replays()) == len(faults_in(events)) == 30
-    assert len(fed) < 4 * len(events)

@@ -43,7 +43,7 @@ def test_the_death_of_a_leader() -> None:
         ("broker_lost", 1), ("assignment_written", None), ("leader_started", 2), ("isr_changed", None)
     ]  # fmt: skip
     assert take([1, 2, 3], 1, 4, [1, 2, 3]) == [], "a broker that has not heard of it yet"
-    assert seen.state.led_by(2) == {"t/0": 5}
+    assert (seen.state.partitions["t", 0].leader, seen.state.partitions["t", 0].leader_epoch) == (2, 5)
     assert seen.live == {2, 3}
 
     seen.away.discard(1)

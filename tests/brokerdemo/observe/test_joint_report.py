@@ -26,13 +26,18 @@ def test_a_cut_that_nobody_has_noticed_does_not_hide_the_failover_of_another_bro
 
 def test_a_record_that_every_check_misses_is_lost_once():
     joint = joint_report([{**FAULT, "acked_lost": 9}, {**OTHER, "acked": 130, "acked_lost": 9, "unavailable_ms": 50}])
-    assert chart_of(joint).effects == ("longest wait 50 ms", "9 of 130 acknowledged records lost (the prober's)")
+    assert chart_of(joint).effects == (
+        "longest wait of a write: 50.0 ms",
+        "9 of 130 acknowledged records lost (the prober's)",
+    )
 
 
-def test_only_a_note_about_a_process_names_that_process():
+def test_a_note_of_several_faults_is_listed_once():
     about_record = "demo/2: 1 acknowledged record at offset 1 is gone: another batch covers it"
-    joint = joint_report([{**FAULT, "notes": [about_record]}, {**OTHER, "notes": [about_record, "it stopped itself"]}])
-    assert joint["notes"] == [about_record, "broker 3: it stopped itself"]
+    joint = joint_report(
+        [{**FAULT, "notes": [about_record]}, {**OTHER, "notes": [about_record, "broker 3 stopped itself"]}]
+    )
+    assert joint["notes"] == [about_record, "broker 3 stopped itself"]
 
 
 def test_a_shared_reassignment_is_counted_once():

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from brokerdemo.observe import metrics
-from brokerdemo.observe.recovery_stages import timeline_of
+from tests.brokerdemo.observe.recorded import Followed
 
 MS = 1_000_000
 KILLED: dict[str, Any] = {
@@ -43,7 +43,7 @@ def checked(ms: float, **fields: Any) -> dict[str, Any]:
 HEALED = at(1450, "fault_healed", fault="f1", kind="pause", target=1, broker=1)
 WRITTEN = at(20, "assignment_written", partitions=["t/0"]) | {"source": "broker 2"}
 KILL = [lost(10), WRITTEN, led(30), acked(55)]
-NOBODY = "it was over before any broker was replaced"
+NOBODY = "it caused no failover of its own"
 
 # Each case has a fault, the events after it, and some of the expected metrics.
 STORIES: list[tuple[str, dict[str, Any], list[dict[str, Any]], dict[str, Any]]] = [
@@ -76,7 +76,7 @@ STORIES: list[tuple[str, dict[str, Any], list[dict[str, Any]], dict[str, Any]]] 
     (
         "a broker that loses its session and leads again itself",
         {**KILLED, "kind": "disk", "signal": None, "disk": {"kind": "slow", "delay_ms": 900}},
-        [lost(900, "session_timeout"), at(950, "broker_registered", broker=1), led(1000, broker=1),
+        [lost(900, "session_timeout"), at(950, "broker_registered", broker=1, zxid=9), led(1000, broker=1),
          acked(1010) | {"broker": 1}, checked(1020, unavailable_ms=1005)],
         {"detect_ms": 900, "recovery_ms": 1000, "first_ack_ms": 1010, "unavailable_ms": 1005},
     ),
@@ -96,7 +96,7 @@ STORIES: list[tuple[str, dict[str, Any], list[dict[str, Any]], dict[str, Any]]] 
 
 @pytest.mark.parametrize(("fault", "events", "values"), [story[1:] for story in STORIES], ids=[s[0] for s in STORIES])
 def test_the_metrics_of_a_fault(fault: dict[str, Any], events: list[dict[str, Any]], values: dict[str, Any]) -> None:
-    timeline = timeline_of(fault)
+    timeline = Followed(fault)
     for event in events:
         timeline.feed(event)
     found = metrics.of_fault(timeline.report())
@@ -108,7 +108,7 @@ def test_the_metrics_of_a_fault(fault: dict[str, Any], events: list[dict[str, An
 def test_no_order_of_events_makes_a_wait_shorter(order: list[int], seen: int) -> None:
     """For any subset and order of events, the wait is either unknown or at least the time until the new leader."""
     events = [*KILL, checked(70, waiting_ms=65.0), checked(80)]
-    timeline = timeline_of(KILLED)
+    timeline = Followed(KILLED)
     for number in order[:seen]:
         timeline.feed(events[number])
     waited = metrics.of_fault(timeline.report())["unavailable_ms"]
@@ -134,5 +134,12 @@ def test_losses_count_once_and_only_when_everything_was_read() -> None:
 
 def test_leader_moves_counts_only_new_leaders_of_user_partitions() -> None:
     before = {"t/0": (1, 0), "t/1": (3, 0), "__prober/0": (1, 0)}
-    events = [led(1, 1), led(1, 2), led(1, 2), led(1, 3, partition=1), led(1, 1), led(1, 2) | {"topic": "__prober"}]
+    events = [
+        led(1, 1),
+        led(1, 2, 6),
+        led(1, 2, 7),
+        led(1, 3, partition=1),
+        led(1, 1, 8),
+        led(1, 2) | {"topic": "__prober"},
+    ]
     assert metrics.of_cluster(events, before)["leader_moves"] == 2

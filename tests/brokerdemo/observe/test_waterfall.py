@@ -87,21 +87,20 @@ def test_a_broker_that_led_nothing() -> None:
     assert any(line.split()[:2] == ["-", "serving"] and "it led no partition" in line for line in render(fault))
 
 
-def test_a_pause_without_a_failover_is_one_line() -> None:
+def test_a_pause_without_a_failover_has_no_chart() -> None:
     fault = {**KILL, "kind": "pause", "signal": "STOP", "detected_by": None, "notes": ["it went unnoticed"],
              "healed_ms": 300.0,
              "stages_ms": dict.fromkeys(("detected", "controller", "reassigned", "serving"))}  # fmt: skip
-    assert len(render(fault)) == 2
-    assert "it went unnoticed" in render(fault)[1]
+    assert render(fault)[1:] == ["it has caused no failover", "  it went unnoticed"]
 
 
 def test_a_cut_that_isolates_nobody_is_not_called_a_failed_recovery() -> None:
     cut = {**KILL, "kind": "cut", "signal": None, "peers": [1], "direction": "both", "detected_by": None,
            "recovered": False,
            "stages_ms": dict.fromkeys(("detected", "controller", "reassigned", "serving"))}  # fmt: skip
-    assert render(cut)[1] == "no broker was lost so far"
+    assert render(cut)[1] == "it has caused no failover so far"
     assert "next: brokerdemo heal f1" in render(cut)[2]
-    assert "no broker was lost so far" in draw(cut)
+    assert "it has caused no failover so far" in draw(cut)
     noticed = {**cut, "stages_ms": {**cut["stages_ms"], "detected": 1500.0}}
     assert any(line.startswith("not recovered yet") for line in render(noticed))
 
@@ -120,8 +119,10 @@ def test_the_chart_ends_with_the_impact_on_clients() -> None:
              "acked": 120, "acked_lost": 0, "duplicates": 0, "unavailable_ms": 57.2}  # fmt: skip
     lines = render(fault)
     assert any("FIRST ACK" in line and "a write to __prober/1" in line for line in lines)
-    said = "First acknowledgement after 55 ms, longest wait 57 ms; 0 of 120 acknowledged records lost (the prober's)"
-    assert said in render(fault, width=120)
+    said = "0 of 120 acknowledged records lost (the prober's)"
+    assert said in lines
+    assert not any("longest wait" in line for line in lines), "it would repeat the time of the recovery"
+    assert "longest wait of a write: 900 ms" in render({**fault, "unavailable_ms": 900.0})
     assert said in draw(fault)
     assert "3 of 120 acknowledged records lost, 2 stored twice" in "\n".join(
         render({**fault, "acked_lost": 3, "duplicates": 2}, width=140)
@@ -132,7 +133,7 @@ def test_uncertain_figures_are_not_shown_as_final() -> None:
     fault = {**KILL, "acked": 120, "acked_lost": None, "unreadable": 20, "duplicates": None, "unavailable_ms": None,
              "waiting_ms": 900.0}  # fmt: skip
     said = "\n".join(render(fault, width=200))
-    assert "Longest wait: still waiting, more than 900 ms" in said
+    assert "a write has been waiting for more than 900 ms" in said
     assert "20 of 120 acknowledged records cannot be read now, and may be lost" in said
     said = "\n".join(render({**fault, "refused": ["orders/0"]}, width=200))
     assert "20 of 120 acknowledged records cannot be read before more replicas are in sync" in said

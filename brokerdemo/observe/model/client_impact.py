@@ -10,46 +10,47 @@ while some records are unreadable.
 
 from typing import Final
 
-from brokerdemo.durations import NS_PER_MS
+from brokerdemo.durations import NS_PER_MS, readable_ms
 from brokerdemo.observe.event_types import FaultInjected, GroupResumed, GroupStoodStill, RecordsChecked
 from brokerdemo.observe.fault_report import ClientReport, GroupImpact
+from brokerdemo.topic_partition import TopicPartition
 
 AT_ONCE: Final = ("KILL", "STOP")
 """The signals that stop a broker from serving immediately, without a controlled shutdown."""
 
 
 class ClientImpact:
-    """Tracks the effect of one fault on clients. Partitions are named `topic/number`."""
+    """Tracks the effect of one fault on clients."""
 
     def __init__(self, injected: FaultInjected) -> None:
         self._t0_ns = injected["t_ns"]
-        self.probed: dict[str, int] = dict(injected.get("probed") or {})
+        self.probed = {TopicPartition.parse(name): epoch for name, epoch in (injected.get("probed") or {}).items()}
         """The prober's partitions that the fault's target led, with their leader epochs."""
         self.unacked = set(self.probed)
         """The partitions in `probed` for which no new leader has acknowledged a write yet."""
-        self.rejected: set[str] = set()
+        self.rejected: set[TopicPartition] = set()
         self.first_ack_ns = 0
         self._checked: RecordsChecked | None = None
         self._prober_ended = False
         # after a disk failure, a broker hands over its partitions before it exits
         has_died = injected["kind"] == "exit" and "exit" not in injected
         at_once = injected.get("signal", "KILL" if has_died else "") in AT_ONCE
-        self._silent_since: dict[str, int] = {}
+        self._silent_since: dict[TopicPartition, int] = {}
         """For each user partition that is currently unavailable, the time at which its outage began."""
         self._silent_ns = 0
         """The longest finished outage of a user partition."""
         self._groups: dict[str, GroupImpact] = {}
         """The consumer groups that the fault has disturbed, by name."""
         for partition in (injected.get("led") or ()) if at_once else ():
-            self.silent(partition, self._t0_ns)
+            self.silent(TopicPartition.parse(partition), self._t0_ns)
 
     # --- updates
 
-    def silent(self, partition: str, t_ns: int) -> None:
+    def silent(self, partition: TopicPartition, t_ns: int) -> None:
         """Record that a partition became unavailable at `t_ns`."""
         self._silent_since.setdefault(partition, t_ns)
 
-    def served(self, partition: str, t_ns: int) -> None:
+    def served(self, partition: TopicPartition, t_ns: int) -> None:
         """Record that a partition has a serving leader again, which ends its outage."""
         since_ns = self._silent_since.pop(partition, t_ns)
         self._silent_ns = max(self._silent_ns, t_ns - since_ns)
@@ -59,20 +60,22 @@ class ClientImpact:
         for partition in list(self._silent_since):
             self.served(partition, t_ns)
 
-    def acknowledged(self, partition: str, leader_epoch: int, t_ns: int) -> None:
+    def acknowledged(self, partition: TopicPartition, leader_epoch: int, t_ns: int) -> None:
         """Record the prober's first acknowledgement from a partition's leader. Only a new leader counts."""
         if partition in self.unacked and leader_epoch > self.probed[partition]:
             self.unacked.discard(partition)
             self.rejected.discard(partition)
             self.first_ack_ns = max(t_ns, self.first_ack_ns)
 
-    def reject(self, partition: str, leader_epoch: int) -> None:
+    def reject(self, partition: TopicPartition, leader_epoch: int) -> None:
         """Record that a partition's leader has rejected a write of the prober. Only a new leader counts."""
         if partition in self.unacked and leader_epoch > self.probed[partition]:
             self.rejected.add(partition)
 
     def group_event(self, event: GroupResumed | GroupStoodStill) -> None:
         """Record that a consumer group has reached its new coordinator, or has stalled during a rebalance."""
+        if event["t_ns"] <= self._t0_ns:
+            return
         group = self._groups.setdefault(
             event["group"],
             {"resumed_ms": None, "still_ms": None, "group": event["group"], "protocol": event["protocol"]},
@@ -82,9 +85,9 @@ class ClientImpact:
         elif group["resumed_ms"] is None:
             group["resumed_ms"] = round((event["t_ns"] - self._t0_ns) / NS_PER_MS, 3)
 
-    def checked(self, event: RecordsChecked) -> None:
-        """Record the result of a check by the prober. It replaces any earlier result."""
-        if not self._prober_ended:
+    def checked(self, event: RecordsChecked, *, is_shared: bool) -> None:
+        """Record a check by the prober. One that `is_shared` with a later fault does not replace a complete one."""
+        if not self._prober_ended and not (is_shared and self._is_complete):
             self._checked = event
 
     def prober_ended(self) -> None:
@@ -92,7 +95,7 @@ class ClientImpact:
         self._prober_ended = True
         self.probed.clear()
         self.unacked.clear()
-        if self._checked and (self._checked.get("unreadable") or self._checked.get("waiting_ms") is not None):
+        if not self._is_complete:
             self._checked = None
 
     # --- queries
@@ -105,9 +108,10 @@ class ClientImpact:
         return min(since, default=None)
 
     @property
-    def is_served(self) -> bool:
-        """True if the prober's latest check has found no client waiting."""
-        return self._checked is not None and self._waiting_since_ns() is None
+    def _is_complete(self) -> bool:
+        """True if the latest check has found every write acknowledged and readable."""
+        checked = self._checked
+        return checked is not None and not checked.get("unreadable") and checked.get("waiting_ms") is None
 
     def report(self, now_ns: int) -> ClientReport:
         """Return the fields of a fault report that concern clients. The figures are None if no prober has reported."""
@@ -133,8 +137,9 @@ class ClientImpact:
         """Return sentences about the problems that the prober found, and about each disturbed consumer group."""
         notes = list(self._checked.get("problems", ())) if self._checked else []
         for name, group in sorted(self._groups.items()):
-            resumed_ms, still_ms = group["resumed_ms"], group["still_ms"]
-            again = "" if resumed_ms is None else f"commits again after {resumed_ms:.0f} ms, "
-            still = "reads on" if still_ms is None else f"some partitions had no reader for {still_ms} ms"
-            notes.append(f"group {name} ({group['protocol']} protocol) {again}{still}")
+            who = f"group {name} ({group['protocol']} protocol)"
+            if group["resumed_ms"] is not None:
+                notes.append(f"{who} reached its new coordinator after {readable_ms(group['resumed_ms'])}")
+            if group["still_ms"] is not None:
+                notes.append(f"{who} had no reader for some partitions for {readable_ms(group['still_ms'])}")
         return notes

@@ -5,7 +5,6 @@ Each log begins at its fault, and its times are shifted to start at 1 s.
 
 import json
 import random
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -13,14 +12,13 @@ import pytest
 from brokerdemo.harness.observation.view import Recovery
 from brokerdemo.observe import waterfall
 from brokerdemo.observe.events import problems
-from brokerdemo.observe.recovery_stages import faults_in, timeline_of
-from brokerdemo.observe.timeline import FaultTimeline
-
-GOLDEN = Path(__file__).parent / "golden"
+from brokerdemo.observe.model.cluster_model import ClusterModel
+from tests.brokerdemo.observe.recorded import GOLDEN, Followed, Log, load
 
 
-def load(name: str) -> list[dict[str, Any]]:
-    return [json.loads(line) for line in (GOLDEN / f"{name}.ndjson").read_text().splitlines()]
+def report_of(events: list[dict[str, Any]], fault: str) -> Any:
+    model = ClusterModel(events)
+    return model.report(model.fault(fault))
 
 
 # file, fault, target, detected_by, stages, moved partitions
@@ -39,7 +37,7 @@ FAULTS = [
 def test_stages_of_a_recorded_fault(
     name: str, fault: str, target: object, by: str, stages: tuple[float, ...], moved: dict[str, int]
 ) -> None:
-    report = faults_in(load(name))[fault].report()
+    report = report_of(load(name), fault)
     assert report["schema"] == "brokerdemo.fault/1"
     assert report["target"] == target
     assert report["detected_by"] == by
@@ -57,20 +55,20 @@ def test_stages_of_a_recorded_fault(
     ],
 )
 def test_a_stage_that_did_not_happen_has_no_value(name: str, fault: str, values: dict[str, float]) -> None:
-    metrics = Recovery.of(faults_in(load(name))[fault].report()).metrics()
+    metrics = Recovery.of(report_of(load(name), fault)).metrics()
     assert {metric: value for metric, value in metrics.items() if metric not in ("reassign_ms", "serve_ms")} == values
 
 
 @pytest.mark.parametrize("name", sorted({row[0] for row in FAULTS}))
 def test_stages_are_in_chronological_order(name: str) -> None:
-    for timeline in faults_in(load(name)).values():
+    for timeline in ClusterModel(load(name)).faults.values():
         times = [t for t in timeline.stages_ns().values() if t is not None]
         assert times == sorted(times)
 
 
-def deletion_reported_after(effects, injected, znode) -> FaultTimeline:
+def deletion_reported_after(effects, injected, znode) -> Followed:
     reported_ns = max(event["t_ns"] for event in effects) + 1
-    timeline = timeline_of({**injected, "kind": "delete", "signal": None, "znode": znode, "t_ns": reported_ns})
+    timeline = Followed({**injected, "kind": "delete", "signal": None, "znode": znode, "t_ns": reported_ns})
     for event in effects:
         timeline.feed(event)
     return timeline
@@ -105,7 +103,7 @@ def test_order_of_arrival_does_not_matter() -> None:
     for seed in range(20):
         rest = events[1:]
         random.Random(seed).shuffle(rest)
-        timeline = timeline_of(events[0])
+        timeline = Followed(events[0])
         for event in rest:
             timeline.feed(event)
         serving = timeline.report()["stages_ms"]
@@ -118,7 +116,7 @@ def test_controller_election_has_a_duration_without_a_certificate() -> None:
     injected, *events = load("pause_controller")
     elected = next(event for event in events if event["event"] == "controller_elected")
     elected["vacant_ms"] = 7.5
-    timeline = timeline_of(injected)
+    timeline = Followed(injected)
     for event in events:
         timeline.feed(event)
     stages = timeline.report()["stages_ms"]
@@ -126,16 +124,16 @@ def test_controller_election_has_a_duration_without_a_certificate() -> None:
 
 
 def test_a_pause_without_a_failover() -> None:
-    report = faults_in(load("pause_unnoticed"))["f8"].report()
+    report = report_of(load("pause_unnoticed"), "f8")
     assert report["recovered"] is True
     assert report["detected_by"] is None
     assert set(report["stages_ms"].values()) == {None}
-    assert "before any broker was replaced" in report["notes"][0]
+    assert "before it caused a failover" in report["notes"][0]
 
 
 def test_a_broker_that_hands_over_is_replaced_before_it_leaves() -> None:
     injected, lost, *handed_over = load("goodbye")
-    timeline = timeline_of(injected)
+    timeline = Followed(injected)
     for event in handed_over:
         timeline.feed(event)
     assert not timeline.recovered  # the broker is still running
@@ -147,7 +145,7 @@ def test_a_broker_that_hands_over_is_replaced_before_it_leaves() -> None:
 def stop_of_the_controller(**cause: Any) -> dict[str, Any]:
     """Return the report for a controller that hands over its partition at 5 ms and gets a successor at 330 ms."""
     fault = {"event": "fault_injected", "fault": "f1", "t_ns": 0, "target": 1, "broker": 1, "led": {"t/0": 0}}
-    timeline = timeline_of({**fault, "roles": ["controller", "leader"], "controller": {"id": 1, "epoch": 1}, **cause})
+    timeline = Followed({**fault, "roles": ["controller", "leader"], "controller": {"id": 1, "epoch": 1}, **cause})
     for ms, broker, event in [
         (5, 1, {"event": "assignment_written", "partitions": ["t/0"]}),
         (8, 2, {"event": "leader_started", "topic": "t", "partition": 0, "leader_epoch": 1}),
@@ -165,19 +163,19 @@ def test_a_planned_stop_of_the_controller_is_served_before_its_successor_is_elec
     assert report["new_controller"] == {"id": 3, "epoch": 2}
     shown = " ".join(waterfall.render(report))
     assert "still broker 1, epoch 1" in shown
-    assert "broker 3 succeeded it at 330 ms" in shown
+    assert "broker 3 succeeded it at 330 ms" in " ".join(shown.split())
 
 
 def test_a_real_disk_failure_is_named() -> None:
     report = stop_of_the_controller(kind="exit", exit={"kind": "disk", "reason": "No space left on device"})
     shown = waterfall.render(report)
     assert shown[0].startswith("disk failure -> broker 1")
-    assert "  it stopped itself, because its disk failed: No space left on device" in shown
+    assert "  broker 1 stopped itself, because its disk failed: No space left on device" in shown
 
 
 def test_a_paused_member_of_an_ensemble_is_waited_for_until_the_others_serve_its_clients() -> None:
     paused = {"event": "fault_injected", "fault": "f1", "kind": "pause", "signal": "STOP", "target": "coordination:2"}
-    timeline = timeline_of({**paused, "t_ns": 0})
+    timeline = Followed({**paused, "t_ns": 0})
     # the supervisor has reconnected, but perhaps not every broker
     timeline.feed({"event": "coordination_resumed", "t_ns": 1})
     assert not timeline.settled
@@ -190,37 +188,31 @@ def test_a_paused_member_of_an_ensemble_is_waited_for_until_the_others_serve_its
 
 def test_the_death_of_a_broker_that_was_lost_before_has_no_recovery_to_wait_for() -> None:
     injected, *rest = load("kill_worker")
-    timeline = timeline_of({**injected, "registered": False, "led": {}})
+    timeline = Followed({**injected, "registered": False, "led": {}})
     timeline.feed(next(event for event in rest if event["event"] == "process_exited"))
     assert timeline.settled
-    assert "lost it before" in timeline.report()["notes"][0]
+    assert "lost its session before" in timeline.report()["notes"][0]
 
 
 def test_events_from_a_killed_broker_are_ignored() -> None:
-    events = load("kill_worker")
-    posthumous = {
-        "event": "leader_started",
-        "t_ns": events[0]["t_ns"] + 1,
-        "source": "broker 1",
-        "broker": 1,
-        "topic": "demo",
-        "partition": 0,
-        "leader_epoch": 999,
-    }
-    timeline = timeline_of(events[0])
-    assert not timeline.feed(posthumous)
-    for event in events[1:]:
-        timeline.feed(event)
-    assert timeline.report()["stages_ms"]["serving"] == FAULTS[1][4][3]
+    log = Log()
+    log.inject(0, "kill", 1, 2)
+    log.lose(10, 1)
+    log.elect(20, 2, [2, 3])  # its `leader_started` was in flight
+    assert not log.model.fault("f1").recovered
+    log.lose(40, 2)
+    log.elect(50, 3, [3])
+    assert log.report("f1")["stages_ms"]["serving"] == 60
 
 
 def test_events_from_a_restarted_broker_count() -> None:
     """A broker that is back before its session timed out may become the controller and the leader again."""
     events = load("kill_worker")
     t_ns = events[0]["t_ns"]
-    timeline = timeline_of(events[0])
+    timeline = Followed(events[0])
     itself = {"source": "broker 1", "broker": 1}
-    timeline.feed({"event": "process_started", "broker": 1, "t_ns": t_ns + 1_000_000, "source": "supervisor"})
+    timeline.feed({"event": "process_started", "broker": 1, "pid": 9, "t_ns": t_ns + 1_000_000, "source": "supervisor"})
+    timeline.feed({"event": "broker_registered", "zxid": 9, "t_ns": t_ns + 1_500_000, **itself})
     timeline.feed({"event": "broker_lost", "by": "bounced", "t_ns": t_ns + 2_000_000, **itself})
     for number in (0, 5):
         again = {"event": "leader_started", "topic": "demo", "partition": number, "leader_epoch": 999, **itself}
@@ -229,12 +221,16 @@ def test_events_from_a_restarted_broker_count() -> None:
     assert timeline.report()["stages_ms"]["serving"] == 3.0
 
 
+def without_leaders(events: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the events of a failover in which the controller finds no leader for any partition."""
+    kept = [event for event in events if event["event"] not in ("follower_started", "isr_changed")]
+    return [{**event, "event": "partition_offline"} if event["event"] == "leader_started" else event for event in kept]
+
+
 def test_offline_partitions_end_the_wait_but_are_no_recovery() -> None:
     events = load("kill_worker")
-    timeline = timeline_of(events[0])
-    for event in events[1:]:
-        if event["event"] == "leader_started":
-            event = {**event, "event": "partition_offline"}
+    timeline = Followed(events[0])
+    for event in without_leaders(events[1:]):
         timeline.feed(event)
     report = timeline.report()
     assert timeline.settled
@@ -262,7 +258,7 @@ def second_act(*later: dict[str, Any]) -> dict[str, Any]:
         event = {"source": "broker 2", **one, "t_ns": t0_ns + int(one["at_s"] * SECOND), "seq": seq + number}
         assert problems(event) == []
         events.append(event)
-    return faults_in(events)["f9"].report()
+    return report_of(events, "f9")
 
 
 def test_replica_moves_are_reported() -> None:
@@ -285,16 +281,16 @@ def test_a_broker_that_returns_in_time_keeps_its_replicas() -> None:
 
 def test_a_note_says_when_an_offline_partition_was_served_again() -> None:
     events = load("kill_worker")
-    timeline = timeline_of(events[0])
+    timeline = Followed(events[0])
     served = [event for event in events[1:] if event["event"] == "leader_started" and event["topic"] == "demo"]
-    for event in events[1:]:
-        timeline.feed({**event, "event": "partition_offline"} if event in served else event)
+    for event in without_leaders(events[1:]):
+        timeline.feed(event)
     assert (timeline.settled, timeline.recovered) == (True, False)
     for event in served:
-        timeline.feed({**event, "t_ns": events[0]["t_ns"] + 7 * SECOND, "seq": 10_000})
+        timeline.feed({**event, "t_ns": events[0]["t_ns"] + 7 * SECOND, "leader_epoch": 99, "seq": 10_000})
     report = timeline.report()
     assert (report["recovered"], report["offline"], report["stages_ms"]["serving"]) == (True, [], 7_000)
-    assert "demo/0 was offline until broker 2 returned, 7.0 s after the fault" in report["notes"]
+    assert report["notes"] == ["demo/0, demo/5 were offline; led again after 7.00 s"]
 
 
 def test_a_broker_without_partitions() -> None:
@@ -302,27 +298,27 @@ def test_a_broker_without_partitions() -> None:
         "event": "fault_injected", "fault": "f1", "t_ns": 0, "source": "supervisor", "kind": "kill", "target": 3,
         "broker": 3, "controller": {"id": 1, "epoch": 1}, "led": {}, "follows": [], "together": [3], "roles": [],
     }  # fmt: skip
-    timeline = timeline_of(injected)
+    timeline = Followed(injected)
     lost = {"event": "broker_lost", "broker": 3, "t_ns": 5_000_000, "source": "broker 1", "by": "certificate"}
     assert timeline.feed(lost)
     report = timeline.report()
     assert report["stages_ms"] == {
         "detected": 5.0, "controller": 5.0, "reassigned": 5.0, "serving": 5.0, "first_ack": None
     }  # fmt: skip
-    assert "led no partition" in report["notes"][0]
+    assert "it led no partition" in "\n".join(waterfall.render(report))
 
 
 def probed(*, broker: int = 2, **fields: Any) -> dict[str, Any]:
     """Return the fields of a prober event about the partition that the killed broker led."""
-    event = {"t_ns": 0, "source": "prober", "topic": "__prober", "partition": 0, "broker": broker, "leader_epoch": 1}
+    event = {"t_ns": 0, "source": "prober", "topic": "__prober", "partition": 0, "broker": broker, "leader_epoch": 14}
     return event | fields
 
 
-def injected_with_prober() -> tuple[FaultTimeline, int]:
+def injected_with_prober() -> tuple[Followed, int]:
     """Return the timeline and the start time of a fault whose one probed partition got a new leader after 20 ms."""
     events = load("kill_worker")
     t0_ns = events[0]["t_ns"]
-    timeline = timeline_of({**events[0], "led": {"demo/0": 0}, "probed": {"__prober/0": 0}, "follows": []})
+    timeline = Followed({**events[0], "led": {"demo/0": 0}, "probed": {"__prober/0": 0}, "follows": []})
     for event in events[1:]:
         if event["event"] in ("broker_lost", "assignment_written"):
             timeline.feed({**event, "partitions": ["demo/0"]})
@@ -338,7 +334,7 @@ def test_the_first_ack_ends_the_outage() -> None:
     assert not timeline.feed(old_leader)
     assert timeline.feed(probed(event="first_ack", t_ns=t0_ns + 41_000_000))
     assert timeline.settled
-    timeline.feed({"event": "records_checked", "fault": timeline.fault, "t_ns": t0_ns + 50_000_000, "source": "prober",
+    timeline.feed({"event": "records_checked", "fault": timeline.id, "t_ns": t0_ns + 50_000_000, "source": "prober",
                    "acked": 70, "lost": 1, "duplicates": 2, "unavailable_ms": 39.5, "problems": ["gone"]})  # fmt: skip
     report = timeline.report()
     assert report["stages_ms"]["first_ack"] == 41.0
@@ -352,7 +348,7 @@ def test_rejected_writes_end_the_wait_without_a_first_ack() -> None:
     timeline.feed(probed(event="writes_refused", error="NOT_ENOUGH_REPLICAS", t_ns=t0_ns + 41_000_000))
     assert timeline.settled
     assert timeline.report()["stages_ms"]["first_ack"] is None
-    assert any("rejected" in note for note in timeline.report()["notes"])
+    assert timeline.report()["refused"] == ["__prober/0"]
     assert "writes are rejected" in "\n".join(waterfall.render(timeline.report()))
 
 
@@ -382,6 +378,7 @@ def test_stalls_of_consumer_groups_are_reported() -> None:
         {"group": "shop", "protocol": "classic", "resumed_ms": 500.0, "still_ms": 2100},
     ]
     assert [note for note in report["notes"] if "group" in note] == [
-        "group audit (consumer protocol) commits again after 900 ms, reads on",
-        "group shop (classic protocol) commits again after 500 ms, some partitions had no reader for 2100 ms",
+        "group audit (consumer protocol) reached its new coordinator after 900 ms",
+        "group shop (classic protocol) reached its new coordinator after 500 ms",
+        "group shop (classic protocol) had no reader for some partitions for 2.10 s",
     ]

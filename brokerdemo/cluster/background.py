@@ -1,0 +1,34 @@
+"""The supervisor's background tasks. An error in one is logged, and does not end the cluster."""
+
+import sys
+import traceback
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from typing import TypeVarTuple
+
+import trio
+
+_Arguments = TypeVarTuple("_Arguments")
+
+
+@contextmanager
+def logging_errors() -> Iterator[None]:
+    """Write an exception of the block to supervisor.log, instead of raising it."""
+    try:
+        yield
+    except* Exception as errors:
+        traceback.print_exception(errors, file=sys.stderr)
+
+
+class Background:
+    """Runs tasks for as long as the supervisor does."""
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self._nursery = nursery
+
+    def start_soon(self, task: Callable[[*_Arguments], Awaitable[object]], *arguments: *_Arguments) -> None:
+        async def run() -> None:
+            with logging_errors():
+                await task(*arguments)
+
+        self._nursery.start_soon(run, name=task)

@@ -1,0 +1,44 @@
+"""Records a znode of a local broker that was deleted by hand as a fault.
+
+The coordination service does not say why an ephemeral znode is gone. We know that a client has deleted it when the
+broker itself reads that it is gone, because a successful read proves that the broker's session is still alive.
+"""
+
+from brokerdemo import znodes
+from brokerdemo.cluster.fault_injection import FaultInjector
+from brokerdemo.cluster.processes.broker_processes import LocalBrokers
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.model.recoveries import signs_of_deletion
+
+LOOK_BACK_EVENTS = 200
+LOOK_BACK_MS = 1_000
+"""How far back to search the event log for the first effects of a znode that was deleted by hand.
+
+We learn of the deletion only when the znode's owner reports it, and other brokers may react sooner. For example, after
+`/master` is deleted, a new controller may be elected before the old one resigns. Such events count as part of the fault
+if they are at most this much older than the owner's report, and among the last `LOOK_BACK_EVENTS` events.
+"""
+
+
+def record(brokers: LocalBrokers, faults: FaultInjector, event: Event) -> None:
+    """Record a fault if a broker reports that its znode is gone. This is a listener of the event log."""
+    if event["event"] == "broker_fenced" and event["reason"].startswith(znodes.WORKERS):
+        broker, znode, epoch = event["broker"], znodes.worker_path(event["broker"]), None
+    elif event["event"] == "controller_resigned" and event["reason"].startswith(f"{znodes.MASTER} "):
+        broker, znode, epoch = event["broker"], znodes.MASTER, event["controller_epoch"]
+    else:
+        return
+    recent = _recent(brokers.log.kept(event["seq"] - LOOK_BACK_EVENTS), event["t_ns"] - LOOK_BACK_MS * NS_PER_MS)
+    signs = list(signs_of_deletion(recent, broker, epoch))
+    if epoch is not None and not signs and brokers.log.model.state.controller_epoch != epoch:
+        return  # a controller that was paused finds out late, and its replacement belongs to the pause's timeline
+    if broker in brokers.by_id and not brokers.stopping:
+        t0_ns = min([event["t_ns"], *signs])
+        faults.note_deletion(broker, znode, t0_ns, [one for one in recent if one["t_ns"] >= t0_ns], epoch)
+
+
+def _recent(events: list[Event], since_ns: int) -> list[Event]:
+    """Return the events after `since_ns`, except those that are part of another fault's recovery."""
+    ends = [one["seq"] for one in events if one["event"] in ("fault_injected", "fault_recovered")]
+    return [one for one in events if one["t_ns"] > since_ns and one["seq"] > max(ends, default=0)]

@@ -1,0 +1,58 @@
+"""The settings that brokers have rejected, for `status`."""
+
+from collections.abc import Container
+
+from brokerdemo import znodes
+from brokerdemo.cluster.replies import RejectedSetting
+from brokerdemo.observe.event_types import ConfigRejected, Event
+
+_SETTINGS, _REQUESTS = "/config/", "/admin/"
+
+
+class RejectedSettings:
+    """Tracks the settings that brokers have rejected, for `status`.
+
+    A rejected setting stays listed until that broker reports the next version of the znode or is restarted. An invalid
+    znode outside /config stays listed as long as it is invalid, even if the controller changes. A rejected request
+    under /admin is not listed, because its client receives the error.
+    """
+
+    def __init__(self) -> None:
+        self._by: dict[tuple[int, str], dict[str, ConfigRejected]] = {}
+        """The rejections by broker and znode, then by the name of the setting."""
+
+    def listen(self, event: Event) -> None:
+        match event["event"]:
+            case "config_rejected" if not event["znode"].startswith(_REQUESTS):
+                where = (event["broker"], event["znode"])
+                known = self._by.get(where, {})
+                if any(one.get("mzxid") != event.get("mzxid") for one in known.values()):
+                    known = {}
+                self._by[where] = {**known, str(event["key"]): event}
+            case "config_applied":
+                # A broker rejects single settings of a version first and then reports that version as applied.
+                where, version = (event["broker"], event["znode"]), event.get("mzxid")
+                if any(version is None or one.get("mzxid") != version for one in self._by.get(where, {}).values()):
+                    del self._by[where]
+            case "process_started" if "broker" in event:
+                self._by = {
+                    (broker, znode): keys for (broker, znode), keys in self._by.items() if broker != event["broker"]
+                }
+            case "controller_elected":
+                # The new controller has read and rewritten the epoch.
+                self._by = {
+                    (broker, znode): keys for (broker, znode), keys in self._by.items() if znode != znodes.MASTER_EPOCH
+                }
+
+    def now(self, unreadable: Container[str] | None) -> list[RejectedSetting]:
+        """Return the current rejections. `unreadable` has the paths of the invalid znodes, or is None if unknown."""
+        current = [
+            event
+            for (_broker, znode), keys in self._by.items()
+            for event in keys.values()
+            if unreadable is None or znode.startswith(_SETTINGS) or znode == znodes.MASTER_EPOCH or znode in unreadable
+        ]
+        return [
+            {"broker": e["broker"], "znode": e["znode"], "key": e["key"], "value": e["value"], "reason": e["reason"]}
+            for e in current
+        ]

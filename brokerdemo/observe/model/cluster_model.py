@@ -1,0 +1,280 @@
+"""`ClusterModel`, which turns a cluster's events into its state, its history, its outages and its faults.
+
+The model is a function of the events alone. The supervisor and a reader of its recording therefore say the same.
+
+The moments of a fault are decided only at a `partitions_checked` event. Before it emits one, the supervisor lets the
+events that are in flight arrive, compares the state with the znodes, and has the prober write to every partition.
+"""
+
+from collections import deque
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import takewhile
+from typing import Final, cast
+
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.internal_topics import PROBER_TOPIC
+from brokerdemo.observe.event_types import Event, FaultInjected, Outage, PartitionsChecked, TargetRoles
+from brokerdemo.observe.events import JSON
+from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.model.entities import Change
+from brokerdemo.observe.model.fault import Fault
+from brokerdemo.observe.model.outage_ends import describe
+from brokerdemo.observe.model.outages import Outages
+from brokerdemo.observe.model.recoveries import fault_of
+from brokerdemo.observe.model.state import State
+
+FAULTS_MAX: Final = 1_000
+HISTORY_MAX: Final = 20_000
+
+
+@dataclass(slots=True)
+class Update:
+    """What an event has changed in the model."""
+
+    changes: Sequence[Change] = ()
+    advanced: Fault | None = None
+    """The oldest fault for which the event completed a stage. The event is attributed to it."""
+    touched: dict[str, Fault] = field(default_factory=dict)
+    """The faults whose reports have changed, by id."""
+    to_check: list[Fault] = field(default_factory=list)
+    """The faults that have just settled, recovered or been healed, so that the prober should read its records back."""
+    recovered: list[Fault] = field(default_factory=list)
+
+
+class ClusterModel:
+    """Everything that is known about one cluster. Pass each event to `apply`, in the order of `seq`."""
+
+    def __init__(self, events: Iterable[JSON] = ()) -> None:
+        self.state = State()
+        self.history: deque[Change] = deque(maxlen=HISTORY_MAX)
+        """The latest changes of the state, in the order in which their evidence arrived."""
+        self.outages = Outages(self.state)
+        self.faults: dict[str, Fault] = {}
+        """The latest faults by id, oldest first."""
+        self.fault_count = 0
+        self.now_ns = 0
+        """The time of the latest event."""
+        self.latest: list[Fault] = []
+        """The faults of the latest command."""
+        # Each fault is in a collection only while it awaits something, so the work for an event does not grow.
+        self._recovering: dict[str, Fault] = {}
+        self._unannounced: set[str] = set()
+        self._awaiting_writable: list[Fault] = []
+        self._awaiting_replicated: list[Fault] = []
+        self._at_shutdown: list[Outage] | None = None
+        for event in events:
+            self.apply(cast("Event", event))
+
+    # --- events
+
+    def apply(self, event: Event) -> Update:
+        """Update the model with an event, and return what has changed."""
+        if event["event"] == "cluster_stopping" and self._at_shutdown is None:
+            self._at_shutdown = self.ongoing_outages(event["t_ns"])
+        update = Update(self.state.apply(event))
+        self.history.extend(update.changes)
+        if self._at_shutdown is not None:
+            return update  # the shutdown is no part of any recovery
+        self.now_ns = max(self.now_ns, event["t_ns"])
+        if event["event"] == "fault_injected":
+            self._end_command(event, update)  # before its own outages begin
+        self.outages.apply(event, update.changes)
+        self._feed_faults(event, update)
+        if event["event"] == "fault_injected":
+            self._add_fault(event, update)
+        elif event["event"] == "partitions_checked":
+            self._decide(event, update)
+        return update
+
+    def _feed_faults(self, event: Event, update: Update) -> None:
+        named = self.faults.get(event.get("fault", ""))
+        faults = self._recovering | {fault.id: fault for fault in self.latest}
+        was_settled = {name for name, fault in faults.items() if fault.settled}
+        match event["event"]:
+            case "records_checked" if named is not None:
+                named.clients.checked(event, is_shared=bool(named.next_faults))
+                update.touched[named.id] = named
+            case "fault_healed" if named is not None:
+                named.heal(event)
+                update.touched[named.id] = named
+                update.to_check.append(named)
+            case "records_given_up":
+                for fault in self.latest:
+                    if fault.has_moments and fault.replicated_ns is None:
+                        fault.given_up += event["records"]
+                        update.advanced = update.advanced or fault
+                        update.touched[fault.id] = fault
+            case "group_resumed" | "group_stood_still":
+                for fault in self.latest:
+                    fault.clients.group_event(event)
+        for fault in faults.values():
+            if fault.feed(event, update.changes):
+                update.advanced = update.advanced or fault
+                update.touched[fault.id] = fault
+            is_recovered = fault.settled and fault.id in self._unannounced and fault.recovered
+            if is_recovered:
+                self._unannounced.remove(fault.id)
+                update.recovered.append(fault)
+            if is_recovered or (fault.settled and fault.id not in was_settled):
+                update.touched[fault.id] = fault
+                update.to_check += [] if fault in update.to_check else [fault]
+            if fault.settled and fault.is_over:
+                self._recovering.pop(fault.id, None)
+
+    def _end_command(self, injected: FaultInjected, update: Update) -> None:
+        """Decide the moments that have come before a new command's fault, although no check has followed them yet."""
+        if self.latest and self.latest[0].id in injected.get("injected_with", ()):
+            return
+        if self.outages.is_writable:
+            self._reach([f for f in self._awaiting_writable if f.settled and f.recovered and not f.needs_load], update)
+
+    def _add_fault(self, injected: FaultInjected, update: Update) -> None:
+        fault = fault_of(injected, self.state, self.outages)
+        if not self.latest or self.latest[0].id not in injected.get("injected_with", ()):
+            preceding, self.latest = self.latest, []
+            for earlier in preceding:
+                earlier.next_faults = self.latest
+                update.touched[earlier.id] = earlier
+        for earlier in self._recovering.values():
+            if earlier not in self.latest:
+                earlier.precede(fault)
+        self.latest.append(fault)
+        self.faults[fault.id] = self._recovering[fault.id] = update.touched[fault.id] = fault
+        self.fault_count += 1
+        self._unannounced.add(fault.id)
+        if fault.has_moments:
+            self._awaiting_writable.append(fault)
+        if len(self.faults) > FAULTS_MAX:
+            del self.faults[next(iter(self.faults))]
+        changes = self.changes_since(fault.t0_ns) if "earlier" in injected else []
+        for earlier_event in injected.get("earlier", ()):
+            fault.feed(earlier_event, [c for c in changes if c.evidence.get("seq") == earlier_event.get("seq")])
+
+    def _decide(self, check: PartitionsChecked, update: Update) -> None:
+        for fault in self.latest:
+            update.touched[fault.id] = fault
+            if fault.is_lasting and fault.revise(check["t_ns"]):
+                self._awaiting_replicated = [other for other in self._awaiting_replicated if other is not fault]
+                (self._awaiting_writable if fault.writable_ns is None else self._awaiting_replicated).append(fault)
+        if self.outages.is_writable and not check["outages"]:
+            self._reach(self._due(check["t_ns"], check["after_seq"]), update, is_probed=check.get("probed", False))
+
+    def _due(self, now_ns: int, after_seq: int) -> list[Fault]:
+        """Return the faults that await the moment when clients can write, and have had the time to act."""
+        return [f for f in self._awaiting_writable if f.acts_by_ns <= now_ns and f.injected.get("seq", 0) <= after_seq]
+
+    def _reach(self, writable: list[Fault], update: Update, *, is_probed: bool = False) -> None:
+        """Fix the moments that have come. `writable` are the faults after which clients can write again."""
+        for fault in writable:
+            fault.become_writable(is_probed=is_probed)
+            update.touched[fault.id] = fault
+        self._awaiting_writable = [fault for fault in self._awaiting_writable if fault.writable_ns is None]
+        self._awaiting_replicated += writable
+        while self.outages.is_replicated and self._awaiting_replicated:
+            fault = self._awaiting_replicated.pop()
+            fault.become_replicated()
+            update.touched[fault.id] = fault
+
+    # --- checks
+
+    @property
+    def needs_checks(self) -> bool:
+        """True while a check of the partitions can change the moments of a fault."""
+        may_be_revised = any(fault.has_moments and fault.is_lasting for fault in self.latest)
+        return self._at_shutdown is None and bool(
+            self._awaiting_writable or self._awaiting_replicated or may_be_revised
+        )
+
+    @property
+    def next_decision_ns(self) -> int | None:
+        """When a check will next find that clients can write after a fault, unless an outage begins first."""
+        due = (fault.acts_by_ns for fault in self._awaiting_writable)
+        return min(due, default=None) if self.outages.is_writable and self._at_shutdown is None else None
+
+    def check(self, now_ns: int, after_seq: int) -> PartitionsChecked:
+        """Return the event that reports the present outages."""
+        spans = self.outages.spans
+        return {
+            "event": "partitions_checked",
+            "t_ns": now_ns,
+            "after_seq": after_seq,
+            "outages": self.ongoing_outages(now_ns),
+            "replicated": self.outages.is_replicated,
+            "writable_ns": spans[-1].ended_ns if spans else 0,
+            "replicated_ns": self.outages.caught_up_ns,
+        }
+
+    # --- queries
+
+    def ongoing_outages(self, now_ns: int) -> list[Outage]:
+        """Return the outages that keep clients from writing, or that did when the cluster was stopped."""
+        return describe(self.state, self.outages.causes(), now_ns) if self._at_shutdown is None else self._at_shutdown
+
+    def fault(self, name: str) -> Fault:
+        """Return the fault with this id, or the latest for `last`. Raise ClusterError (NOT_FOUND) if there is none."""
+        fault = self.latest[-1] if name == "last" and self.latest else self.faults.get(name)
+        if fault is None:
+            known = f"faults of this cluster: {', '.join(list(self.faults)[-8:]) or 'none so far'}"
+            raise ClusterError(Code.NOT_FOUND, f"no fault {name!r}", known, "brokerdemo kill random")
+        return fault
+
+    def new_fault_ids(self, count: int) -> list[str]:
+        """Return the ids for the faults of the next command."""
+        return [f"f{self.fault_count + number}" for number in range(1, count + 1)]
+
+    def report(self, fault: Fault, now_ns: int | None = None) -> FaultReport:
+        """Return a fault's report. Ongoing waits are measured up to `now_ns`, by default the latest event's time."""
+        now_ns = self.now_ns if now_ns is None else now_ns
+        return fault.report(now_ns, partial(self.ongoing_outages, now_ns))
+
+    def changes_since(self, t_ns: int) -> list[Change]:
+        """Return the changes that happened at or after `t_ns`, in the order in which their evidence arrived."""
+        late_ns = 1_000 * NS_PER_MS  # how much later than other events an event may arrive
+        recent = takewhile(lambda change: change.evidence["t_ns"] >= t_ns - late_ns, reversed(self.history))
+        return [change for change in recent if change.evidence["t_ns"] >= t_ns][::-1]
+
+    def state_before(self, t_ns: int) -> State:
+        """Return a copy of the state, with the brokers, partitions and controller as they were just before `t_ns`."""
+        state = self.state.copy()
+        for change in reversed(self.changes_since(t_ns)):
+            state.undo(change)
+        return state
+
+    def may_be_silent(self, broker: int) -> bool:
+        """Return True if a broker is fenced, or a fault of it or of a server may be holding up its heartbeats."""
+        faults = [fault for fault in self._recovering.values() if not fault.settled and "znode" not in fault.injected]
+        is_hit = any(fault.target == broker or isinstance(fault.target, str) for fault in faults)
+        return is_hit or bool(self.state.faults_of(broker)) or self.state.broker(broker).is_fenced
+
+
+def roles_of(target: int | str, targets: Sequence[int | str], state: State, *, has_prober: bool) -> TargetRoles:
+    """Return the roles of a fault's target, for its `fault_injected` event. `targets` are all hit at once."""
+    fields: TargetRoles = {}
+    if state.controller is not None:
+        fields["controller"] = state.controller.to_json()
+    if isinstance(target, str):
+        if (leader := state.coordination_leader()) is not None:
+            fields["coordination_leader"] = {"process": leader[0], "epoch": leader[1]}
+        return {**fields, "roles": ["coordination"]}
+    # The prober's partitions exist only for measuring, so they do not count towards the broker's roles.
+    held = sorted((key, partition) for key, partition in state.partitions.items() if target in partition.isr)
+    leads = {key: partition.leader_epoch for key, partition in held if partition.leader == target}
+    led = {str(key): epoch for key, epoch in leads.items() if key.topic != PROBER_TOPIC}
+    follows = [str(key) for key, _partition in held if key not in leads and key.topic != PROBER_TOPIC]
+    is_controller = state.controller is not None and state.controller.broker == target
+    roles = {"controller": is_controller, "leader": bool(led), "follower": bool(follows)}
+    fields |= {
+        "broker": target,
+        "roles": [role for role, has in roles.items() if has],
+        "led": led,
+        "follows": follows,
+        "together": [one for one in targets if isinstance(one, int)],
+    }
+    if has_prober:
+        fields["probed"] = {str(key): epoch for key, epoch in leads.items() if key.topic == PROBER_TOPIC}
+    if not state.broker(target).is_registered:
+        fields["registered"] = False
+    return fields

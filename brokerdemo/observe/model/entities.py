@@ -1,0 +1,253 @@
+"""The states of a cluster's brokers, coordination servers and partitions, and the records of their changes.
+
+All values are immutable, so a change can keep the old one and a copy of the whole state is cheap.
+"""
+
+from collections.abc import Mapping
+from enum import Enum, auto
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
+
+from brokerdemo.topic_partition import TopicPartition
+
+if TYPE_CHECKING:
+    from brokerdemo.observe.event_types import Controller, Event, PartitionStatus
+
+NO_LEADER: Final = -1
+UNKNOWN_EPOCH: Final = -1
+BrokerState: TypeAlias = Literal["live", "suspect", "paused", "dead"]
+ServerRole: TypeAlias = Literal["looking", "leader", "follower", "observer"]
+
+
+class Process(Enum):
+    """What the supervisor knows about the process of a broker or a coordination server."""
+
+    REMOTE = auto()
+    """The process runs on another host, so nothing is known."""
+    STARTING = auto()
+    """The process runs, but has not registered (a broker) or accepted clients (a server) yet."""
+    RUNNING = auto()
+    PAUSED = auto()
+    STOPPING = auto()
+    """A controlled shutdown has begun."""
+    DEAD = auto()
+    """The process has exited, or SIGKILL was sent."""
+
+
+class Silence(NamedTuple):
+    """A fault keeps a broker's heartbeats from the coordination service. Its session expires by `until_ns`."""
+
+    until_ns: int
+    timeout_ms: int
+
+
+class Broker(NamedTuple):
+    """A broker. Its process and its registration change independently: a dead broker may still be registered."""
+
+    process: Process = Process.REMOTE
+    pid: int | None = None
+    """The pid of its latest process; None if no process was started on this host."""
+    started_ns: int = 0
+    epoch: int | None = UNKNOWN_EPOCH
+    """The czxid of `/workers/<id>`; None while that znode does not exist."""
+    epoch_ns: int = 0
+    """The time of the evidence for `epoch`. Older evidence is ignored."""
+    is_fenced: bool = False
+    host: str = ""
+    port: int = 0
+    session_timeout_ms: int | None = None
+    silence: Silence | None = None
+    led: tuple[str, ...] = ()
+    """The partitions that it led when it was paused or cut off. It cannot know that it has lost them."""
+
+    @property
+    def is_registered(self) -> bool:
+        return self.epoch is not None
+
+    @property
+    def is_running(self) -> bool:
+        """True unless the broker is known to be dead or paused. A fenced broker still copies from its leaders."""
+        if self.process is Process.REMOTE:
+            return self.is_registered
+        return self.process not in (Process.DEAD, Process.PAUSED)
+
+    @property
+    def state(self) -> BrokerState:
+        """The state that `status` shows. A broker is `suspect` while its process and its registration disagree."""
+        if self.process is Process.PAUSED:
+            return "paused"
+        if self.process in (Process.RUNNING, Process.REMOTE) and self.is_registered and not self.is_fenced:
+            return "live"
+        return "suspect" if self.is_running or self.is_registered else "dead"
+
+
+class Server(NamedTuple):
+    """A coordination server. A standalone server has no role."""
+
+    process: Process = Process.RUNNING
+    role: ServerRole | None = None
+    epoch: int | None = None
+    leader: str | None = None
+    vote: str | None = None
+    zxid: int | None = None
+    """The last zxid in its own history, as of its latest vote for itself."""
+    observes: bool = False
+    """True for an observer, also while it has no leader."""
+
+
+class Leadership(NamedTuple):
+    """The broker that is the controller, and its controller epoch."""
+
+    broker: int
+    epoch: int
+
+    def to_json(self) -> "Controller":
+        return {"id": self.broker, "epoch": self.epoch}
+
+
+class IsrStamp(NamedTuple):
+    """Orders the reports of a partition's ISR. In each leader epoch the controller writes first, then the leader."""
+
+    leader_epoch: int = UNKNOWN_EPOCH
+    is_after_controller: bool = False
+    t_ns: int = 0
+
+
+class Partition(NamedTuple):
+    """A partition. The fields up to `original` are stored in its znodes, and the others follow from events."""
+
+    replicas: tuple[int, ...] = ()
+    leader: int = NO_LEADER
+    """The elected leader, even if it is dead."""
+    leader_epoch: int = UNKNOWN_EPOCH
+    """Unknown until the controller has written the partition's first state."""
+    isr: tuple[int, ...] = ()
+    adding: tuple[int, ...] = ()
+    removing: tuple[int, ...] = ()
+    waiting_for: tuple[int, ...] = ()
+    """For an offline partition: the brokers whose return it waits for. One of them may be enough."""
+    original: tuple[int, ...] = ()
+    """During a reassignment: the replicas before it."""
+    started: Mapping[int, int] = MappingProxyType({})
+    """For each broker, the latest leader epoch in which it has begun to lead or to follow."""
+    is_assigned: bool = False
+    """False while `replicas` is only inferred from `started`."""
+    isr_stamp: IsrStamp = IsrStamp()
+    written_ns: int = 0
+    """The time of the latest evidence of a write to its znodes. A read that began earlier may be outdated."""
+
+    @property
+    def moving(self) -> bool:
+        """True while a reassignment of this partition is in progress."""
+        return bool(self.adding or self.removing)
+
+    @property
+    def target(self) -> tuple[int, ...]:
+        """The replicas that the partition has once its reassignment, if any, is complete."""
+        return tuple(broker for broker in self.replicas if broker not in self.removing)
+
+    @property
+    def is_served(self) -> bool:
+        """True if the elected leader has taken over."""
+        return self.has_started(self.leader)
+
+    def has_started(self, broker: int) -> bool:
+        """Return True if a broker has taken up its role in the current leader epoch."""
+        return broker in self.started and self.started[broker] >= self.leader_epoch
+
+    def to_json(self, number: int) -> "PartitionStatus":
+        """Return the partition as `brokerdemo.status/1` lists it."""
+        return {
+            "partition": number,
+            "leader": self.leader,
+            "leader_epoch": max(0, self.leader_epoch),
+            "replicas": list(self.replicas),
+            "isr": list(self.isr),
+            "adding": list(self.adding),
+            "removing": list(self.removing),
+            "waiting_for": list(self.waiting_for),
+        }
+
+    def with_json(self, stored: "PartitionStatus") -> "Partition":
+        """Return a copy with the values that `to_json` has written. Earlier releases omit the last three lists."""
+        replicas, adding = tuple(stored["replicas"]), tuple(stored.get("adding", ()))
+        removing = tuple(stored.get("removing", ()))
+        return self._replace(
+            replicas=replicas, leader=stored.get("elected_leader", stored["leader"]),
+            leader_epoch=stored["leader_epoch"] if stored["isr"] else UNKNOWN_EPOCH,
+            isr=tuple(stored["isr"]), adding=adding, removing=removing,
+            waiting_for=tuple(stored.get("waiting_for", ())), is_assigned=True,
+            original=tuple(broker for broker in replicas if broker not in adding) if adding or removing else (),
+        )  # fmt: skip
+
+
+class ScheduledMoves(NamedTuple):
+    """Replica moves that the controller has announced for one broker. `reason` is `broker_lost` or `broker_joined`."""
+
+    due_ns: int
+    reason: str
+
+
+# --- changes
+# A change has the time of its evidence. `before` is None for a new entity, and `after` for a deleted one.
+
+
+class BrokerChange(NamedTuple):
+    broker: int
+    before: Broker | None
+    after: Broker | None
+    evidence: "Event"
+
+    @property
+    def is_loss(self) -> bool:
+        """True if the broker's registration has ended."""
+        return (self.before is None or self.before.is_registered) and not (self.after and self.after.is_registered)
+
+
+class ServerChange(NamedTuple):
+    server: str
+    before: Server | None
+    after: Server
+    evidence: "Event"
+
+
+class ControllerChange(NamedTuple):
+    before: Leadership | None
+    after: Leadership | None
+    evidence: "Event"
+
+
+class PartitionChange(NamedTuple):
+    key: TopicPartition
+    before: Partition | None
+    after: Partition | None
+    evidence: "Event"
+
+    @property
+    def elected(self) -> int | None:
+        """The new leader, if the partition had another one or none. A new partition has not changed its leader."""
+        if self.before is None or self.after is None or self.before.leader_epoch == UNKNOWN_EPOCH:
+            return None
+        return None if self.after.leader in (NO_LEADER, self.before.leader) else self.after.leader
+
+    @property
+    def is_takeover(self) -> bool:
+        """True if the elected leader has just begun to serve."""
+        if self.after is None or not self.after.is_served:
+            return False
+        return not (self.before and self.before.is_served and self.before.leader_epoch == self.after.leader_epoch)
+
+    @property
+    def is_going_offline(self) -> bool:
+        """True if the controller has just left the partition without a leader."""
+        was_offline = self.before is not None and self.before.leader == NO_LEADER
+        return self.after is not None and self.after.leader == NO_LEADER and not was_offline
+
+
+class ConditionChange(NamedTuple):
+    """A change that concerns the whole cluster: a fault has begun or ended, a setting, or the cluster's phase."""
+
+    evidence: "Event"
+
+
+Change: TypeAlias = BrokerChange | ServerChange | ControllerChange | PartitionChange | ConditionChange

@@ -1,0 +1,529 @@
+"""The present state of a cluster, and how each event changes it.
+
+The events of different processes arrive in any order, so each fact is ordered by what the cluster itself guarantees: a
+leader by its leader epoch, an ISR by its `IsrStamp`, the controller by its epoch, and a registration by its time.
+
+Some changes cause no event, such as the last write of a controller that is killed, or an ISR change on another host.
+So the supervisor compares each read of the znodes with this state, and emits the differences as `znodes_read`.
+"""
+
+from collections.abc import Iterable, Mapping
+from copy import copy, deepcopy
+from typing import TYPE_CHECKING, Any, Final, Literal, Self
+
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.observe.events import SafetyOff
+from brokerdemo.observe.fault_kinds import are_cut, kind_of
+from brokerdemo.observe.model.entities import (
+    NO_LEADER,
+    UNKNOWN_EPOCH,
+    Broker,
+    BrokerChange,
+    Change,
+    ConditionChange,
+    ControllerChange,
+    IsrStamp,
+    Leadership,
+    Partition,
+    PartitionChange,
+    Process,
+    ScheduledMoves,
+    Server,
+    ServerChange,
+    ServerRole,
+    Silence,
+)
+from brokerdemo.topic_partition import TopicPartition
+
+if TYPE_CHECKING:
+    from brokerdemo.observe.event_types import (
+        AssignmentWritten,
+        BrokerRegistered,
+        ClusterStarting,
+        Event,
+        FaultHealed,
+        FaultInjected,
+        FollowerStarted,
+        IsrChanged,
+        LeaderStarted,
+        PartitionOffline,
+        ProcessExited,
+        ProcessStarted,
+        ZnodesRead,
+    )
+
+# These repeat `znodes` and `settings`, which are too slow to import for `brokerdemo status`.
+CLUSTER_CONFIG, TOPIC_CONFIGS = "/config/cluster", "/config/topics/"
+MIN_ISR: Final = "min.insync.replicas"
+DEFAULT_MIN_ISR: Final = 2
+LATE_REPORT_NS: Final = NS_PER_S
+"""For how long after a broker has registered a report of its loss may still be about its previous registration."""
+_SIGNALLED: Final = {"KILL": Process.DEAD, "STOP": Process.PAUSED, "TERM": Process.STOPPING, "INT": Process.STOPPING}
+_ROLES: Final[Mapping[str, ServerRole]] = {"coordination_following": "follower", "coordination_observing": "observer"}
+_NEW_BROKER, _NEW_PARTITION = Broker(), Partition()
+
+
+class State:
+    """What is known about a cluster now. Only `apply` and `undo` change it."""
+
+    def __init__(self) -> None:
+        self.started: ClusterStarting | None = None
+        self.phase: Literal["starting", "up", "stopping"] | None = None
+        self.brokers: dict[int, Broker] = {}
+        self.servers: dict[str, Server] = {}
+        """The coordination servers of this host, by name."""
+        self.is_connected = True
+        """Whether the supervisor is connected to the coordination service."""
+        self.controller: Leadership | None = None
+        self.controller_epoch = 0
+        """The highest controller epoch so far. It is kept while there is no controller."""
+        self.partitions: dict[TopicPartition, Partition] = {}
+        self.faults: dict[str, FaultInjected] = {}
+        """The faults that last until they are healed, by id: those of networks and disks, and pauses."""
+        self.scheduled_moves: dict[int, ScheduledMoves] = {}
+        self.applied: dict[str, Mapping[str, Any]] = {}
+        """The settings that brokers have applied, by znode."""
+        self.written: dict[str, Mapping[str, str | None]] = {}
+        """The settings that `config set` has written, by znode."""
+        self.safety_off = SafetyOff()
+        self._controller_ns = 0
+        self._changes: list[Change] = []
+        self._event: Event
+
+    def copy(self) -> Self:
+        """Return a state that changes independently of this one."""
+        other = copy(self)
+        vars(other).update({name: copy(value) for name, value in vars(self).items() if isinstance(value, dict)})
+        other.safety_off = deepcopy(self.safety_off)
+        return other
+
+    # --- queries
+
+    def broker(self, broker: int) -> Broker:
+        """Return a broker. One that no event has named is taken to be a registered broker of another host."""
+        return self.brokers.get(broker, _NEW_BROKER)
+
+    def setting(self, name: str, topic: str) -> Any:
+        """Return the value that brokers have applied for a topic's setting, or None if it has its default."""
+        cluster = self.applied.get(CLUSTER_CONFIG, {})
+        return self.applied.get(TOPIC_CONFIGS + topic, {}).get(name, cluster.get(name))
+
+    def min_isr(self, key: TopicPartition, partition: Partition) -> int:
+        """Return `min.insync.replicas`. As in the broker, it is capped at the old and the new number of replicas."""
+        setting = int(self.setting(MIN_ISR, key.topic) or DEFAULT_MIN_ISR)
+        return min(setting, len(partition.original or partition.replicas), len(partition.target))
+
+    def moves_due(self) -> dict[int, ScheduledMoves]:
+        """Return the announced replica moves by broker, except those away from a broker that has returned."""
+        scheduled = sorted(self.scheduled_moves.items())
+        return {b: moves for b, moves in scheduled if moves.reason != "broker_lost" or not self.broker(b).is_registered}
+
+    def are_cut(self, one: int | str, other: int | str) -> bool:
+        """Return True if the link between two processes is cut, in any direction."""
+        return are_cut(self.faults.values(), one, other)
+
+    def is_isolated(self, broker: int) -> bool:
+        """Return True if a broker is cut from all coordination servers in both directions, which ends its session."""
+        cuts = [fault for fault in self.faults.values() if fault.get("direction") == "both"]
+        return bool(cuts) and all(are_cut(cuts, broker, server) for server in self.servers or ["coordination"])
+
+    def faults_of(self, process: int | str) -> list["FaultInjected"]:
+        """Return the lasting faults of a process, including those that name it as the other end of a link."""
+        return [fault for fault in self.faults.values() if process in (fault["target"], *fault.get("peers", ()))]
+
+    def voters(self) -> list[str]:
+        """Return the names of the coordination servers that are not observers."""
+        return sorted(name for name, server in self.servers.items() if not server.observes)
+
+    def coordination_leader(self) -> tuple[str, int] | None:
+        """Return the name and the epoch of the ensemble's leader. A paused one may not know that it was replaced."""
+        leaders = [(name, server.epoch or 0) for name, server in self.servers.items() if server.role == "leader"]
+        return max(leaders, key=lambda leader: leader[1], default=None)
+
+    def compare(
+        self,
+        read_ns: int,
+        controller: Leadership | None,
+        brokers: Mapping[int, Broker],
+        partitions: Mapping[TopicPartition, Partition],
+    ) -> "ZnodesRead | None":
+        """Return the event that corrects this state with a read of the znodes, or None if they agree.
+
+        The read began at `read_ns`. A value whose evidence is younger than that is not corrected.
+        """
+        event: ZnodesRead = {"event": "znodes_read", "t_ns": read_ns}
+        if controller != self.controller and self._controller_ns <= read_ns:
+            event["controller"] = None if controller is None else controller.to_json()
+        for broker in sorted(self.brokers.keys() | brokers.keys()):
+            known, read = self.brokers.get(broker, Broker(epoch=None)), brokers.get(broker, Broker(epoch=None))
+            if known.epoch != read.epoch and known.epoch_ns <= read_ns:
+                event.setdefault("brokers", []).append((broker, read.epoch, read.host, read.port))
+        for key in self.partitions.keys() - partitions.keys():
+            if self.partitions[key].written_ns <= read_ns:
+                event.setdefault("partitions", {})[str(key)] = None
+        for key, stored in partitions.items():
+            seen = self.partitions.get(key, _NEW_PARTITION)
+            is_newer = seen.written_ns <= read_ns or stored.leader_epoch > seen.leader_epoch or not seen.is_assigned
+            if is_newer and seen.to_json(key.partition) != stored.to_json(key.partition):
+                event.setdefault("partitions", {})[str(key)] = stored.to_json(key.partition)
+        return event if len(event) > 2 else None
+
+    # --- changes
+
+    def apply(self, event: "Event") -> list[Change]:
+        """Update the state with an event, and return what has changed."""
+        self._event, self._changes = event, []
+        for apply in (
+            self._apply_to_partitions,
+            self._apply_to_brokers,
+            self._apply_to_servers,
+            self._apply_to_cluster,
+        ):
+            if apply(event):
+                break
+        return self._changes
+
+    def undo(self, change: Change) -> None:
+        """Take back the latest change of a broker, a partition or the controller."""
+        self._event = change.evidence
+        match change:
+            case BrokerChange(broker, before):
+                self._put_broker(broker, before)
+            case PartitionChange(key, before):
+                self._put_partition(key, before)
+            case ControllerChange(before):
+                self.controller, self.controller_epoch = before, before.epoch if before else self.controller_epoch - 1
+
+    def _put_broker(self, broker: int, after: Broker | None) -> None:
+        before = self.brokers.get(broker)
+        if after != before:
+            self._changes.append(BrokerChange(broker, before, after, self._event))
+            if after is None:
+                del self.brokers[broker]
+            else:
+                self.brokers[broker] = after
+
+    def _put_partition(self, key: TopicPartition, after: Partition | None) -> None:
+        before = self.partitions.get(key)
+        if after != before:
+            self._changes.append(PartitionChange(key, before, after, self._event))
+            if after is None:
+                del self.partitions[key]
+            else:
+                self.partitions[key] = after
+
+    def _put_server(self, name: str, after: Server) -> None:
+        if after != self.servers.get(name):
+            self._changes.append(ServerChange(name, self.servers.get(name), after, self._event))
+            self.servers[name] = after
+
+    def _put_controller(self, after: Leadership | None) -> None:
+        self._controller_ns = max(self._controller_ns, self._event["t_ns"])
+        if after != self.controller:
+            self._changes.append(ControllerChange(self.controller, after, self._event))
+            self.controller = after
+            self.controller_epoch = after.epoch if after else self.controller_epoch
+            self.scheduled_moves.clear()  # the next controller announces its own schedule
+
+    # --- partitions
+
+    def _apply_to_partitions(self, event: "Event") -> bool:
+        match event["event"]:
+            case "leader_started" | "follower_started":
+                self._on_replica_started(event)
+            case "isr_changed" | "partition_offline":
+                self._on_isr_written(event)
+            case "assignment_written":
+                self._on_assignment_written(event)
+            case "replica_moves_scheduled":
+                due_ns = event["t_ns"] + event["in_ms"] * NS_PER_MS
+                self.scheduled_moves[event["broker"]] = ScheduledMoves(due_ns, event["reason"])
+            case "assignment_planned":
+                self._unschedule(event.get("brokers", ()) if event["moves"] else ())
+            case "replica_moves_finished" if not event["partitions"]:
+                self._unschedule([b for b, moves in self.scheduled_moves.items() if moves.reason == "broker_joined"])
+            case "replica_moves_finished":
+                for key in self.partitions.keys() & map(TopicPartition.parse, event["partitions"]):
+                    known = self.partitions[key]
+                    replicas = known.replicas if known.is_assigned else known.isr
+                    self._put_partition(key, known._replace(replicas=replicas, adding=(), removing=(), original=()))
+            case "topic_deleted":
+                for key, known in list(self.partitions.items()):
+                    if key.topic == event["topic"] and known.written_ns <= event["t_ns"]:  # or it was created again
+                        self._put_partition(key, None)
+            case _:
+                return False
+        return True
+
+    def _unschedule(self, brokers: Iterable[int]) -> None:
+        for broker in brokers:
+            self.scheduled_moves.pop(broker, None)
+
+    def _elected(self, known: Partition, leader: int, leader_epoch: int) -> Partition:
+        """Return the partition with this leader, unless a later one is known."""
+        if leader_epoch <= known.leader_epoch:
+            return known
+        waiting_for = known.isr if leader == NO_LEADER else ()
+        written_ns = max(known.written_ns, self._event["t_ns"])
+        known = known._replace(isr=known.isr or known.replicas)  # no event reports the first ISR
+        return known._replace(leader=leader, leader_epoch=leader_epoch, waiting_for=waiting_for, written_ns=written_ns)
+
+    def _on_replica_started(self, event: "LeaderStarted | FollowerStarted") -> None:
+        key, broker, epoch = TopicPartition(event["topic"], event["partition"]), event["broker"], event["leader_epoch"]
+        known = self.partitions.get(key, _NEW_PARTITION)
+        leader = broker if event["event"] == "leader_started" else event.get("leader")
+        if leader is not None:
+            known = self._elected(known, leader, epoch)
+        if not known.is_assigned and broker not in known.replicas:
+            known = _with_replicas(known, (*known.replicas, broker))
+        self._put_partition(key, known._replace(started={**known.started, broker: epoch}))
+
+    def _on_isr_written(self, event: "IsrChanged | PartitionOffline") -> None:
+        key = TopicPartition(event["topic"], event["partition"])
+        known = self.partitions.get(key, _NEW_PARTITION)
+        epoch, is_offline = event.get("leader_epoch", known.leader_epoch), event["event"] == "partition_offline"
+        stamp = IsrStamp(epoch, "controller_epoch" not in event, event["t_ns"])
+        if stamp < known.isr_stamp:
+            return
+        isr = tuple(event.get("isr", known.isr))
+        known = known._replace(isr=isr, isr_stamp=stamp, written_ns=max(known.written_ns, stamp.t_ns))
+        if is_offline and epoch >= known.leader_epoch:
+            known = known._replace(leader=NO_LEADER, leader_epoch=epoch, waiting_for=isr)
+        elif event["event"] == "isr_changed" and "leader" in event:
+            known = self._elected(known, event["leader"], epoch)
+        self._put_partition(key, known)
+
+    def _on_assignment_written(self, event: "AssignmentWritten") -> None:
+        for topic, number, listed in event.get("replicas", ()):
+            key, replicas = TopicPartition(topic, number), tuple(listed)
+            known = self.partitions.get(key, _NEW_PARTITION)
+            if known.is_assigned and set(replicas) - set(known.replicas):
+                original = known.original or known.replicas
+                known = known._replace(original=original, adding=tuple(b for b in replicas if b not in original))
+            elif len(replicas) < len(known.replicas):
+                known = known._replace(original=(), adding=(), removing=())
+            written_ns = max(known.written_ns, event["t_ns"])
+            self._put_partition(key, _with_replicas(known, replicas)._replace(is_assigned=True, written_ns=written_ns))
+        for topic, number, leader, epoch in event.get("changes", ()):
+            key = TopicPartition(topic, number)
+            self._put_partition(key, self._elected(self.partitions.get(key, _NEW_PARTITION), leader, epoch))
+
+    # --- brokers and the controller
+
+    def _apply_to_brokers(self, event: "Event") -> bool:
+        match event["event"]:
+            case "process_started" if "broker" in event:
+                self._on_broker_started(event)
+            case "process_exited" if "broker" in event:
+                self._on_broker_exited(event)
+            case "broker_registered":
+                self._on_broker_registered(event)
+            case "broker_fenced":
+                self._update(event["broker"], is_fenced=self.broker(event["broker"]).process is not Process.DEAD)
+            case "broker_unfenced":
+                self._update(event["broker"], is_fenced=False, silence=None, led=())
+            case "broker_stopping":
+                known = self.broker(event["broker"])
+                if known.process is not Process.DEAD and event["t_ns"] >= known.started_ns:
+                    self._end_pause(event["broker"])  # `restart` resumes a paused broker in order to stop it
+                    self._update(event["broker"], process=Process.STOPPING)
+            case "session_timeout_changed":
+                self._update(event["broker"], session_timeout_ms=event["session_timeout_ms"])
+            case "session_closed" if event["outcome"] != "unreachable":
+                self._end_registration(event["broker"])
+            case "broker_lost" | "registration_ended" | "session_expired" if event.get("by") != "bounced":
+                self._end_registration(event["broker"])
+            case "broker_removed":
+                self._end_registration(event["broker"])
+                self._put_broker(event["broker"], None)
+            case "controller_elected" if event["controller_epoch"] > self.controller_epoch:
+                known = self.broker(event["broker"])
+                if known.is_registered or known.process is not Process.DEAD:
+                    self._put_controller(Leadership(event["broker"], event["controller_epoch"]))
+            case "controller_resigned" if self.controller == (event["broker"], event["controller_epoch"]):
+                self._put_controller(None)
+            case _:
+                return False
+        return True
+
+    def _update(self, broker: int, **fields: Any) -> None:
+        self._put_broker(broker, self.broker(broker)._replace(**fields))
+
+    def _on_broker_started(self, event: "ProcessStarted") -> None:
+        known = self.brokers.get(event["broker"], Broker(epoch=None))
+        fresh = known._replace(process=Process.STARTING, pid=event["pid"], started_ns=event["t_ns"], is_fenced=False)
+        self._put_broker(event["broker"], fresh._replace(port=event.get("port", known.port), led=()))
+
+    def _on_broker_exited(self, event: "ProcessExited") -> None:
+        broker = event["broker"]
+        if broker in self.brokers and self.brokers[broker].pid in (None, event["pid"]):
+            self._end_pause(broker)
+            self._update(broker, process=Process.DEAD, is_fenced=False, led=())
+            if self.phase == "stopping":  # nobody reports the end of its registration any more
+                self._end_registration(broker)
+
+    def _on_broker_registered(self, event: "BrokerRegistered") -> None:
+        broker = event["broker"]
+        known = self.broker(broker)._replace(host=event.get("host", ""), port=event.get("port", 0), led=())
+        known = known._replace(is_fenced=False, session_timeout_ms=event.get("session_timeout_ms"))
+        if known.pid is None:
+            known = known._replace(process=Process.REMOTE)
+        elif known.process is Process.STARTING:
+            known = known._replace(process=Process.RUNNING, started_ns=min(known.started_ns, event["t_ns"]))
+        if event["t_ns"] >= known.epoch_ns or known.is_running:
+            silence = None if known.is_running else known.silence
+            known = known._replace(epoch=event.get("zxid", UNKNOWN_EPOCH), epoch_ns=event["t_ns"], silence=silence)
+        self._put_broker(broker, known)
+        self._unschedule([broker])
+
+    def _end_registration(self, broker: int) -> None:
+        """Record that `/workers/<id>` is gone, unless the broker has just registered again."""
+        known, t_ns = self.broker(broker), self._event["t_ns"]
+        is_back = known.state == "live" and known.pid is not None and known.silence is None
+        is_late = t_ns < known.epoch_ns or (is_back and t_ns - known.epoch_ns < LATE_REPORT_NS)
+        if known.is_registered and not is_late:
+            self._update(broker, epoch=None, epoch_ns=t_ns, silence=None)
+            if self.controller is not None and self.controller.broker == broker:
+                self._put_controller(None)
+
+    # --- coordination servers
+
+    def _apply_to_servers(self, event: "Event") -> bool:
+        name = str(event.get("process", "coordination"))
+        if name.partition(":")[0] != "coordination":
+            return False
+        known = self.servers.get(name, Server())
+        match event["event"]:
+            case "process_started" | "process_exited":
+                self._end_pause(name)
+                process = Process.STARTING if event["event"] == "process_started" else Process.DEAD
+                known = Server(process, observes=known.observes)
+            case "coordination_started" if event["mode"] == "embedded":
+                known = known._replace(process=Process.RUNNING) if known.process is Process.STARTING else known
+            case "coordination_looking":
+                known = known._replace(role="looking", leader=None, vote=None)
+            case "coordination_voted":
+                zxid = event["zxid"] if event["leader"] == name else known.zxid
+                known = known._replace(role="looking", leader=None, vote=event["leader"], zxid=zxid)
+            case "coordination_leading":
+                known = known._replace(role="leader", leader=name, vote=None, epoch=event["epoch"], observes=False)
+            case "coordination_following" | "coordination_observing":
+                role = _ROLES[event["event"]]
+                known = known._replace(role=role, leader=event["leader"], vote=None, epoch=event["epoch"])
+                known = known._replace(observes=role == "observer")
+            case _:
+                return False
+        self._put_server(name, known)
+        return True
+
+    # --- faults, settings and the cluster as a whole
+
+    def _apply_to_cluster(self, event: "Event") -> bool:
+        match event["event"]:
+            case "cluster_starting":
+                self.started, self.phase = event, "starting"
+                self.safety_off.listen(event)
+                for broker in event.get("brokers", ()):
+                    self._put_broker(broker, Broker(Process.STARTING, epoch=None))
+            case "cluster_ready":
+                self.phase = "up"
+            case "cluster_stopping":
+                self.phase = "stopping"
+            case "coordination_suspended" | "coordination_resumed":
+                self.is_connected = event["event"] == "coordination_resumed"
+            case "fault_injected":
+                self._on_fault_injected(event)
+            case "fault_healed":
+                self._on_fault_healed(event)
+            case "config_written":
+                self.written[event["znode"]] = _merged(self.written.get(event["znode"], {}), event["settings"])
+            case "config_applied" if isinstance(changed := event.get("changed"), Mapping):
+                before = self.applied.pop(event["znode"], {})
+                if after := _merged(before, changed):
+                    self.applied[event["znode"]] = after
+                self.safety_off.listen(event)
+                if after == before:
+                    return True
+            case "znodes_read":
+                self._on_znodes_read(event)
+                return True
+            case _:
+                return False
+        self._changes.append(ConditionChange(event))
+        return True
+
+    def _on_fault_injected(self, event: "FaultInjected") -> None:
+        target, process = event["target"], _SIGNALLED.get(event.get("signal") or "")
+        if event["kind"] == "exit" and process is None:
+            process = Process.STOPPING if "exit" in event else Process.DEAD
+        if kind_of(event).part or process is Process.PAUSED:
+            self.faults[event["fault"]] = event
+        if isinstance(target, str):
+            if process is not None:
+                self._put_server(target, self.servers.get(target, Server())._replace(process=process))
+        elif process is not None:
+            # A paused process acts on SIGTERM only once it is resumed.
+            is_deferred = process is Process.STOPPING and self.broker(target).process is Process.PAUSED
+            if not is_deferred and self.broker(target).process is not Process.DEAD:
+                self._update(target, process=process)
+        self._update_silences(event)
+
+    def _on_fault_healed(self, event: "FaultHealed") -> None:
+        healed, target = self.faults.pop(event["fault"], None), event["target"]
+        if event.get("kind", "pause") in ("pause", "kill") and not (healed and kind_of(healed).part):
+            self._end_pause(target)
+            if isinstance(target, str):
+                if (server := self.servers.get(target)) and server.process is Process.PAUSED:
+                    self._put_server(target, server._replace(process=Process.RUNNING))
+            elif (known := self.broker(target)).process is Process.PAUSED:
+                is_starting = known.epoch_ns < known.started_ns
+                self._update(target, process=Process.STARTING if is_starting else Process.RUNNING)
+        self._update_silences(event)
+
+    def _end_pause(self, target: int | str) -> None:
+        for fault in self.faults_of(target):
+            if not kind_of(fault).part:
+                del self.faults[fault["fault"]]
+
+    def _update_silences(self, event: "FaultInjected | FaultHealed") -> None:
+        """Note which registered brokers a fault has begun or ceased to keep from sending heartbeats."""
+        for broker in {*self.brokers, *([event["target"]] if isinstance(event["target"], int) else ())}:
+            known = self.broker(broker)
+            is_silent = known.is_registered and (not known.is_running or self.is_isolated(broker))
+            if known.silence is not None and not is_silent:
+                self._update(broker, silence=None, led=())
+            elif known.silence is None and is_silent and event["event"] == "fault_injected":
+                timeout_ms = known.session_timeout_ms or event.get("session_timeout_ms", 0)
+                is_target = broker == event["target"] and known.process is not Process.DEAD
+                led = tuple(sorted(event.get("led", ()))) if is_target else ()
+                self._update(broker, silence=Silence(event["t_ns"] + timeout_ms * NS_PER_MS, timeout_ms), led=led)
+
+    def _on_znodes_read(self, event: "ZnodesRead") -> None:
+        t_ns = event["t_ns"]
+        for broker, epoch, host, port in event.get("brokers", ()):
+            if epoch is None:
+                self._update(broker, epoch=None, epoch_ns=t_ns, silence=None)
+            else:
+                self._update(broker, epoch=epoch, epoch_ns=t_ns, host=host, port=port)
+        if "controller" in event:
+            controller = event["controller"]
+            self._put_controller(None if controller is None else Leadership(controller["id"], controller["epoch"]))
+        for name, stored in event.get("partitions", {}).items():
+            key = TopicPartition.parse(name)
+            if stored is None:
+                self._put_partition(key, None)
+            else:
+                read = self.partitions.get(key, _NEW_PARTITION).with_json(stored)
+                stamp = IsrStamp(read.leader_epoch, bool(read.isr), t_ns)
+                self._put_partition(key, read._replace(isr_stamp=stamp, written_ns=t_ns))
+
+
+def _with_replicas(known: Partition, replicas: tuple[int, ...]) -> Partition:
+    """Return the partition with these replicas. A new partition has all of them in its ISR, and no event says so."""
+    is_new = known.isr_stamp.leader_epoch == UNKNOWN_EPOCH and not (known.is_assigned and known.isr)
+    return known._replace(replicas=replicas, isr=replicas if is_new else known.isr)
+
+
+def _merged(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings after these changes. None removes a setting."""
+    return {name: value for name, value in {**settings, **changes}.items() if value is not None}

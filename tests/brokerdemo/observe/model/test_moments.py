@@ -1,0 +1,366 @@
+"""The moments of a recovery, and what the chart and the page say about them, on invented events."""
+
+import pytest
+
+from brokerdemo.dashboard.recording import Recording
+from brokerdemo.observe.fault_chart import chart_of
+from brokerdemo.observe.metrics import of_fault, of_moments
+from brokerdemo.observe.model.cluster_model import ClusterModel
+from brokerdemo.observe.model.fault import NEEDS_LOAD, Fault
+from brokerdemo.observe.moments import REPLICATED, SERVING, WRITABLE
+from tests.brokerdemo.observe.recorded import EVERYBODY, TIMEOUT_MS, Log
+
+SLOW_DISK = {"disk": {"kind": "slow", "delay_ms": 5_000}}
+SLOW_LINK = {"peers": [2], "delay_ms": 5}
+
+
+def test_a_kill_prints_its_time_in_the_last_row_and_in_the_result_only() -> None:
+    log = Log()
+    log.fail_over(0, 1, leader=2, isr=[2, 3])
+    assert log.moments() == (None, None), "no check has followed yet"
+    log.check(80)
+    assert log.moments() == (30, None)
+    assert [line.split()[0] for line in log.text(brief=True).splitlines() if "30.0 ms" in line] == [
+        "+30.0",
+        "recovered",
+    ]
+
+
+def test_new_leaders_that_reject_writes_are_no_recovery() -> None:
+    log = Log()
+    log.set_isr(-100, [1, 2])
+    log.inject(-50, "kill", 3)
+    log.fail_over(0, 1, leader=2, isr=[2])
+    log.add(40, "replica_moves_scheduled", 4, broker=1, reason="broker_lost", in_ms=8_040)
+    log.check(80)
+    assert chart_of(log.report()).result == "not recovered yet: 1 partition rejects writes until replicas move, in 8 s"
+    assert log.summary("f2")["verdict"]["title"] == "Clients cannot write yet."
+    assert "rejects writes" in of_moments(log.report())["writable_ms"]
+    assert (log.report()["recovered"], of_fault(log.report())["recovery_ms"]) == (True, 30)  # their released meanings
+
+    log.start(8_000, 1)
+    log.set_isr(8_100, [2, 1])
+    log.check(8_150)
+    log.start(8_500, 3)
+    log.set_isr(31_859.3, [2, 1, 3])
+    log.check(32_000)
+    chart = chart_of(log.report())
+    assert chart.result == "recovered in 8.10 s"
+    assert chart.moments == ((SERVING, "after 30.0 ms"), (WRITABLE, "after 8.10 s"), (REPLICATED, "after 31.9 s"))
+    assert of_moments(log.report()) == {"writable_ms": 8_100, "replicated_ms": 31_859.3}
+
+
+# --- faults that the state cannot show, or that act after a delay
+
+
+@pytest.mark.parametrize(("kind", "fields"), [("slow", SLOW_LINK), ("disk", SLOW_DISK)])
+def test_without_load_a_slow_link_or_disk_has_no_writable_ms(kind: str, fields: dict) -> None:
+    log = Log()
+    log.inject(0, kind, 1, **fields)
+    log.check(2_000)
+    assert of_moments(log.report()) == {"writable_ms": NEEDS_LOAD, "replicated_ms": 0}
+    assert f"not judged: {NEEDS_LOAD}" in " ".join(log.text().split())
+    assert log.summary()["outcome"] == "not judged"
+
+
+def test_a_stalled_write_is_an_outage_from_when_it_was_due() -> None:
+    log = Log(load=True)
+    log.inject(0, "disk", 1, **SLOW_DISK)
+    log.stall(5)
+    log.check(2_000)
+    assert log.moments() == (None, None)
+    assert "1 partition has kept a write waiting for over 1 s" in log.text()
+    log.heal(6_000, "f1")
+    log.resume_writes(10_000)
+    log.check(10_050)
+    assert log.moments() == (10_000, 10_000)
+    assert log.report()["moments"]["longest_outage_ms"] == 9_995
+
+
+def test_a_moment_of_zero_holds_only_until_a_lasting_fault_has_an_effect() -> None:
+    log = Log(load=True)
+    log.inject(0, "slow", 1, **SLOW_LINK)
+    log.check(50)
+    assert log.moments() == (0, 0)
+    assert "no outage was seen so far" in log.text()
+    log.set_isr(2_000, [1, 3])
+    log.check(2_050)
+    assert log.moments() == (0, None)
+    log.stall(3_000)
+    log.check(4_050)
+    assert log.moments() == (None, None)
+    log.resume_writes(5_000)
+    log.set_isr(6_000, [1, 2, 3])
+    log.check(6_050)
+    assert log.moments() == (5_000, 6_000)
+
+
+def test_a_second_outage_of_a_lasting_fault_changes_the_metric_but_not_the_moment() -> None:
+    log = Log(load=True)
+    log.inject(0, "slow", 1, **SLOW_LINK)
+    log.stall(0)
+    log.resume_writes(1_400)
+    log.check(1_450)
+    log.stall(3_000)
+    log.check(4_050)
+    assert log.moments()[0] == 1_400
+    assert log.text().splitlines()[1].startswith("writes fail again")
+    assert isinstance(of_moments(log.report())["writable_ms"], str)
+    log.resume_writes(13_000)
+    assert (log.moments()[0], of_moments(log.report())["writable_ms"]) == (1_400, 13_000)
+    assert "1 later outage during the fault; the last ended after 13.0 s" in log.text()
+
+
+def test_a_cut_of_the_coordination_server_is_not_judged_before_it_can_act() -> None:
+    log = Log()
+    log.inject(0, "cut", "coordination", peers=[1, 2, 3, 4])
+    log.check(50)
+    assert log.moments() == (None, None)
+    assert log.model.next_decision_ns == log.model.fault("f1").t0_ns + TIMEOUT_MS * 1_000_000
+    log.add(1_000, "broker_fenced", 1, reason="")
+    log.check(1_600)
+    assert "1 partition is offline until the network is healed" in log.text()
+    log.heal(2_000, "f1")
+    log.add(2_100, "broker_unfenced", 1, zxid=1)
+    log.check(2_150)
+    assert log.moments()[0] is None, "a session may have expired at the last moment"
+    log.check(2_800)
+    assert log.moments()[0] == 2_100
+
+
+def test_a_short_pause_is_an_outage_without_a_failover() -> None:
+    log = Log()
+    log.inject(0, "pause", 2)
+    log.heal(300, "f1")
+    log.check(350)
+    assert chart_of(log.report()).result == "recovered in 300 ms, without a failover"
+
+
+def test_a_fenced_follower_keeps_copying_unless_it_has_missed_an_election() -> None:
+    log = Log()
+    log.inject(0, "cut", 3, peers=["coordination"])
+    log.add(1_000, "broker_fenced", 3, reason="")
+    assert log.model.outages.is_writable
+    log.inject(1_100, "kill", 1)
+    log.lose(1_110, 1)
+    where = {"topic": "t", "partition": 0, "leader_epoch": 1}
+    log.add(1_120, "isr_changed", 4, controller_epoch=1, leader=2, isr=[2, 3], **where)
+    log.add(1_130, "leader_started", 2, **where)
+    assert not log.model.outages.is_writable
+
+
+# --- faults that overlap
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields"),
+    [
+        ("cut", {"peers": ["clients"]}),
+        ("slow", {"peers": ["coordination"], "delay_ms": 900}),
+        ("disk", SLOW_DISK),
+        ("disk", {"disk": {"kind": "full", "delay_ms": 0}}),
+        ("cut", {"peers": EVERYBODY[1:]}),
+    ],
+)
+def test_a_lasting_fault_is_not_credited_with_the_failover_of_a_kill(kind: str, fields: dict) -> None:
+    log = Log(load=True)
+    log.inject(0, kind, 1, **fields)
+    log.fail_over(500, 1, leader=2, isr=[2, 3])
+    log.check(600)
+    first, second = log.report("f1"), log.report("f2")
+    assert (first["detected_by"], set(first["stages_ms"].values()), first["moved"]) == (None, {None}, [])
+    assert (first["next_fault"], first["moments"]["shared_with"]["writable"]) == ({"fault": "f2", "ms": 500}, ["f2"])
+    assert "recovered in 530 ms, shared with f2" in log.text("f1")
+    assert (second["detected_by"], second["stages_ms"]["serving"]) == ("certificate", 30)
+    assert log.captions("f1").splitlines()[-1].startswith("Fault f2 begins.")
+
+
+def test_a_paused_broker_that_is_killed_shares_only_the_new_leaders() -> None:
+    log = Log()
+    log.inject(0, "pause", 1)
+    log.fail_over(500, 1, leader=2, isr=[2, 3])
+    log.check(600)
+    report = log.report("f1")
+    assert (report["recovered"], report["detected_by"]) == (True, None)
+    assert list(report["stages_ms"].values()) == [None, None, None, 530, None]
+    assert "fault f2 began after 500 ms; the stages end there" in log.text("f1")
+    assert "new leaders serve: after 530 ms, shared with f2" in log.text("f1")
+
+
+def test_the_rows_end_at_the_next_fault_but_a_program_keeps_the_stages_that_are_certain() -> None:
+    log = Log()
+    log.inject(0, "pause", 1)
+    log.inject(300, "slow", 3, **SLOW_LINK)
+    log.lose(1_400, 1, "session_timeout")
+    log.elect(1_410, 2, [2, 3])
+    log.check(1_500)
+    assert "DETECTED" not in log.text("f1")
+    assert (log.report("f1")["detected_by"], of_fault(log.report("f1"))["detect_ms"]) == ("session_timeout", 1_400)
+
+
+def test_a_moment_never_changes() -> None:
+    log = Log()
+    log.inject(0, "cut", 1, peers=[2])
+    log.set_isr(3_000, [1, 3])
+    log.check(3_050)
+    assert log.moments("f1")[0] == 3_000
+    log.fail_over(8_000, 3, leader=1, isr=[1])
+    log.check(8_100)
+    log.heal(9_000, "f1")
+    log.set_isr(9_100, [1, 2])
+    log.check(9_200)
+    assert (log.moments("f1")[0], log.moments("f2")[0]) == (3_000, 1_100)
+    assert log.report("f1")["moments"]["outages"] == []
+
+
+def test_a_recovery_just_before_the_next_fault_is_not_shared() -> None:
+    log = Log()
+    log.fail_over(0, 1, leader=2, isr=[2, 3])
+    log.fail_over(40, 2, leader=3, isr=[3])
+    log.check(120)
+    assert (log.moments("f1")[0], log.moments("f2")[0]) == (30, None)
+
+
+def test_a_later_check_does_not_give_a_fault_the_wait_of_the_next() -> None:
+    log, counts = Log(), {"topic": "p", "acked": 9, "lost": 0, "unreadable": 0, "duplicates": 0, "reordered": 0}
+    log.fail_over(0, 1, leader=2, isr=[2, 3])
+    log.add(50, "records_checked", fault="f1", unavailable_ms=40, changed=0, **counts)
+    log.inject(900, "pause", 2)
+    log.add(3_000, "records_checked", fault="f1", unavailable_ms=2_000, changed=0, **counts)
+    assert log.report("f1")["unavailable_ms"] == 40
+
+
+def test_the_shutdown_is_no_part_of_a_recovery() -> None:
+    log = Log()
+    log.inject(0, "cut", 1, peers=["coordination"])
+    log.add(100, "cluster_stopping", reason="down")
+    log.add(110, "broker_stopping", 1)
+    log.lose(120, 1, "goodbye")
+    assert (log.report()["detected_by"], log.report()["moments"]["outages"]) == (None, [])
+
+
+def test_the_work_for_an_event_does_not_grow_while_a_replica_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
+    def calls(pauses: int) -> int:
+        log = Log()
+        log.fail_over(0, 3, leader=1, isr=[1, 2])
+        for ms in range(1_000, 1_000 + 200 * pauses, 200):
+            log.inject(ms, "pause", 1)
+            log.check(ms + 50)
+            log.heal(ms + 60, log.model.fault("last").id)
+            log.check(ms + 110)
+        called = []
+        with monkeypatch.context() as patch:
+            feed, report = Fault.feed, Fault.report
+            patch.setattr(Fault, "feed", lambda *args: called.append(0) or feed(*args))
+            patch.setattr(Fault, "report", lambda *args: called.append(0) or report(*args))
+            recording = Recording()
+            for event in log.events:
+                recording.apply(event)
+            assert len(recording.replays()) == len(ClusterModel(log.events).faults) == pauses + 1
+        return len(called)
+
+    assert calls(100) < 11 * calls(10)
+
+
+# --- causes and ends
+
+
+@pytest.mark.parametrize(
+    ("cause", "named"), [("unknown", "unknown"), ("session_timeout", "unknown"), ("bounced", "bounced")]
+)
+def test_a_session_timeout_is_not_blamed_before_it_can_have_run_out(cause: str, named: str) -> None:
+    log = Log()
+    log.inject(0, "kill", 1)
+    log.lose(10, 1, cause)
+    assert log.report()["detected_by"] == named
+    assert "session" not in log.text()
+
+
+@pytest.mark.parametrize(
+    ("for_ms", "says"), [(3_000, "the fault lasts 3 s"), (60_000, "replicas move 10 s after the fault")]
+)
+def test_a_reassignment_is_announced_only_if_the_fault_lasts_that_long(for_ms: int, says: str) -> None:
+    log = Log()
+    log.inject(0, "pause", 1, for_ms=for_ms)
+    log.lose(10, 1)
+    log.add(10, "replica_moves_scheduled", 4, broker=1, reason="broker_lost", in_ms=10_000)
+    log.elect(20, 2, [2, 3])
+    assert dict(chart_of(log.report()).moments)[REPLICATED] == f"not yet; {says}"
+    log.add(30, "controller_resigned", 4, controller_epoch=1, reason="")
+    assert dict(chart_of(log.report()).moments)[REPLICATED] == "not yet"
+
+
+def test_an_offline_partition_names_the_broker_that_it_waited_for_and_not_its_new_leader() -> None:
+    log = Log()
+    log.set_isr(-100, [1])
+    log.inject(0, "kill", 1, damage="lose-disk")
+    log.lose(10, 1)
+    log.elect(20, -1, [1])
+    assert "no replica can take over" in log.text()
+    log.start(11_900, 1)
+    log.elect(12_000, 2, [2, 3])
+    log.check(12_100)
+    assert log.report()["stages_ms"]["reassigned"] == 12_000
+    assert log.report()["notes"] == ["t/0 was offline until broker 1 returned; led again after 12.0 s"]
+    assert [name for name, _share in chart_of(log.report()).shares] == ["waiting for a broker"]
+
+
+def paused_controller_that_succeeds_itself() -> Log:
+    log = Log()
+    log.add(-500, "controller_elected", 1, controller_epoch=2)
+    log.inject(0, "pause", 1)
+    log.add(1_400, "registration_ended", broker=1, by="session_timeout")
+    log.check(1_450)
+    log.heal(9_000, "f1")
+    log.register(9_010, 1)
+    log.add(9_020, "controller_elected", 1, controller_epoch=3)
+    log.elect(9_030, 1, [1, 2, 3])
+    log.check(9_100)
+    return log
+
+
+def test_the_time_without_any_broker_is_not_counted_as_an_election() -> None:
+    shares = dict(chart_of(paused_controller_that_succeeds_itself().report()).shares)
+    assert shares.keys() == {"detection", "waiting for a broker"}
+
+
+def test_the_replay_continues_after_a_return_until_clients_can_write() -> None:
+    captions = paused_controller_that_succeeds_itself().captions()
+    assert "Broker 1 leads t/0." in captions
+    assert "It follows the current leaders" not in captions
+
+
+def test_the_pause_of_a_broker_that_was_lost_before_is_not_waited_for() -> None:
+    log = Log()
+    log.lose(-100, 3, "unknown")
+    log.inject(0, "pause", 1, 3)
+    log.lose(1_400, 1, "session_timeout")
+    log.elect(1_410, 2, [2])
+    assert log.model.fault("f2").settled
+    assert (log.report()["recovered"], log.report()["stages_ms"]["detected"]) == (True, 1_400)
+
+
+def test_a_healed_cut_is_over_and_its_lines_fit() -> None:
+    log = Log()
+    log.inject(0, "cut", 1, peers=[2, 3], conditions={"cpus": 2, "machine_load": 9.0})
+    log.check(50)
+    assert max(map(len, log.text().splitlines())) <= 80
+    log.heal(5_000, "f1")
+    log.check(5_100)
+    assert log.summary()["verdict"]["title"] == "Clients could write again after 5.00 s."
+
+
+def test_a_timeline_fits_24_lines() -> None:
+    log = Log()
+    log.fail_over(0, 1, leader=2, isr=[2, 3])
+    for number in range(20):
+        log.add(40, "group_stood_still", 2, group=f"g{number}", protocol="classic", ms=5)
+    assert len(log.report()["notes"]) == 20
+    assert 20 < len(log.text().splitlines()) < 24
+
+
+def test_a_later_change_of_leader_has_a_caption() -> None:
+    log = Log()
+    log.fail_over(0, 1, leader=2, isr=[2, 3])
+    log.elect(50, 3, [2, 3])
+    assert "Now broker 3 leads t/0." in log.captions()

@@ -1,0 +1,149 @@
+"""The state does not depend on the order in which events arrive, and a read of the znodes corrects it."""
+
+from itertools import permutations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from brokerdemo import znodes
+from brokerdemo.observe.model import state as state_module
+from brokerdemo.observe.model.cluster_model import ClusterModel
+from brokerdemo.observe.model.entities import Broker, Leadership, Partition
+from brokerdemo.settings.definitions import MIN_INSYNC_REPLICAS
+from brokerdemo.topic_partition import TopicPartition
+from tests.brokerdemo.observe.recorded import Log, t_ns
+
+T0 = TopicPartition("t", 0)
+
+
+def test_the_repeated_constants_agree_with_their_sources() -> None:
+    assert (znodes.CONFIG_CLUSTER, znodes.topic_config_path("")) == (state_module.CLUSTER_CONFIG, "/config/topics/")
+    assert (MIN_INSYNC_REPLICAS.name, MIN_INSYNC_REPLICAS.default) == (
+        state_module.MIN_ISR,
+        state_module.DEFAULT_MIN_ISR,
+    )
+
+
+@given(st.data())
+def test_any_order_that_keeps_each_processs_own_gives_the_same_state_and_the_same_moment(data) -> None:
+    log = Log()
+    log.inject(0, "kill", 1)
+    begun = len(log.events)
+    log.add(5, "session_closed", broker=1, outcome="closed", certainty="proven")
+    log.lose(10, 1)
+    log.elect(20, 2, [2, 3])
+    log.elect(40, 3, [2, 3])
+    by_source = {}
+    for event in log.events[begun:]:
+        by_source.setdefault(event["source"], []).append(event)
+    sources = data.draw(st.permutations([event["source"] for event in log.events[begun:]]))
+    model = ClusterModel([*log.events[:begun], *(by_source[source].pop(0) for source in sources)])
+    shown, expected = model.state.partitions[T0], log.model.state.partitions[T0]
+    assert (shown.to_json(0), shown.is_served) == (expected.to_json(0), True)
+    assert model.state.broker(1).state == "dead"
+    assert model.outages.is_writable
+    assert t_ns(30) <= model.outages.spans[-1].ended_ns <= t_ns(50)
+
+
+def test_a_new_partition_has_a_full_isr_whichever_process_reports_first() -> None:
+    where = {"topic": "t", "partition": 0, "leader_epoch": 0, "t_ns": 5}
+    unwritten = Partition(replicas=(4, 5, 1)).to_json(0)
+    events = [
+        {"event": "assignment_written", "t_ns": 4, "changes": [["t", 0, 4, 0]], "partitions": []},
+        {"event": "znodes_read", "t_ns": 1, "partitions": {"t/0": unwritten}},
+        {"event": "leader_started", "broker": 4, **where},
+        {"event": "follower_started", "broker": 5, **where},
+        {"event": "follower_started", "broker": 1, **where},
+    ]
+    for order in [*permutations(events[:1] + events[2:]), *((events[1], *rest) for rest in permutations(events[2:]))]:
+        partition = ClusterModel(order).state.partitions[T0]
+        assert (partition.leader, sorted(partition.isr), partition.is_served) == (4, [1, 4, 5], True), order
+
+
+def test_a_late_report_of_the_controller_does_not_undo_the_leaders_change_of_the_isr() -> None:
+    log = Log()
+    log.set_isr(10, [1, 2])
+    log.add(20, "isr_changed", 4, topic="t", partition=0, leader_epoch=0, controller_epoch=1, isr=[1, 2, 3], leader=1)
+    assert log.model.state.partitions[T0].isr == (1, 2)
+
+
+def test_a_stale_follower_started_does_not_add_a_replica() -> None:
+    log = Log()
+    log.add(0, "follower_started", 4, topic="t", partition=0, leader_epoch=0, leader=1)
+    assert log.model.state.partitions[T0].replicas == (1, 2, 3)
+
+
+def test_a_move_from_one_replica_does_not_raise_the_minimum_of_the_isr() -> None:
+    log = Log()
+    for replicas in ([1], [4, 1]):
+        log.add(0, "assignment_written", 4, controller_epoch=1, partitions=["t/0"], replicas=[["t", 0, replicas]])
+        log.set_isr(1, [1])
+    assert (log.model.outages.is_writable, log.model.outages.is_replicated) == (True, False)
+
+
+@pytest.mark.parametrize(("znode", "is_writable"), [("/config/cluster", False), ("/config/topics/other", True)])
+def test_min_insync_replicas_is_what_the_brokers_have_applied(znode: str, is_writable: bool) -> None:
+    log = Log()
+    log.set_isr(0, [1, 2])
+    log.add(1, "config_applied", 1, znode=znode, version=1, changed={"min.insync.replicas": 3})
+    assert log.model.outages.is_writable == is_writable
+    log.add(2, "config_applied", 1, znode=znode, version=2, changed={"min.insync.replicas": None})
+    assert log.model.outages.is_writable
+
+
+def test_the_loss_of_a_previous_registration_does_not_end_the_new_one() -> None:
+    log = Log()
+    log.inject(0, "kill", 1)
+    log.start(100, 1)
+    log.add(110, "registration_ended", broker=1, by="certificate")
+    assert log.model.state.broker(1).state == "live"
+
+
+def test_a_restart_ends_the_pause_of_a_broker() -> None:
+    log = Log()
+    log.inject(0, "pause", 1)
+    log.add(100, "broker_stopping", 1)
+    assert (log.model.state.faults, log.model.state.broker(1).state) == ({}, "suspect")
+
+
+def test_replicas_of_a_broker_that_has_returned_do_not_move() -> None:
+    """A new controller may plan with a stale view, and report its schedule after the broker has registered."""
+    log = Log()
+    log.lose(0, 2)
+    for broker, reason in ((1, "broker_lost"), (2, "broker_lost"), (3, "broker_joined")):
+        log.add(1, "replica_moves_scheduled", 4, broker=broker, in_ms=10_000, reason=reason)
+    assert list(log.model.state.moves_due()) == [2, 3]
+
+
+def read_of(log: Log, ms: float, controller: Leadership | None, partition: Partition, gone: int = 0):
+    brokers = {b: Broker(epoch=known.epoch) for b, known in log.model.state.brokers.items() if b != gone}
+    return log.model.state.compare(t_ns(ms), controller, brokers, {T0: partition})
+
+
+def test_a_read_corrects_what_no_event_has_reported() -> None:
+    log = Log()
+    stored = Partition((1, 2, 3), leader=1, leader_epoch=0, isr=(1, 2, 3))
+    assert read_of(log, 0, Leadership(4, 1), stored) is None
+    log.model.apply(read_of(log, 0, None, stored._replace(isr=(1,)), gone=4))
+    state = log.model.state
+    assert (state.controller, state.broker(4).is_registered, state.partitions[T0].isr) == (None, False, (1,))
+    assert log.model.outages.spans[-1].began_ns == t_ns(0)
+
+
+def test_a_read_does_not_undo_a_change_that_happened_after_it_began() -> None:
+    log = Log()
+    stored = log.model.state.partitions[T0]
+    log.set_isr(10, [1, 2])
+    log.add(10, "controller_elected", 3, controller_epoch=2)
+    assert read_of(log, 5, Leadership(4, 1), stored) is None
+
+
+def test_the_history_gives_the_state_at_an_earlier_time() -> None:
+    log = Log()
+    log.fail_over(0, 1, leader=2, isr=[2, 3])
+    before = log.model.state_before(t_ns(0))
+    assert (before.partitions[T0].leader, before.broker(1).state) == (1, "live")
+    assert log.model.state.partitions[T0].leader == 2
+    (loss,) = (change for change in log.model.changes_since(t_ns(0)) if getattr(change, "is_loss", False))
+    assert (loss.broker, loss.evidence["event"], loss.evidence["t_ns"]) == (1, "broker_lost", t_ns(10))
