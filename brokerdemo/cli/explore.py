@@ -145,19 +145,16 @@ def _warn_about_variables(exploration: "Exploration") -> None:
 
 def _show_rewritten_commands(exploration: "Exploration") -> None:
     """Tell the user which commands work on the files of the project, and which get copies."""
-    from brokerdemo.explore.project_files import PrivateCopies, with_absolute_paths
-
-    subject, unused = exploration.subject, exploration.directory / "unused"
+    subject = exploration.subject
+    files = subject.files_of_run(exploration.directory / "run-N")
     for name, command in (("the program", subject.command), ("the check", subject.check)):
-        if (rewritten := with_absolute_paths(command, subject.origin)) != command:
+        if (rewritten := files.for_program(command)) != command:
             screen.say(f"{name} runs as: " + _SECRET.sub(r"\1***", rewritten))
-    for name, command in (("the setup", subject.setup), ("the feed command", subject.feed_command)):
-        for original in sorted(PrivateCopies(command, subject.origin, unused, unused).originals):
-            text = f"{name} gets a private copy of {os.path.relpath(original, subject.origin)}"
-            if os.fspath(original) in with_absolute_paths(subject.command, subject.origin).replace("/./", "/"):
-                screen.warn(f"{text}, but the program gets the original; write $PWD/NAME for a file of the run")
-            else:
-                screen.say(text)
+    for original in sorted(files.originals):
+        receivers = "all commands" if original in files.shared else "the setup and the feed command"
+        screen.say(f"each run has a private copy of {os.path.relpath(original, subject.origin)}, for {receivers}")
+    for name in files.split_names():
+        screen.warn(f"{name} means two files: a command that begins with `cd` gets the original, and the others do not")
 
 
 def _list(exploration: "Exploration", *, as_json: bool) -> None:

@@ -37,7 +37,8 @@ These modules run the program:
     controls.py            makes the clean runs, and the control experiments that test them
     runner_pool.py         starts clusters, and decides how many runs are active at once
     execution.py           carries out the steps of one run, with `working_directory.py` and `run_variables.py`
-    project_files.py       gives the commands the user's files, or copies of them
+    project_files.py       rewrites the relative paths in a command
+    run_files.py           gives the commands the user's files, or copies of them
     kafka_driver.py        carries out the steps that concern the cluster, with `odd_input.py`
     feed_command.py        delivers the input through the user's command, with `feed_proxy.py`
     destination_proxy.py   carries out the faults of a destination

@@ -24,8 +24,9 @@ from brokerdemo.explore.kafka_driver import KafkaDriver
 from brokerdemo.explore.kafka_observations import QUIET_NS
 from brokerdemo.explore.open_transactions import left_open
 from brokerdemo.explore.plan import FIRST, Plan
-from brokerdemo.explore.project_files import PrivateCopies, environment_for, missed_file, with_absolute_paths
+from brokerdemo.explore.project_files import environment_for, missed_file
 from brokerdemo.explore.run import Run
+from brokerdemo.explore.run_files import RunFiles
 from brokerdemo.explore.run_states import Step
 from brokerdemo.explore.run_variables import DESTINATION_VARIABLE, LOOPBACK, RunVariables
 from brokerdemo.explore.working_directory import FileWatcher, files_open_outside
@@ -85,6 +86,11 @@ class Subject:
         """
         return bool(self.setup or self.feed_command)
 
+    def files_of_run(self, directory: Path) -> RunFiles:
+        """Plan the copies of the project's files for the run in `directory`."""
+        helpers, programs = (self.setup, self.feed_command), (self.command, self.check)
+        return RunFiles(self.origin, directory / "work", directory / "files", helpers=helpers, programs=programs)
+
     def stdin_of(self, index: int) -> bytes:
         """Return a record as the feed command gets it: as a line of `--feed-from`, or as the content of its file."""
         key, value = self.feed.record(index)
@@ -116,6 +122,7 @@ class Execution:
         self._cores = cores
         self._nursery = nursery
         self._variables = RunVariables()
+        self._copies = subject.files_of_run(run.directory.absolute())
         self._proxy: DestinationProxy | None = None
         if subject.destination:
             (advertised, _), *_ = parse_bootstrap(kafka.access(is_under_test=True)[0])
@@ -127,20 +134,21 @@ class Execution:
         self._first = self._instances.programs[FIRST]
         self._second: Program | None = None
         self._files = FileWatcher(run.directory / "work")
-        self._copies: list[PrivateCopies] = []
         self._has_core = False
         self._is_checked = False
 
     async def set_up(self) -> None:
         """Run the `--setup` command. Its Kafka requests are no part of the run. Raises SetupError if it fails."""
-        copies = await self._private_copies(self._subject.setup, "setup")
-        if failure := await self._run_to_end(copies.command, "setup"):
+        await self._copy_files(self._copies.create)
+        if failure := await self._run_to_end(self._copies.for_helper(self._subject.setup), "setup"):
             why = f"{failure}\nsee {self._run.directory}"
             do = "--setup runs before each run; it must exit with 0, and leave nothing running"
             if name := missed_file(failure, self._subject.origin, self._run.directory / "work"):
                 do = hint_for_missed_file(name)
+            if left_out := [path.name for path in self._copies.left_out if path.name in failure]:
+                do = f"{left_out[0]} is too large to be copied with its neighbours: name it in the command"
             raise SetupError(Code.SCENARIO_BROKEN, "the setup failed", why, do)
-        await trio.to_thread.run_sync(copies.move_changes)
+        await self._copy_files(self._copies.share)
         self._kafka.begin_history()
 
     async def execute(self, before_end: Callable[[], Awaitable[None]] | None = None) -> None:
@@ -178,31 +186,25 @@ class Execution:
         self._run.check_failure = await self._check()
 
     def remove_copies(self) -> None:
-        for copies in self._copies:
-            copies.remove()
+        self._copies.remove()
 
     # --- the commands
 
-    async def _private_copies(self, command: str, name: str) -> PrivateCopies:
-        """Copy the files of the project that the setup or the feed command names. Raises ClusterError."""
-        directory = self._run.directory.absolute()
-        copies = PrivateCopies(command, self._subject.origin, directory / "work", directory / f"{name}-files")
-        self._copies.append(copies)
+    async def _copy_files(self, step: Callable[[], None]) -> None:
         try:
-            await trio.to_thread.run_sync(copies.create)
+            await trio.to_thread.run_sync(step)
         except OSError as error:
-            what = f"the files that the {name} command names cannot be copied"
+            what = "the files that the setup or the feed command names cannot be copied"
             do = "name them by absolute paths, which are not copied"
             raise ClusterError(Code.ENVIRONMENT, what, str(error), do) from None
-        return copies
 
     def _instance(self, output: str, zookeeper: str, variables: Mapping[str, str]) -> Program:
         """Return an instance of the program. It reaches the destination through our proxy."""
         variables = {**variables, **self._variables.of_instance(variables[INSTANCE_VARIABLE])}
         if self._proxy:
             variables[DESTINATION_VARIABLE] = self._proxy.address
-        command = with_absolute_paths(self._subject.command, self._subject.origin)
-        return self._command(command, output, self._kafka.access(is_under_test=True), zookeeper, variables)
+        kafka = self._kafka.access(is_under_test=True)
+        return self._command(self._subject.command, output, kafka, zookeeper, variables, self._copies.for_program)
 
     def _helper(self, command: str, name: str, kafka: tuple[str, dict[str, str]]) -> Program:
         """Return the setup, feed or check command as a `Program`.
@@ -217,7 +219,13 @@ class Execution:
         return self._command(command, f"{name}.txt", kafka, zookeeper, variables)
 
     def _command(
-        self, command: str, output: str, kafka: tuple[str, dict[str, str]], zookeeper: str, variables: Mapping[str, str]
+        self,
+        command: str,
+        output: str,
+        kafka: tuple[str, dict[str, str]],
+        zookeeper: str,
+        variables: Mapping[str, str],
+        rewrite: Callable[[str], str] = lambda command: command,
     ) -> Program:
         origin, directory = self._subject.origin, self._run.directory
         bootstrap, environment = kafka
@@ -227,7 +235,8 @@ class Execution:
         line = command.replace(ZOOKEEPER, zookeeper)
         if self._subject.destination:
             line = line.replace(DESTINATION, variables[DESTINATION_VARIABLE])
-        return Program(line, bootstrap, directory / output, directory=directory / "work", environment=environment)
+        work = directory / "work"
+        return Program(line, bootstrap, directory / output, directory=work, environment=environment, rewrite=rewrite)
 
     async def _run_to_end(self, command: str, name: str) -> str:
         """Run the setup or the check in the program's working directory. Return its output if it fails, else ""."""
@@ -334,8 +343,12 @@ class Execution:
         if indexes:
             await self._feed(indexes)
         if subject.feed_command:
-            copies = await self._private_copies(subject.feed_command, "feed")
-            command = self._helper(copies.command, "feed", self._kafka.access_without_faults(self._nursery))
+            copies = self._copies
+            if not subject.setup:
+                await self._copy_files(copies.create)
+                await self._copy_files(copies.share)
+            access = self._kafka.access_without_faults(self._nursery)
+            command = self._helper(copies.for_helper(subject.feed_command), "feed", access)
             self._feed_command = FeedCommand(self._run, command, copies, subject.stdin_of, self._kafka.read_requests)
             self._nursery.start_soon(self._feed_command.offer_records)
             await self._feed_command.wait_while_accepted()
@@ -462,5 +475,5 @@ class Execution:
         self._run.compare(self._references, now_ns)
 
     async def _check(self) -> str:
-        check = with_absolute_paths(self._subject.check, self._subject.origin)
+        check = self._copies.for_program(self._subject.check)
         return await self._run_to_end(check, "check") if check else ""

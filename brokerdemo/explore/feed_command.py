@@ -11,8 +11,8 @@ import trio
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.plan import FIRST
-from brokerdemo.explore.project_files import PrivateCopies
 from brokerdemo.explore.run import Run
+from brokerdemo.explore.run_files import RunFiles
 from brokerdemo.harness.clients.request_log_reader import POLL_S
 from brokerdemo.harness.programs.program import Program
 
@@ -34,7 +34,7 @@ class FeedCommand:
         self,
         run: Run,
         command: Program,
-        copies: PrivateCopies,
+        copies: RunFiles,
         stdin_of: Callable[[int], bytes],
         read_requests: Callable[[], None],
     ) -> None:

@@ -9,6 +9,7 @@
 import json
 import os
 import platform
+import re
 import statistics
 import traceback
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -20,7 +21,7 @@ from typing import Any, Literal, NamedTuple
 from xml.etree import ElementTree
 
 import brokerdemo
-from brokerdemo.errors import ClusterError
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.metrics import MOMENTS, NOT_CHECKED, OF_AWAITED_FAULTS, Value
 from brokerdemo.observe.visible_text import visible_lines
@@ -34,6 +35,13 @@ from coordination.durable_file import replace_file
 
 SCHEMA = "brokerdemo.result/1"
 _NO_MESSAGE = "assertion failed"
+_SIGNATURES = {
+    "result.json": rb'"schema": "brokerdemo\.result/',
+    "junit.xml": rb'<testsuites( />|><testsuite name="brokerdemo\.)',
+    "events.ndjson": rb'\A\{"run": \d+, ',
+    "report.html": rb"<head>\n<meta [^>]* content=.default-src 'none'; script-src 'unsafe-inline'; style-src",
+}
+"""The files of a result, each with a pattern that its beginning matches."""
 Kind = Literal["assertion", "threshold", "could_not_run"]
 Paint = Callable[[str, str], str]
 
@@ -231,6 +239,16 @@ class Result:
         """Replace result.json atomically."""
         self.directory.mkdir(parents=True, exist_ok=True)
         replace_file(self.directory / "result.json", json.dumps(self.as_json(), indent=1) + "\n", sync=False)
+
+
+def check_replaceable(directory: Path) -> None:
+    """Raise ClusterError if the results would replace a file in `directory` that no scenario has written."""
+    for name, signature in _SIGNATURES.items():
+        with suppress(FileNotFoundError), (directory / name).open("rb") as file:
+            if (start := file.read(1024)) and not re.search(signature, start):
+                why = "the results of the scenario have a file of this name, and would replace it"
+                what = f"{directory / name} was not written by a scenario"
+                raise ClusterError(Code.CONFLICT, what, why, f"--out {directory / 'results'}")
 
 
 def _with_missing_call(verdict: Verdict, runs: Sequence[Run]) -> Verdict:

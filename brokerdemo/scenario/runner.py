@@ -38,7 +38,7 @@ from brokerdemo.observe import metrics
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.scenario import mistakes
 from brokerdemo.scenario.declare import Scenario, why_impossible
-from brokerdemo.scenario.report import Result, Run, Trouble, environment_of, html, junit
+from brokerdemo.scenario.report import Result, Run, Trouble, check_replaceable, environment_of, html, junit
 from brokerdemo.scenario.thresholds import ThresholdError, parse_all
 
 STEADY_WITHIN = "10s"
@@ -94,6 +94,7 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
         last = _last_on(external, scenario.name, directory)
     result = Result(scenario, seed, repeat, directory, environment, self_test=options.self_test, last=last)
     try:
+        check_replaceable(directory)
         result.write()  # write the status `running` before anything can fail
         (directory / "events.ndjson").unlink(missing_ok=True)  # left by an earlier run with the same --out
     except OSError as error:

@@ -9,7 +9,7 @@ import shlex
 import shutil
 import signal
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from subprocess import STDOUT
@@ -38,8 +38,8 @@ _POLL_S = 0.05
 class Program:
     """A command that can be started repeatedly. Its stdout and stderr are appended to the file `output`.
 
-    `environment` is added to the environment of this process. Raises ClusterError (usage) if the command cannot be
-    parsed.
+    `environment` is added to the environment of this process. `rewrite` is applied to the command at each start.
+    Raises ClusterError (usage) if the command cannot be parsed.
     """
 
     def __init__(
@@ -50,9 +50,11 @@ class Program:
         *,
         directory: Path | None = None,
         environment: Mapping[str, str] | None = None,
+        rewrite: Callable[[str], str] = lambda command: command,
     ) -> None:
         self._line = command.replace(BOOTSTRAP, bootstrap)
-        self._arguments = parse_command(self._line)
+        parse_command(self._line)
+        self._rewrite = rewrite
         own = {BOOTSTRAP_VARIABLE: bootstrap, "PATH": _search_path()}
         self._environment = {**os.environ, **own, **(environment or {})}
         self._directory = directory
@@ -88,8 +90,8 @@ class Program:
             self._output_start = output.tell()
             try:
                 self._process = await self._guard.open_process(
-                    self._arguments, env=self._environment, cwd=self._directory, stdin=source, stdout=output,
-                    stderr=STDOUT, start_new_session=True,
+                    parse_command(self._rewrite(self._line)), env=self._environment, cwd=self._directory,
+                    stdin=source, stdout=output, stderr=STDOUT, start_new_session=True,
                 )  # fmt: skip
             except OSError as error:
                 do = "check that the command runs in a shell in this directory"

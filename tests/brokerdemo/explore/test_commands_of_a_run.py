@@ -83,6 +83,14 @@ async def test_the_setup_and_the_feed_command_get_copies_of_the_files_that_they_
     assert ((tmp_path / "first.txt").exists(), (tmp_path / "second.txt").exists()) == (True, True)
 
 
+@pytest.mark.parametrize(("setup", "lines"), [("", ["old", "100001"]), (": > app.log", ["100001"])])
+async def test_the_program_and_the_check_read_the_file_that_the_feed_command_writes(execute, tmp_path, setup, lines):
+    (tmp_path / "app.log").write_text("old\n")
+    options = {"setup": setup, "feed_command": "cat >> app.log", "check": "cat app.log >> log", "origin": tmp_path}
+    assert await execute("cat app.log >> log", OFFERED[:1], **options) == 2 * lines
+    assert (tmp_path / "app.log").read_text() == "old\n"
+
+
 async def test_a_record_is_offered_until_it_is_accepted(execute):
     feed = Feed(((b"anna", b"order {n}"),))
     offer = "cat >> log; test -e up"

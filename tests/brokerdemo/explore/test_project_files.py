@@ -1,13 +1,17 @@
 """A command finds the project's files from an empty directory, and a setup or a feed command cannot change them."""
 
 import shlex
+import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from brokerdemo.explore.project_files import PrivateCopies, missed_file, with_absolute_paths
+from brokerdemo.explore import run_files
+from brokerdemo.explore.project_files import missed_file, with_absolute_paths
+from brokerdemo.explore.run_files import RunFiles
 
 FILES = {
     "app.cfg": "config",
@@ -17,6 +21,7 @@ FILES = {
     "data/old/2025.txt": "archive",
     "tools/seed.py": "import words; print(words.GREETING, end='')",
     "tools/words.py": "GREETING = 'hello'",
+    "tools/reset.sh": "up=.; rm -r $up$up/data/*; : >$up$up/app.cfg",
     "setup.sh": '#!/bin/sh\ncat "$(dirname "$0")/app.cfg"',
     "../sibling/schema.sql": "schema",
 }
@@ -42,16 +47,20 @@ def origin(tmp_path):
 
 @pytest.fixture
 def run(origin, tmp_path):
-    """Run a command with private copies. Return the files of its working directory."""
+    """Run a setup, a feed command and a program. Return the files of their working directory."""
 
-    def run(command, times=1):
+    def run(setup, feed="", program="", times=1):
         (work := tmp_path / "run/work").mkdir(parents=True)
-        copies = PrivateCopies(command, origin, work, tmp_path / "run/files")
-        copies.create()
+        files = RunFiles(origin, work, tmp_path / "run/files", helpers=(setup, feed), programs=(program,))
+        files.create()
+        assert [path for path in tmp_path.glob("run/**/*") if path.resolve().is_relative_to(origin.parent)] == []
+        subprocess.run(["/bin/sh", "-c", files.for_helper(setup)], cwd=work, check=True)
+        files.share()
         for _ in range(times):
-            subprocess.run(["/bin/sh", "-c", copies.command], cwd=work, check=True)
-            copies.move_changes()
-        copies.remove()
+            subprocess.run(["/bin/sh", "-c", files.for_helper(feed)], cwd=work, check=True)
+            files.move_changes()
+        subprocess.run(["/bin/sh", "-c", files.for_program(program)], cwd=work, check=True)
+        files.remove()
         return contents(work)
 
     return run
@@ -88,6 +97,9 @@ def test_the_program_gets_the_originals(origin, command, expected):
         ("cp app.cfg ./data/", {"data/app.cfg": "config"}),
         ("mkdir data && cd data && rm -r *", {}),
         ("true; cd data && : >../shop.db", {"shop.db": ""}),
+        ("mkdir out && cd tools && sh reset.sh", {}),
+        ("true && cd . && rm -r data app.cfg", {}),
+        ("env -C ./tools sh reset.sh", {}),
         ("./setup.sh >out", {"out": "config"}),
         ("sh -e setup.sh >out", {"out": "config"}),
         ("env ./python -B tools/seed.py >out", {"out": "hello"}),
@@ -101,8 +113,60 @@ def test_a_setup_reads_the_project_and_writes_only_to_its_working_directory(orig
 
 
 def test_each_call_of_a_feed_command_writes_to_the_same_file(origin, run):
-    assert run("printf ! | tee -a shop.db", times=3) == {"shop.db": "rows!!!"}
+    assert run("", "printf ! | tee -a shop.db", times=3) == {"shop.db": "rows!!!"}
     assert (origin / "shop.db").read_text() == "rows"
+
+
+@pytest.mark.parametrize(
+    ("setup", "feed", "program", "seen"),
+    [
+        (": > app.cfg", "printf new >> app.cfg", "cat app.cfg", "new"),
+        ("", "printf ! >> app.cfg", "cat ./app.cfg", "config!"),
+        ("", "printf ! | tee -a data/notes.txt", "cat data/notes.txt", "notes!"),
+        ("rm -r ./data && mkdir data", "touch data/new", "ls ./data", "new\n"),
+        ("rm data/notes.txt", "touch data/old/$((1 + 1))", "ls ./data/old", "2\n2025.txt\n"),
+        ("rm app.cfg", "", "test ! -e app.cfg", ""),
+        ("cat app.cfg", "", "printf ! >> app.cfg; cat app.cfg", "config!"),
+        ("printf new > ../sibling/schema.sql", "", "cat ../sibling/schema.sql", "new"),
+        ("name=app; printf new > $name.cfg", "", "cat app.cfg", "new"),
+        ("env -C ./tools sh reset.sh", "", "cat app.cfg; ls ./data", ""),
+        ("echo 'printf new' | tee setup.sh", "", "./setup.sh", "new"),
+        ("cat tools/seed.py", "", f"{sys.executable} -B tools/seed.py", "hello"),
+        ("printf new > shop.db", "", "cat app.cfg", "config"),
+    ],
+)
+def test_all_commands_get_the_same_file_for_one_name(origin, run, setup, feed, program, seen):
+    (origin / "python").unlink()
+    before = contents(origin.parent)
+    assert run(setup, feed, f"({program}) >out")["out"] == seen
+    assert contents(origin.parent) == before
+
+
+def test_a_shared_file_stays_in_the_working_directory_as_evidence(run):
+    assert run(": > app.cfg", program="printf new >> app.cfg") == {"app.cfg": "new"}
+
+
+def test_sqlite_reads_the_rows_in_the_write_ahead_log_of_a_copy(origin, run, monkeypatch):
+    monkeypatch.setattr(run_files, "NEIGHBOUR_BYTES_MAX", 1)
+    count = "import sys, sqlite3; print(*sqlite3.connect(sys.argv[1]).execute('select * from t'))"
+    with closing(sqlite3.connect(origin / "open.db")) as database:
+        database.executescript("pragma journal_mode=wal; create table t(n); insert into t values (7)")
+        assert run(f'./python -c "{count}" open.db >out; rm open.db*')["out"] == "(7,)\n"
+
+
+def test_large_neighbours_and_hidden_directories_are_not_copied(origin, tmp_path, monkeypatch):
+    monkeypatch.setattr(run_files, "NEIGHBOUR_BYTES_MAX", 1000)
+    (origin / "data/old/dump").write_bytes(bytes(2000))
+    (origin / ".git").mkdir()
+    files = RunFiles(origin, tmp_path / "work", tmp_path / "files", helpers=["cat app.cfg"], programs=[])
+    files.create()
+    copied = {path.name for path in (tmp_path / "files").rglob("*")}
+    assert (files.left_out, copied & {"words.py", "data", ".git"}) == ([origin / "data"], {"words.py"})
+
+
+def test_a_name_that_cannot_be_shared_with_a_command_in_the_project_is_reported(origin, tmp_path):
+    files = RunFiles(origin, tmp_path, tmp_path, helpers=[": > app.cfg"], programs=["cd . && ship ./app.cfg shop.db"])
+    assert files.split_names() == ["app.cfg"]
 
 
 def test_a_command_that_begins_with_cd_runs_in_the_project(origin, run):

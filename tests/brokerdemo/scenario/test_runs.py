@@ -18,6 +18,7 @@ from brokerdemo.__main__ import main
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
+from brokerdemo.errors import Code
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from brokerdemo.scenario.declare import load_file, scenario
 from brokerdemo.scenario.thresholds import ThresholdError
@@ -202,6 +203,16 @@ def test_the_example_of_the_manual_passes(home: Path, call: Call) -> None:
     (home / "scenarios" / "example.py").write_text(page.partition("```python\n")[2].partition("```")[0])
     code, out, _ = call("lose_leader", "--threshold", "replicated_ms:min>1000")
     assert (code, out.splitlines()[-1]) == (0, "PASSED  lose_leader: 1 run, 4 thresholds met"), out
+
+
+@pytest.mark.parametrize("name", ["result.json", "junit.xml", "events.ndjson", "report.html"])
+def test_out_replaces_earlier_results_but_no_other_file(name: str, home: Path, call: Call, shared: Shared) -> None:
+    words = (*shared, str(write(home, "fine", "pass")), "--out", ".")
+    assert [call(*words)[0], call(*words, "--junit", "junit.xml")[0]] == [0, 0]
+    (home / name).write_text("mine")
+    code, _, err = call(*words)
+    assert (code, (home / name).read_text()) == (Code.CONFLICT, "mine")
+    assert f"{name} was not written by a scenario" in err
 
 
 def test_a_threshold_of_the_command_line_counts(home: Path, call: Call, shared: Shared) -> None:
