@@ -140,7 +140,10 @@ def run(
         ),
     ] = "",
     on: Annotated[
-        str, typer.Option("--on", metavar="CLUSTER", help="Use this running cluster instead of starting a new one.")
+        str,
+        typer.Option(
+            "--on", metavar="CLUSTER", help="Use this running cluster, and restore its settings and load afterwards."
+        ),
     ] = "",
     bootstrap: Annotated[
         str,
@@ -206,7 +209,7 @@ def run(
     if junit:
         _write_junit(Path(junit), results)  # fail on an unwritable path before running anything
     try:
-        left = "as it was" if bootstrap else "gone"
+        left = "as it was" if bootstrap or on else "gone"
         with cleaning_up_first(f"\nStopped; the scenario's cluster is {left}."):
             for one in found:
                 if len(found) > 1 and wanted.out:

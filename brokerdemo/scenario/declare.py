@@ -223,7 +223,10 @@ def is_scenario_file(path: Path) -> bool:
 
 
 def find(word: str) -> list[Scenario]:
-    """Return the scenarios in a `.py` file, or the scenario with this name. Raise ClusterError if there is none."""
+    """Return the scenario with this name, or else all scenarios in the file with this name or path.
+
+    A scenario in ./scenarios shadows a built-in one. Raise ClusterError if nothing is found.
+    """
     path = Path(word)
     if path.suffix == ".py":
         if not path.is_file():
@@ -234,13 +237,18 @@ def find(word: str) -> list[Scenario]:
                 Code.SCENARIO_BROKEN, f"{word} declares no scenario", "", "put @scenario(...) above an async function"
             )
         return found
-    known = files()
-    name = _identifier(word)
-    for candidate in sorted(known, key=lambda p: _identifier(p.stem) != name):
-        is_named = _identifier(candidate.stem) == name
-        for one in load_file(candidate) if is_named or name in _identifier(_source(candidate)) else []:
-            if one.name == name or is_named:
-                return [one]
+    known, name = files(), _identifier(word)
+    named_file = [path for path in known if _identifier(path.stem) == name]
+    defining = [path for path in known if re.search(rf"\bdef\s+{re.escape(name)}\b", _identifier(_source(path)))]
+    mentioning = [] if named_file else [path for path in known if name in _identifier(_source(path))]
+    local = Path.cwd() / "scenarios"
+    for path in sorted(
+        {*named_file, *defining, *mentioning}, key=lambda p: (p.parent != local, p not in named_file, p)
+    ):
+        if found := [one for one in load_file(path) if one.name == name]:
+            return found
+    if named_file:
+        return find(str(named_file[0]))
     raise ClusterError(
         Code.NOT_FOUND,
         f"there is no scenario {word!r}",

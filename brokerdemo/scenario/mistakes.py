@@ -1,8 +1,8 @@
 """Recognises typical mistakes in a scenario, and says what to write instead.
 
-Some mistakes raise no error, but leave a scenario that tests less than it seems to: a call without `await`, or a fault
-whose recovery is never measured. They get a warning. Others end in a Python error, which gets the line of the user's
-file and advice.
+Some mistakes raise no error, but leave a scenario that tests less than it seems to: a call without `await`, or a
+threshold on the wrong aggregation. They get a warning, like those in `run_warnings.py`. Others end in a Python error,
+which gets the line of the user's file and advice.
 """
 
 import difflib
@@ -19,9 +19,6 @@ from pathlib import Path
 from types import CoroutineType
 
 from brokerdemo.harness.observation.unentered import UnenteredFaultWarning
-from brokerdemo.observe.fault_kinds import process_name
-from brokerdemo.observe.fault_report import FaultReport
-from brokerdemo.observe.metrics import OF_AWAITED_FAULTS
 from brokerdemo.scenario.thresholds import Threshold
 
 _ADVICE = {
@@ -65,7 +62,7 @@ def advice_for(error: BaseException) -> str:
         return "".join(f"did you mean `{name}`?" for name in difflib.get_close_matches(error.name, names, 1))
     if isinstance(error, NameError) and error.name in ("trio", "time", "random"):
         return f"add `import {error.name}`"
-    if isinstance(error, TypeError) and (call := re.match(r"Cluster(?:Observer)?\.(\w+)\(\)", str(error))):
+    if isinstance(error, TypeError) and (call := re.match(r"(?:Scenario)?Cluster(?:Observer)?\.(\w+)\(\)", str(error))):
         from brokerdemo.harness.control.cluster import Cluster  # it imports trio, which listing scenarios does not need
 
         _self, *parameters = inspect.signature(getattr(Cluster, call[1])).parameters.values()
@@ -84,22 +81,6 @@ def of_thresholds(thresholds: Sequence[Threshold], times: Container[str]) -> Ite
         if one.aggregation == "count" and one.op in ("<", "<=") and one.metric in times:
             limit = f"max{one.op}{one.limit:g}"
             yield f"`{one.expr}` counts the samples of {one.metric}; to limit the time, write `{limit}`"
-
-
-def of_faults(faults: Sequence[FaultReport], awaited: Container[str], thresholds: Sequence[Threshold]) -> Iterator[str]:
-    """Yield a warning for each fault whose recovery the scenario seems to measure, but does not.
-
-    `faults` are the reports from the moment at which the scenario's function returned.
-    """
-    is_measuring = not thresholds or any(one.metric in OF_AWAITED_FAULTS for one in thresholds)
-    for fault in faults:
-        if fault["kind"] not in ("kill", "pause", "cut") or "strike" in fault:
-            continue
-        is_awaited = any(name in awaited for name in fault.get("injected_with", [fault["fault"]]))
-        is_pending = fault["kind"] != "cut" and not fault["settled"] and fault["healed_ms"] is None
-        if not is_awaited and (is_pending or (is_measuring and fault["detected_by"] is not None)):
-            name = f"{fault['kind']} of {process_name(fault['target'])} ({fault['fault']})"
-            yield f"the {name} is never passed to `await cluster.recovered(fault)`, so its recovery is not measured"
 
 
 @contextmanager

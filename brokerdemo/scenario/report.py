@@ -14,8 +14,9 @@ import statistics
 import traceback
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, field
 from datetime import datetime
+from itertools import product
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 from xml.etree import ElementTree
@@ -23,7 +24,7 @@ from xml.etree import ElementTree
 import brokerdemo
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.fault_report import FaultReport
-from brokerdemo.observe.metrics import MOMENTS, NOT_CHECKED, OF_AWAITED_FAULTS, Value
+from brokerdemo.observe.metrics import BUILT_IN, MOMENTS, NOT_CHECKED, OF_AWAITED_FAULTS, Value
 from brokerdemo.observe.visible_text import visible_lines
 from brokerdemo.plurals import plural
 from brokerdemo.scenario import mistakes
@@ -74,9 +75,9 @@ class Trouble:
             if message and isinstance(leaves[0].args[0], Operands):
                 line, message = f"{where[-1].filename}:{where[-1].lineno}  {where[-1].line}\n  where {message}", ""
             return cls("assertion", "story", f"{message or _NO_MESSAGE}\n{line}".rstrip())
-        if all(isinstance(leaf, ClusterError) for leaf in leaves):
-            return cls("could_not_run", "story", str(leaves[0]))
-        first = next(leaf for leaf in leaves if not isinstance(leaf, AssertionError | ClusterError))
+        first = next((leaf for leaf in leaves if not isinstance(leaf, AssertionError | ClusterError)), None)
+        if first is None:
+            return cls("could_not_run", "story", next(str(leaf) for leaf in leaves if isinstance(leaf, ClusterError)))
         # Without advice, the cause may lie outside the user's file.
         details = "" if mistakes.advice_for(first) else "".join(traceback.format_exception(error))
         return cls("could_not_run", "story", f"{mistakes.explain(first, file)}\n{details}".rstrip())
@@ -97,7 +98,7 @@ class Run:
     idle_calls: list[str] = field(default_factory=list)
     """A sentence for each call that did nothing, because it lacked its `await` or its `async with`."""
     warnings: list[str] = field(default_factory=list)
-    """A sentence for each fault whose recovery was not measured."""
+    """A sentence for each reason why the run has tested less than it seems to."""
 
     def record(self, metric: str, value: float, fault: str) -> None:
         self.samples.setdefault(metric, []).append(Sample(value, self.number, fault))
@@ -191,8 +192,15 @@ class Result:
         return [f"COMPARED WITH THE RUN OF {when}", f"{'':<20}{'then':>9}{'now':>9}", *rows] if rows else []
 
     def finish(self) -> None:
-        """Evaluate the thresholds and set the overall outcome. "Could not run" takes precedence over a failure."""
+        """Evaluate the thresholds and set the overall outcome. "Could not run" takes precedence over a failure.
+
+        Every run gives each threshold a value or a reason why there is none, and a missing value fails the threshold.
+        So no run drops out of a verdict, however it has ended.
+        """
         self.environment["load_after"] = machine_load()
+        for run, threshold in product(self.runs, self.scenario.thresholds):
+            if threshold.metric not in run.samples and threshold.metric not in run.missing:
+                run.note(threshold.metric, _why_unmeasured(threshold.metric, run, self.scenario), "")
         samples = self.samples()
         thresholds = [t.impossible() for t in self.scenario.thresholds] if self.self_test else self.scenario.thresholds
         self.verdicts = [
@@ -204,11 +212,12 @@ class Result:
             )
             for t in thresholds
         ]
-        self.verdicts = [_with_missing_call(verdict, self.runs) for verdict in self.verdicts]
         troubles = [run.trouble for run in self.runs if run.trouble]
         broken = [trouble for trouble in troubles if trouble.kind == "could_not_run"]
         breached = [verdict for verdict in self.verdicts if not verdict.passed]
-        if broken or troubles:
+        if not self.runs:
+            self.trouble = Trouble("could_not_run", "setup", f"repeat is {self.repeat}, so nothing was run")
+        elif broken or troubles:
             self.trouble = (broken or troubles)[0]
         elif breached:
             reasons = "; ".join(
@@ -251,14 +260,15 @@ def check_replaceable(directory: Path) -> None:
                 raise ClusterError(Code.CONFLICT, what, why, f"--out {directory / 'results'}")
 
 
-def _with_missing_call(verdict: Verdict, runs: Sequence[Run]) -> Verdict:
-    """Name the call that the scenario lacks, if a threshold has no value because no fault was passed to `recovered`."""
-    metric = verdict.threshold.metric
-    if verdict.value is not None or metric not in OF_AWAITED_FAULTS or any(metric in run.missing for run in runs):
-        return verdict
-    if any(run.trouble for run in runs):
-        return verdict  # the scenario has ended before it could make the call
-    return replace(verdict, note="the scenario never calls `await cluster.recovered(fault)`, which measures it")
+def _why_unmeasured(metric: str, run: Run, scenario: Scenario) -> str:
+    """Say why a run has recorded nothing for a metric."""
+    if run.trouble:
+        return "the run did not get as far"
+    if metric in scenario.metrics:
+        return f"the scenario never calls `cluster.metric({metric!r}, ...)`"
+    if metric in OF_AWAITED_FAULTS:
+        return "the scenario never calls `await cluster.recovered(fault)`, which measures it"
+    return BUILT_IN[metric].missing or "nothing in the run measured it"
 
 
 def environment_of(scenario: Scenario) -> dict[str, Any]:

@@ -2,7 +2,8 @@
 
 `run` blocks, and starts one trio event loop per run. Both the CLI and the pytest plugin use it.
 
-* Each run gets a new cluster on free ports, unless the options name a running cluster.
+* Each run gets a new cluster on free ports, unless the options name a running cluster. That cluster gets its
+  settings and its load back afterwards.
 * The cluster must reach the steady state before the function is called. Otherwise the result is "could not run".
 * The cluster is always healed afterwards, shielded from cancellation up to a timeout. If that fails, the run fails.
 * An AssertionError means that the system under test failed (exit code 10). Any other exception means that the scenario
@@ -11,6 +12,7 @@
 """
 
 import json
+import math
 import os
 import random
 import sys
@@ -19,6 +21,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -33,22 +36,16 @@ from brokerdemo.external.supervisor import Needs, supervised
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from brokerdemo.harness.fixtures.evidence_folder import keep_logs
-from brokerdemo.harness.observation.waiting import Event, NotInTime
-from brokerdemo.observe import metrics
-from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.metrics import BUILT_IN
 from brokerdemo.scenario import mistakes
 from brokerdemo.scenario.declare import Scenario, why_impossible
+from brokerdemo.scenario.measurement import Measurement
 from brokerdemo.scenario.report import Result, Run, Trouble, check_replaceable, environment_of, html, junit
+from brokerdemo.scenario.scenario_cluster import ScenarioCluster
 from brokerdemo.scenario.thresholds import ThresholdError, parse_all
 
 STEADY_WITHIN = "10s"
-HEAL_WITHIN_S = 30.0
-CHECK_WITHIN_MS = 20_000
-AT_ANOTHER_TIME_MS = 50
-"""How much longer than the faults' own `unavailable_ms` a write must have waited to count as a separate outage.
-
-The margin is needed because a fault's wait is measured from the fault, while the write may have been due earlier.
-"""
+CLEAN_UP_WITHIN_S = 30.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -143,28 +140,33 @@ def _run_once(result: Result, one: Run, options: RunOptions) -> None:
             one.up_ms = round((time.monotonic() - began) * 1000, 1)
             # Each run has its own generator, so run 3 makes the same choices with `--only-run 3` as after runs 1 and 2.
             rng = random.Random(f"{one.seed}/{one.number}")
-            cluster = Cluster(
+            cluster = ScenarioCluster(
                 AsyncControlClient(socket_path),
                 rng=rng,
-                record=one.record,
+                record=partial(_record, result.scenario, one),
                 patience_ms=patience_ms,
                 client_settings=None if options.external is None else options.external.client_settings,
             )
-            trio.run(_run_story, result, one, cluster, patience_ms)
+            trio.run(_run_story if options.cluster is None else _run_and_restore, result, one, cluster, patience_ms)
     except ClusterError as error:
         phase = "heal" if one.story_ms else "setup"
         one.trouble = one.trouble or Trouble("could_not_run", phase, str(error))
 
 
-async def _run_story(result: Result, one: Run, cluster: Cluster, patience_ms: float) -> None:
+def _record(scenario: Scenario, one: Run, metric: str, value: float | None, fault: str) -> None:
+    if metric not in scenario.metrics and metric not in BUILT_IN:
+        raise ValueError(f"the metric {metric!r} is not declared: add metrics={{{metric!r}: 'ms'}} to @scenario(...)")
+    one.note(metric, f"the scenario recorded {value}" if value is None or math.isnan(value) else value, fault)
+
+
+async def _run_story(result: Result, one: Run, cluster: ScenarioCluster, patience_ms: float) -> None:
     scenario = result.scenario
     try:
         await cluster.steady(within=STEADY_WITHIN)
         if scenario.load_per_s:
             await cluster.load(f"{scenario.load_per_s}/s")
-        if scenario.settings:
-            await cluster.config.set("cluster", scenario.settings)
-        start, start_ns, before = await cluster.now(), time.monotonic_ns(), cluster.view.assignment()
+        await _apply_settings(cluster, scenario.settings)
+        measurement = Measurement(one, scenario, cluster, await cluster.now())
     except (AssertionError, ClusterError) as error:
         one.trouble = Trouble("could_not_run", "steady state before", str(error))
         return
@@ -177,19 +179,54 @@ async def _run_story(result: Result, one: Run, cluster: Cluster, patience_ms: fl
             one.trouble = await _call(scenario, cluster, timeout_ms)
     finally:
         one.story_ms = round((trio.current_time() - began) * 1000, 1)
-        heal_within_s = HEAL_WITHIN_S + patience_ms / 1000
-        with trio.CancelScope(shield=True, deadline=trio.current_time() + heal_within_s):
+        await measurement.finish(patience_ms)
+        with _shielded(), suppress(ClusterError, AssertionError):
+            status = "failed" if one.trouble else "passed"
+            await cluster.emit({"event": "scenario_ended", "status": status, **fields})
+            with (result.directory / "events.ndjson").open("a", encoding="utf-8") as file:
+                for event in await cluster.events(since=0):
+                    file.write(json.dumps({"run": one.number, **event}) + "\n")
+
+
+def _shielded() -> trio.CancelScope:
+    return trio.CancelScope(shield=True, deadline=trio.current_time() + CLEAN_UP_WITHIN_S)
+
+
+async def _apply_settings(cluster: Cluster, settings: Mapping[str, str]) -> None:
+    """Apply the settings that a scenario declares. Raise ClusterError if the brokers reject one."""
+    if not settings:
+        return
+    of_others = (await cluster.config.get()).keys() - settings.keys()  # a running cluster may have invalid ones
+    for one in (await cluster.config.set("cluster", settings)).rejected:
+        if one["key"] not in of_others:
+            what = f"the brokers reject the setting {one['key']}={one['value']}"
+            raise ClusterError(Code.SCENARIO_BROKEN, what, one["reason"], "correct `settings` in @scenario(...)")
+
+
+async def _run_and_restore(result: Result, one: Run, cluster: ScenarioCluster, patience_ms: float) -> None:
+    """Run the scenario on a user's cluster, and give that cluster its earlier settings and load afterwards."""
+    before = await _load_of(cluster)
+    try:
+        await _run_story(result, one, cluster, patience_ms)
+    finally:
+        problem = f"that took longer than {CLEAN_UP_WITHIN_S:g} s"
+        with _shielded():
             try:
-                await _measure_moments(one, scenario, cluster, start)
-                await _measure(one, cluster, start, start_ns, before)
+                await cluster.config._restore()
+                if await _load_of(cluster) != before:
+                    await Cluster.load(cluster, before[0], topic=before[1])
+                problem = ""
             except (AssertionError, ClusterError) as error:
-                one.trouble = one.trouble or Trouble("could_not_run", "heal", str(error))
-            with suppress(ClusterError, AssertionError):
-                status = "failed" if one.trouble else "passed"
-                await cluster.emit({"event": "scenario_ended", "status": status, **fields})
-                with (result.directory / "events.ndjson").open("a", encoding="utf-8") as file:
-                    for event in await cluster.events(since=0):
-                        file.write(json.dumps({"run": one.number, **event}) + "\n")
+                problem = str(error)
+        if problem:
+            one.warnings.append("the cluster may still have the scenario's settings and load")
+            message = f"the cluster's settings and load could not be restored: {problem}"
+            one.trouble = one.trouble or Trouble("could_not_run", "heal", message)
+
+
+async def _load_of(cluster: Cluster) -> tuple[str, str | None]:
+    prober = (await cluster.refresh()).status["prober"]
+    return (f"{prober['rate_per_s']:.0f}/s", prober["topic"]) if prober else ("0", None)
 
 
 async def _call(scenario: Scenario, cluster: Cluster, timeout_ms: float) -> Trouble | None:
@@ -199,75 +236,13 @@ async def _call(scenario: Scenario, cluster: Cluster, timeout_ms: float) -> Trou
             await scenario(cluster)
     except trio.TooSlowError:
         return Trouble("assertion", "story", f"the scenario took longer than its timeout ({timeout_ms} ms)")
+    except SystemExit as error:
+        return Trouble(
+            "could_not_run", "story", f"the scenario called sys.exit({error.code!r}): write `return` or `assert`"
+        )
     except Exception as error:
         return Trouble.of(error, scenario.file)
     return None
-
-
-async def _measure_moments(one: Run, scenario: Scenario, cluster: Cluster, since: int) -> None:
-    """Record `writable_ms` and `replicated_ms` of each fault that the scenario has waited for.
-
-    Call this before the cluster is healed. Otherwise our own repairs would count as the recovery.
-    """
-    injected = [event["fault"] for event in await cluster.events(since=since) if event["event"] == "fault_injected"]
-    reports = {fault: await cluster.timeline(fault) for fault in dict.fromkeys([*injected, *cluster.awaited])}
-    for fault in cluster.awaited:
-        for metric, value in metrics.of_moments(reports[fault]).items():
-            if metric not in scenario.metrics:
-                one.note(metric, value, fault)
-    if one.trouble is None:
-        one.warnings += mistakes.of_faults(list(reports.values()), cluster.awaited, scenario.thresholds)
-
-
-async def _measure(one: Run, cluster: Cluster, since: int, since_ns: int, before: metrics.Assignment) -> None:
-    """Heal the cluster, and record the metrics of a run that started after event `since`, at time `since_ns`.
-
-    Writes that are still pending when the scenario's function returns can complete during the healing. Then all
-    acknowledged records are read back, so a loss is counted whatever caused it.
-    """
-    story = await cluster.events(since=since)
-    checked: Event = {"unavailable_ms": 0.0}
-
-    async def wait() -> None:
-        nonlocal checked
-        with suppress(AssertionError, ClusterError):  # the check fails if there is no load
-            checked = await cluster.last_check(since_ns, within_ms=CHECK_WITHIN_MS)
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(wait)
-        try:
-            await cluster.heal()
-        except (AssertionError, ClusterError) as error:
-            one.trouble = one.trouble or Trouble("could_not_run", "heal", str(error))
-            nursery.cancel_scope.cancel()
-    with suppress(AssertionError, ClusterError):
-        await cluster.last_check(since_ns, within_ms=CHECK_WITHIN_MS)
-    for fault in cluster.awaited:
-        for metric, value in metrics.of_fault(await _final_timeline(cluster, fault)).items():
-            one.note(metric, value, fault)
-    # The maximum of `unavailable_ms` must cover every write, including those outside the awaited faults.
-    if checked.get("waiting_ms") is not None:
-        one.note("unavailable_ms", f"still waiting, more than {checked['waiting_ms']:.0f} ms", "")
-    known = [sample.value for sample in one.samples.get("unavailable_ms", ())]
-    if checked["unavailable_ms"] > max(known, default=-AT_ANOTHER_TIME_MS) + AT_ANOTHER_TIME_MS:
-        one.note("unavailable_ms", checked["unavailable_ms"], "")
-    counts = metrics.of_cluster(story, before) | metrics.of_records(await cluster.events(since=since))
-    if story and story[0]["seq"] > since + 1:
-        counts = dict.fromkeys(counts, "the run had more events than the supervisor keeps")
-    for metric, value in counts.items():
-        one.note(metric, value, "")
-    one.faults += [await cluster.timeline(event["fault"]) for event in story if event["event"] == "fault_injected"]
-
-
-async def _final_timeline(cluster: Cluster, fault: str) -> FaultReport:
-    """Return a fault's timeline, after waiting briefly for the prober's final check if that is still pending."""
-    since = await cluster.now()
-    found = await cluster.timeline(fault)
-    if found.get("waiting_ms") is not None or found.get("unreadable"):
-        with suppress(NotInTime):
-            await cluster.event("records_checked", fault=fault, since=since, within="2s")
-        found = await cluster.timeline(fault)
-    return found
 
 
 @contextmanager

@@ -3,7 +3,7 @@
 These functions retry indefinitely during faults, so the caller must set a deadline.
 """
 
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
 
 import trio
@@ -41,15 +41,16 @@ async def partition_count(connections: Connections, topic: str) -> int:
 
 async def committed_records(bootstrap: Iterable[Address], topic: str) -> list[TopicRecord]:
     """Return the records that a `read_committed` consumer gets now, ordered by partition and offset."""
-    records: list[TopicRecord] = []
+    return sorted(TopicRecord.of(topic, partition, record) for partition, record in await read_all(bootstrap, topic))
 
-    def collect(_broker: int, fetched: Iterator[tuple[int, Record]]) -> None:
-        records.extend(TopicRecord.of(topic, partition, record) for partition, record in fetched)
 
+async def read_all(bootstrap: Iterable[Address], topic: str) -> list[tuple[int, Record]]:
+    """Return each committed record of a topic, with the number of its partition."""
+    records: list[tuple[int, Record]] = []
     async with connected(bootstrap) as (connections, _):
         begins = dict.fromkeys(range(await partition_count(connections, topic)), Begin(Place.START))
-        await fetch_all(Consumer(topic, begins, to_end=True), connections, collect)
-    return sorted(records)
+        await fetch_all(Consumer(topic, begins, to_end=True), connections, lambda _, fetched: records.extend(fetched))
+    return records
 
 
 async def committed_offsets(bootstrap: Iterable[Address], group: str) -> dict[TopicPartition, int]:

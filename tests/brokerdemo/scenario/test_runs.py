@@ -20,7 +20,7 @@ from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.errors import Code
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
-from brokerdemo.scenario.declare import load_file, scenario
+from brokerdemo.scenario.declare import find, load_file, scenario
 from brokerdemo.scenario.thresholds import ThresholdError
 
 HEADER = "from brokerdemo.scenario import Cluster, scenario\n\n"
@@ -163,6 +163,11 @@ def test_a_breached_threshold_is_10(home: Path, call: Call, shared: Shared) -> N
         ("await cluster.kill('random,!controller')", {}, 0, "is never passed to `await cluster.recovered(fault)`"),
         ("await cluster.cut(1)", {}, 11, "(mine.py:6)"),
         ("assert len(cluster.live) == 77", {}, 10, "where len(cluster.live) is 2"),
+        ("raise SystemExit(0)", {}, 11, "called sys.exit(0)"),
+        ("cluster.metric('typo', 1)", {}, 11, "the metric 'typo' is not declared"),
+        ("cluster.metric('rejoin_ms', 1)\ncluster.metric('rejoin_ms', None)", {"rejoin_ms": "max<9"}, 10, "None"),
+        ("cluster.metric('rejoin_ms', float('nan'))", {"rejoin_ms": "max!=9"}, 10, "the scenario recorded nan"),
+        ("async with cluster.slow(1, 2, '9s'): pass", {}, 0, "was healed before it had any effect"),
         ("cluster.kill(1)", {"epoch_changes": "max==1"}, 10, "mine.py:6 calls `kill` without `await`"),
     ],
 )
@@ -213,6 +218,46 @@ def test_out_replaces_earlier_results_but_no_other_file(name: str, home: Path, c
     code, _, err = call(*words)
     assert (code, (home / name).read_text()) == (Code.CONFLICT, "mine")
     assert f"{name} was not written by a scenario" in err
+
+
+@pytest.mark.parametrize("settings", [{"min.insync.replica": "2"}, {"min.insync.replicas": "two"}])
+def test_a_rejected_setting_is_11(settings: dict[str, str], home: Path, call: Call, shared: Shared) -> None:
+    code, out, _ = call(*shared, str(write(home, "typo", "pass", f"{SMALL}, settings={settings}")), "--repeat", "2")
+    assert (code, "run 2/2" in out) == (11, False)
+    assert "the brokers reject the setting min.insync.replica" in out.splitlines()[-1]
+    assert ControlClient.find(SHARED).call("config_get")["config"] == {}
+
+
+@pytest.mark.parametrize("rate_per_s", [0, 7])
+def test_a_running_cluster_gets_its_settings_and_load_back(
+    rate_per_s: int, home: Path, call: Call, shared: Shared
+) -> None:
+    client = ControlClient.find(SHARED)
+    client.call("config_set", scope="cluster", settings={"num.partitions": "4"})
+    client.call("load", rate_per_s=rate_per_s, topic="t")
+    body = """\
+assert await cluster.config.get() == {'num.partitions': '5', 'log.level': 'error'}
+await cluster.configure('topic:t', {'retention.ms': '999999'})
+assert False, 'as planned'"""
+    declared = SMALL + ", load='30/s', settings={'num.partitions': '5', 'log.level': 'error'}"
+    try:
+        assert call(*shared, str(write(home, "guest", body, declared)))[1].endswith("as planned\n")
+        settings = [client.call("config_get", scope=scope)["config"] for scope in ("cluster", "topic:t")]
+        assert settings == [{"num.partitions": "4"}, {}]
+        prober = client.call("status")["prober"]
+        assert (prober and (prober["rate_per_s"], prober["topic"])) == ((7, "t") if rate_per_s else None)
+    finally:
+        client.call("load", rate_per_s=0)
+        client.call("config_set", scope="cluster", settings={"num.partitions": None})
+
+
+@pytest.mark.parametrize(("clean", "code"), [(False, 0), (True, 10)])
+def test_the_records_of_a_stopped_load_are_read_back_at_the_end(clean: bool, code: int, home: Path, call: Call) -> None:
+    """The second load writes the same values at the same offsets as the first."""
+    body = f"await cluster.load('0')\nawait cluster.restart(1, clean={clean})\nawait cluster.load('500/s')"
+    declared = "brokers=1, topics={}, load='20/s', thresholds={'acked_lost': 'count==0'}"
+    ran, out, _ = call(str(write(home, "wiped", body, declared)), "--json")
+    assert (ran, json.loads(out)["thresholds"][0]["value"] > 0) == (code, clean)
 
 
 def test_a_threshold_of_the_command_line_counts(home: Path, call: Call, shared: Shared) -> None:
@@ -298,6 +343,47 @@ def test_self_test_proves_that_the_gate_can_fail(home: Path, call: Call, shared:
     code, out, _ = call(*shared, str(file), "--self-test")
     assert code == 0, out
     assert "self-test passed: 1 impossible thresholds gave exit code 10" in out
+
+
+def test_self_test_fails_if_the_gate_is_never_reached(home: Path, call: Call, shared: Shared) -> None:
+    file = write(home, "gate", "1 / 0", SMALL + ", thresholds={'leader_moves': 'count==0'}")
+    code, out, _ = call(*shared, str(file), "--self-test")
+    assert (code, "self-test FAILED" in out) == (11, True)
+
+
+def test_the_worst_of_several_scenarios_decides(home: Path, call: Call, shared: Shared) -> None:
+    files = [str(write(home, name, f"assert {name == 'good'}")) for name in ("bad", "good")]
+    code, out, _ = call(*shared, *files, "--junit", "j.xml", "--out", "out")
+    assert (code, out.splitlines()[-1].startswith("FAILED  bad")) == (10, True)
+    assert [suite.get("failures") for suite in ElementTree.parse("j.xml").getroot()] == ["1", "0"]
+    assert sorted(path.parent.name for path in home.glob("out/*/result.json")) == ["bad", "good"]
+
+
+def test_an_interrupted_scenario_has_failed_and_is_healed(home: Path, call: Call, shared: Shared) -> None:
+    file = write(home, "stopped", "await cluster.pause(1)\nraise KeyboardInterrupt")
+    assert call(*shared, str(file), "--out", "out")[0] == 130
+    assert json.loads((home / "out" / "result.json").read_text())["trouble"]["message"] == "interrupted"
+    assert [row["state"] for row in ControlClient.find(SHARED).call("status")["brokers"]] == ["live", "live"]
+
+
+def test_only_a_heal_before_the_move_gets_a_warning(home: Path, call: Call) -> None:
+    body = """\
+early = await cluster.kill('follower:t/0')
+await cluster.heal()
+await cluster.replicated(early)
+await cluster.replicated(await cluster.kill('follower:t/0'))
+await cluster.heal()"""
+    declared = "brokers=3, topics={'t': (1, 2)}, settings={'reassign.delay.ms': '1500'}"
+    result = json.loads(call(str(write(home, "move", body, declared)), "--json")[1])
+    assert [("`heal` ended" in one, "(f1)" in one) for one in result["warnings"]] == [(True, True)]
+
+
+def test_a_run_fails_if_the_running_cluster_cannot_be_restored(home: Path, call: Call, shared: Shared) -> None:
+    body = """\
+async def refuse(): raise AssertionError('no answer')
+cluster.config._restore = refuse"""
+    code, out, _ = call(*shared, str(write(home, "guest", body)))
+    assert (code, "could not be restored: no answer" in out) == (11, True)
 
 
 def test_self_test_needs_thresholds(home: Path, call: Call) -> None:
@@ -392,6 +478,23 @@ def test_a_wrong_declaration_fails_at_import(arguments: dict[str, Any], says: st
     with pytest.raises((ThresholdError, ValueError)) as refused:
         scenario(**arguments)(story)
     assert says in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    ("word", "names"),
+    [
+        ("failover", ["failover"]),
+        ("smoke", ["smoke"]),
+        ("others", ["first", "kill_master"]),
+        ("kill_master", ["kill_master"]),
+    ],
+)
+def test_a_name_finds_its_scenario_or_else_all_of_its_file(word: str, names: list[str], home: Path) -> None:
+    (folder := home / "scenarios").mkdir()
+    story = "@scenario()\nasync def {}(cluster): ...\n".format
+    (folder / "failover.py").write_text(HEADER + story("smoke") + story("failover"))
+    (folder / "others.py").write_text(HEADER + story("first") + story("kill_master"))
+    assert [(one.name, one.file.parent) for one in find(word)] == [(name, folder) for name in names]
 
 
 def test_a_scenario_must_be_an_async_function() -> None:

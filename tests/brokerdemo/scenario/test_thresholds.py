@@ -6,6 +6,7 @@ import pytest
 
 from brokerdemo.durations import format_ms, parse_ms
 from brokerdemo.scenario.thresholds import (
+    NoValue,
     Sample,
     ThresholdError,
     judge,
@@ -97,6 +98,11 @@ def test_a_flag_names_its_metric(text: str) -> None:
 def test_nothing_measured_fails() -> None:
     verdict = judge(parse_threshold("recovery_ms", "max<1"), [], "ms")
     assert (verdict.passed, verdict.value, verdict.note) == (False, None, "nothing in the run measured it")
+
+
+def test_one_missing_value_fails() -> None:
+    verdict = judge(parse_threshold("recovery_ms", "max<500"), TEN, "ms", [NoValue("no failover", 11, "f1")])
+    assert (verdict.passed, verdict.note) == (False, "1 of 11 values missing: run 11, fault f1: no failover")
 
 
 def test_a_counters_count_is_its_total() -> None:

@@ -1,0 +1,160 @@
+"""Heals the cluster after a scenario's function has returned, and records the built-in metrics of the run.
+
+Every metric gets a value or the reason why it has none. If the measurement itself fails or times out, so does the run.
+"""
+
+import time
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+
+import trio
+
+from brokerdemo.errors import ClusterError
+from brokerdemo.harness.observation.waiting import Event, NotInTime
+from brokerdemo.observe import metrics
+from brokerdemo.observe.event_types import RecordsChecked
+from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.scenario import run_warnings
+from brokerdemo.scenario.declare import Scenario
+from brokerdemo.scenario.report import Run, Trouble
+from brokerdemo.scenario.scenario_cluster import LAST_CHECK_WITHIN_MS, ScenarioCluster
+
+MEASURE_WITHIN_S = 120.0
+"""Each step has its own, shorter timeout, so this one expires only if the supervisor or the prober hangs."""
+CHECK_WITHIN_MS = 20_000
+AT_ANOTHER_TIME_MS = 50
+"""How much longer than the faults' own `unavailable_ms` a write must have waited to count as a separate outage.
+
+The margin is needed because a fault's wait is measured from the fault, while the write may have been due earlier.
+"""
+
+
+class Measurement:
+    """Measures one run. Create it just before the scenario's function is called. `since` is the last event's number."""
+
+    def __init__(self, run: Run, scenario: Scenario, cluster: ScenarioCluster, since: int) -> None:
+        self._run, self._scenario, self._cluster, self._since = run, scenario, cluster, since
+        self._since_ns = cluster._began_ns = time.monotonic_ns()
+        self._leaders = cluster.view.assignment()
+        self._has_load_at_start = bool(scenario.load_per_s or cluster.view.status.get("prober"))
+
+    async def finish(self, patience_ms: float) -> None:
+        """Heal the cluster and record the metrics. This is shielded from cancellation."""
+        within_s = MEASURE_WITHIN_S + 3 * patience_ms / 1000
+        with trio.CancelScope(shield=True, deadline=trio.current_time() + within_s) as scope:
+            try:
+                await self._measure()
+            except (AssertionError, ClusterError) as error:
+                self._fail(str(error))
+        if scope.cancelled_caught:
+            self._fail(f"the cluster was not healed and measured within {within_s:g} s")
+
+    def _fail(self, message: str) -> None:
+        self._run.trouble = self._run.trouble or Trouble("could_not_run", "heal", message)
+
+    async def _measure(self) -> None:
+        run, cluster = self._run, self._cluster
+        story, heals_ns = await cluster.events(since=self._since), list(cluster._heals_ns)
+        injected = [event["fault"] for event in story if event["event"] == "fault_injected"]
+        # Take the moments before the cluster is healed. Otherwise our own repairs would count as the recovery.
+        unhealed = {fault: await cluster.timeline(fault) for fault in dict.fromkeys([*injected, *cluster.awaited])}
+        for fault in cluster.awaited:
+            moments = metrics.of_moments(unhealed[fault])
+            self._note({name: value for name, value in moments.items() if name not in self._scenario.metrics}, fault)
+        check = await self._heal()
+        for fault in cluster.awaited:
+            self._note(metrics.of_fault(await self._final_timeline(fault)), fault)
+        for one in (*(load.last_check for load in cluster._stopped_loads), *([check] if check else [])):
+            self._note_waits(one)
+        counts = metrics.of_cluster(story, self._leaders) | await self._record_counts()
+        if story and story[0]["seq"] > self._since + 1:
+            counts = dict.fromkeys(counts, "the run had more events than the supervisor keeps")
+        self._note(counts, "")
+        run.faults += [await cluster.timeline(fault) for fault in injected]
+        if run.trouble is None:
+            healed = [fault for fault in run.faults if unhealed[fault["fault"]]["healed_ms"] is not None]
+            run.warnings += run_warnings.of_faults(list(unhealed.values()), cluster.awaited, self._scenario.thresholds)
+            run.warnings += run_warnings.of_short_faults(healed, story)
+            if not self._has_load_at_start:
+                run.warnings += run_warnings.of_late_load(story, self._scenario.thresholds)
+            run.warnings += run_warnings.of_moves(
+                self._scenario, run.faults, story, heals_ns, cluster._replicated_calls_ns
+            )
+
+    def _note(self, values: Mapping[str, metrics.Value], fault: str) -> None:
+        for metric, value in values.items():
+            self._run.note(metric, value, fault)
+
+    async def _heal(self) -> RecordsChecked | None:
+        """Heal the cluster, and have the prober read back its records. Return the waits of the scenario's writes.
+
+        The first check runs during the healing, so that it reports the writes that were pending when the scenario's
+        function returned, and not those that the healing delays. The second one finds a loss whatever has caused it.
+        """
+        first: RecordsChecked | None = None
+
+        async def check_pending_writes() -> None:
+            nonlocal first
+            first = await self._check(CHECK_WITHIN_MS)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(check_pending_writes)
+            try:
+                await self._cluster.heal()
+            except (AssertionError, ClusterError) as error:
+                self._fail(str(error))
+                nursery.cancel_scope.cancel()
+            healed_s = trio.current_time()
+        waited_ms = (trio.current_time() - healed_s) * 1000
+        await self._check(max(CHECK_WITHIN_MS - waited_ms, LAST_CHECK_WITHIN_MS))
+        return first
+
+    async def _check(self, within_ms: float) -> RecordsChecked | None:
+        with suppress(AssertionError, ClusterError):  # there is no load, or the prober has exited
+            return await self._cluster.last_check(self._since_ns, within_ms=within_ms)
+        return None
+
+    async def _final_timeline(self, fault: str) -> FaultReport:
+        """Return a fault's timeline, after waiting briefly for the prober's final check if that is still pending."""
+        since = await self._cluster.now()
+        found = await self._cluster.timeline(fault)
+        if found.get("waiting_ms") is not None or found.get("unreadable"):
+            with suppress(NotInTime):
+                await self._cluster.event("records_checked", fault=fault, since=since, within="2s")
+            found = await self._cluster.timeline(fault)
+        return found
+
+    def _note_waits(self, check: RecordsChecked) -> None:
+        """Make the maximum of `unavailable_ms` cover every write, including those outside the awaited faults."""
+        run = self._run
+        if check["waiting_ms"] is not None:
+            run.note("unavailable_ms", f"still waiting, more than {check['waiting_ms']:.0f} ms", "")
+            run.warnings.append("some writes of the load were never acknowledged")
+        known = [sample.value for sample in run.samples.get("unavailable_ms", ())]
+        if check["unavailable_ms"] > max(known, default=-AT_ANOTHER_TIME_MS) + AT_ANOTHER_TIME_MS:
+            run.note("unavailable_ms", check["unavailable_ms"], "")
+
+    async def _record_counts(self) -> dict[str, metrics.Value]:
+        """Return `acked_lost` and `duplicates`, which cover the records of every load of the run."""
+        events = await self._cluster.events(since=self._since)
+        counts = metrics.of_records(events)
+        if isinstance(lost := counts["acked_lost"], str):
+            return counts
+        lost_later = await self._cluster._lost_since_loads_stopped()
+        if lost_later is None:
+            return dict.fromkeys(counts, "the records of a load that was stopped cannot be read")
+        read_again = [load.last_check["prober_ns"] for load in self._cluster._stopped_loads if load.records is not None]
+        if fault := _fault_after_last_check(events, read_again):
+            return dict.fromkeys(counts, f"the records of a load were last read back before the fault {fault}")
+        return counts | {"acked_lost": lost + lost_later}
+
+
+def _fault_after_last_check(events: Sequence[Event], read_again: Collection[int]) -> str:
+    """Return a fault that came after the last check of some prober that is not in `read_again`, or ""."""
+    unchecked: dict[int, str] = {}
+    for event in events:
+        if event["event"] == "records_checked" and "fault" not in event and event["prober_ns"] not in read_again:
+            unchecked[event["prober_ns"]] = ""
+        elif event["event"] == "fault_injected":
+            unchecked = dict.fromkeys(unchecked, str(event["fault"]))
+    return next(filter(None, unchecked.values()), "")

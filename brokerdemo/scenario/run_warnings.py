@@ -1,0 +1,90 @@
+"""Finds, in the faults and events of a run, the signs that a scenario has measured less than it seems to."""
+
+import math
+from collections.abc import Container, Iterator, Mapping, Sequence
+
+from brokerdemo.observe.events import JSON
+from brokerdemo.observe.fault_kinds import process_name
+from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.metrics import OF_AWAITED_FAULTS
+from brokerdemo.scenario.declare import Scenario
+from brokerdemo.scenario.thresholds import Threshold
+
+NOTICEABLE_MS = 100
+"""A fault that lasted this long, and delayed a write by as much, has had an effect even if no process reacted to it."""
+_REACTIONS = frozenset({
+    "broker_fenced", "broker_lost", "controller_elected", "coordination_looking", "coordination_suspended",
+    "disk_failed", "isr_changed", "leader_started", "process_exited", "session_expired", "write_failed",
+})  # fmt: skip
+
+
+def of_faults(faults: Sequence[FaultReport], awaited: Container[str], thresholds: Sequence[Threshold]) -> Iterator[str]:
+    """Yield a warning for each fault whose recovery the scenario seems to measure, but does not.
+
+    `faults` are the reports from the moment at which the scenario's function returned.
+    """
+    is_measuring = not thresholds or any(one.metric in OF_AWAITED_FAULTS for one in thresholds)
+    for fault in faults:
+        if fault["kind"] not in ("kill", "pause", "cut") or "strike" in fault:
+            continue
+        is_awaited = any(name in awaited for name in fault.get("injected_with", [fault["fault"]]))
+        is_pending = fault["kind"] != "cut" and not fault["settled"] and fault["healed_ms"] is None
+        if not is_awaited and (is_pending or (is_measuring and fault["detected_by"] is not None)):
+            yield f"{_name(fault)} is never passed to `await cluster.recovered(fault)`, so its recovery is not measured"
+
+
+def of_short_faults(healed: Sequence[FaultReport], events: Sequence[JSON]) -> Iterator[str]:
+    """Yield a warning for each fault that the scenario has healed before it had any effect."""
+    for fault in healed:
+        lasted_ms = fault["healed_ms"] or 0
+        if fault["kind"] not in ("pause", "cut", "slow", "disk") or fault["detected_by"] is not None:
+            continue
+        end_ns = fault["t_ns"] + lasted_ms * 1e6
+        has_reaction = any(
+            event["event"] in _REACTIONS and fault["t_ns"] <= event["t_ns"] <= end_ns for event in events
+        )
+        has_delayed_writes = min(lasted_ms, fault["unavailable_ms"] or 0) >= NOTICEABLE_MS
+        has_delayed_messages = lasted_ms >= fault.get("delay_ms", math.inf)
+        if not (has_reaction or has_delayed_writes or has_delayed_messages):
+            advice = "wait for the effect first, as with `await cluster.recovered(fault)`"
+            yield f"{_name(fault)} was healed before it had any effect; {advice}"
+
+
+def of_late_load(events: Sequence[JSON], thresholds: Sequence[Threshold]) -> Iterator[str]:
+    """Yield a warning if a scenario that starts without a load judges lost records, but writes none before a fault."""
+    names = [event["event"] for event in events]
+    if "first_ack" in names and any(threshold.metric == "acked_lost" for threshold in thresholds):
+        first_ack = names.index("first_ack")
+        if "fault_injected" in names and not {"fault_injected", "fault_healed"} & set(names[first_ack:]):
+            yield "the load began after the last fault, so no fault could have lost a record; declare `load=`"
+
+
+def of_moves(
+    scenario: Scenario,
+    faults: Sequence[FaultReport],
+    events: Sequence[JSON],
+    heals_ns: Sequence[int],
+    replicated_calls_ns: Mapping[str, int],
+) -> Iterator[str]:
+    """Yield a warning wherever a scenario seems to time the move of replicas, but times something else.
+
+    `heals_ns` are the times at which it called `heal`, and `replicated_calls_ns` those of `replicated`, by fault.
+    """
+    judged = {threshold.metric for threshold in scenario.thresholds}
+    moved_ns = [event["t_ns"] for event in events if event["event"] == "replica_moves_finished" and event["partitions"]]
+    if "reassign_ms" in judged and (moved_ns or "reassign.delay.ms" in scenario.settings):
+        yield "reassign_ms measures the election of new leaders; to time the move of replicas, use replicated_ms"
+    if all(topic.rf >= scenario.brokers for topic in scenario.topics):
+        return  # there is no broker that replicas could move to
+    for fault in faults:
+        timed_ns = replicated_calls_ns.get(fault["fault"], math.inf if "replicated_ms" in judged else 0)
+        heal_ns = min((one for one in heals_ns if fault["t_ns"] < one < timed_ns), default=None)
+        if fault["kind"] == "kill" and heal_ns and not any(fault["t_ns"] < one < heal_ns for one in moved_ns):
+            yield (
+                f"`heal` ended {_name(fault)} before its replicas had moved, so replicated_ms times the broker's "
+                "return; call `replicated` first, or write `restart(fault.target)` if you mean the return"
+            )
+
+
+def _name(fault: FaultReport) -> str:
+    return f"the {fault['kind']} of {process_name(fault['target'])} ({fault['fault']})"

@@ -1,0 +1,126 @@
+"""The `Cluster` that a scenario's function receives. It remembers what the runner needs to judge and undo the run."""
+
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+import trio
+
+from brokerdemo.client.admin import connected
+from brokerdemo.cluster.control_socket.client import AsyncControlClient
+from brokerdemo.cluster.up_options import parse_load
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.external.commands import parse_bootstrap
+from brokerdemo.harness.control.cluster import Cluster, Config
+from brokerdemo.harness.observation.observer import WITHIN
+from brokerdemo.harness.observation.topic_reader import read_all
+from brokerdemo.harness.observation.view import ConfigChange, Fault, Recovery
+from brokerdemo.kafka.api.list_offsets import EARLIEST
+from brokerdemo.kafka.errors import KafkaError
+from brokerdemo.observe.event_types import RecordsChecked
+
+LAST_CHECK_WITHIN_MS = 1_000
+READ_WITHIN_S = 10.0
+
+
+class StoredRecord(NamedTuple):
+    """Identifies a record. Each prober numbers its values from the start, so only the timestamps tell them apart."""
+
+    topic: str
+    partition: int
+    offset: int
+    timestamp_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class StoppedLoad:
+    """A prober that the scenario has stopped or replaced, which therefore cannot check its records at the end."""
+
+    last_check: RecordsChecked
+    records: set[StoredRecord] | None
+    """The content of its topic just after it stopped, or None if that could not be read."""
+
+
+class ScenarioCluster(Cluster):
+    """A `Cluster` that records the loads it has stopped, the settings it has replaced, and when it was healed."""
+
+    def __init__(self, client: AsyncControlClient, **options: Any) -> None:
+        super().__init__(client, **options)
+        self.config: _RestorableConfig = _RestorableConfig(self)
+        self._began_ns: int | None = None
+        self._stopped_loads: list[StoppedLoad] = []
+        self._heals_ns: list[int] = []
+        self._replicated_calls_ns: dict[str, int] = {}
+        """When each fault was first passed to `replicated`."""
+
+    async def heal(self, *, within: str = "20s") -> None:
+        self._heals_ns.append(time.monotonic_ns())
+        await super().heal(within=within)
+
+    async def replicated(self, fault: Fault, *, within: str = "20s") -> Recovery:
+        self._replicated_calls_ns.setdefault(fault.id, time.monotonic_ns())
+        return await super().replicated(fault, within=within)
+
+    async def load(self, rate: str = "200/s", *, topic: str | None = None) -> None:
+        parse_load(rate)
+        if self._began_ns is not None:
+            await self._stop_load(self._began_ns)
+        await super().load(rate, topic=topic)
+
+    async def _stop_load(self, since_ns: int) -> None:
+        try:
+            check = await self.last_check(since_ns, within_ms=LAST_CHECK_WITHIN_MS)
+        except ClusterError as error:
+            if error.code != Code.CONFLICT:
+                raise
+            return  # there is no load
+        await super().load("0")
+        records = None
+        if not check["unreadable"] and "security.protocol" not in self._client_settings:
+            with trio.move_on_after(READ_WITHIN_S), suppress(KafkaError):
+                records = await self._stored(check["topic"])
+        self._stopped_loads.append(StoppedLoad(check, records))
+
+    async def _stored(self, topic: str) -> set[StoredRecord]:
+        records = await read_all(parse_bootstrap(self.bootstrap), topic)
+        return {StoredRecord(topic, partition, one.offset, one.timestamp_ms) for partition, one in records}
+
+    async def _lost_since_loads_stopped(self) -> int | None:
+        """Count the records of stopped loads that are no longer stored. Return None if they cannot be read."""
+        earlier = {record for load in self._stopped_loads for record in load.records or ()}
+        if not earlier:
+            return 0
+        await self.refresh()
+        with trio.move_on_after(READ_WITHIN_S), suppress(KafkaError):
+            for topic in {record.topic for record in earlier}:
+                earlier -= await self._stored(topic)
+            async with connected(parse_bootstrap(self.bootstrap)) as admin:
+                starts = await admin.offsets({(record.topic, record.partition): EARLIEST for record in earlier})
+            # Retention has deleted the records before the log start offset.
+            return sum(record.offset >= starts[record.topic, record.partition] for record in earlier)
+        return None
+
+
+class _RestorableConfig(Config):
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__(cluster)
+        self._before: dict[str, dict[str, str]] = {}
+
+    async def set(self, scope: str, settings: Mapping[str, str], *, within: str = WITHIN) -> ConfigChange:
+        if scope not in self._before and not self._cluster.external:  # an external supervisor restores them itself
+            self._before[scope] = await self.get(scope)
+        return await super().set(scope, settings, within=within)
+
+    async def _restore(self) -> None:
+        """Give each scope that `set` has changed its earlier settings, unless its topic or broker is gone."""
+        for scope, before in self._before.items():
+            try:
+                now = await self.get(scope)
+            except ClusterError as error:
+                if error.code != Code.NOT_FOUND:
+                    raise
+                continue
+            if changes := {name: before.get(name) for name in now | before if now.get(name) != before.get(name)}:
+                await self._cluster._ask("config_set", scope=scope, settings=changes, check=False)

@@ -1,0 +1,181 @@
+"""What a run records when its cluster or its prober misbehaves, and which mistakes get a warning.
+
+A scripted supervisor stands in for the cluster.
+"""
+
+from copy import deepcopy
+from dataclasses import replace
+
+import pytest
+import trio
+
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.scenario import run_warnings
+from brokerdemo.scenario.declare import scenario
+from brokerdemo.scenario.measurement import Measurement
+from brokerdemo.scenario.report import Run
+from brokerdemo.scenario.scenario_cluster import ScenarioCluster, StoppedLoad, StoredRecord
+from tests.brokerdemo.cli.conftest import FAULT as SHORT_REPORT
+from tests.brokerdemo.cli.conftest import STATUS
+from tests.brokerdemo.harness.control.test_requests import Supervisor
+
+FAULT = SHORT_REPORT | {"healed_ms": None, "settled": True, "detected_by": None}
+CHECK = {
+    "event": "records_checked", "prober_ns": 1, "lost": 0, "duplicates": 0, "unreadable": 0, "unavailable_ms": 9.0,
+    "waiting_ms": None,
+}  # fmt: skip
+INJECTED = {"event": "fault_injected", "fault": "f7"}
+NO_LOAD = ClusterError(Code.CONFLICT, "the prober is not running")
+
+
+async def story(cluster):
+    pass
+
+
+class ScriptedSupervisor(Supervisor):
+    """Answers each `check` with the next of `checks`, and repeats the last. A check with pending writes times out."""
+
+    def __init__(self, checks, events=(), **replies):
+        super().__init__()
+        self.checks, self.events = list(checks), list(events)
+        self.replies |= {"heal": {}, "resume": {}, "status": deepcopy(STATUS), "timeline": FAULT} | replies
+
+    async def call(self, verb, on_event=None, **arguments):
+        if verb == "events" and on_event:
+            for seq, event in enumerate(self.events, 1):
+                on_event({"event": {"seq": seq, "t_ns": 0} | event})
+        if verb != "check":
+            reply = await super().call(verb, **arguments)
+        else:
+            reply = self.checks.pop(0) if len(self.checks) > 1 else self.checks[0]
+        if reply is None:
+            await trio.sleep_forever()
+        if isinstance(reply, Exception):
+            raise reply
+        if verb == "check":
+            await trio.sleep(arguments["within_ms"] / 1000 if reply["waiting_ms"] else 0)
+            self.events.append(reply)
+        return reply
+
+
+async def measured(supervisor, stopped_loads=(), awaited=()):
+    run, cluster = Run(1, 42), ScenarioCluster(supervisor)
+    await cluster.refresh()
+    cluster._stopped_loads += stopped_loads
+    cluster.awaited |= dict.fromkeys(awaited)
+    await Measurement(run, scenario()(story), cluster, 0).finish(0)
+    return run
+
+
+@pytest.mark.parametrize(
+    ("checks", "events", "metric", "expected"),
+    [
+        ([CHECK], [INJECTED], "acked_lost", [0]),
+        ([CHECK], [], "unavailable_ms", [9]),
+        ([CHECK, CHECK | {"lost": 3}], [], "acked_lost", [3]),  # lost during the healing
+        ([CHECK, CHECK | {"unavailable_ms": 900}], [], "unavailable_ms", [9]),  # delayed by the healing
+        ([CHECK | {"waiting_ms": 20_000}], [], "unavailable_ms", "still waiting"),
+        ([CHECK | {"unreadable": 2}], [], "acked_lost", "2 acknowledged records cannot be read"),
+        ([NO_LOAD], [], "acked_lost", "there was no load"),
+        ([NO_LOAD], [INJECTED, CHECK], "acked_lost", [0]),
+        ([NO_LOAD], [CHECK, INJECTED], "acked_lost", "last read back before the fault f7"),
+        ([NO_LOAD], [CHECK, INJECTED, CHECK | {"fault": "f7"}], "duplicates", "before the fault f7"),
+        ([CHECK | {"prober_ns": 2}], [CHECK, INJECTED], "acked_lost", "before the fault f7"),
+        ([CHECK], [INJECTED | {"seq": 9}], "leader_moves", "more events than the supervisor keeps"),
+    ],
+)
+async def test_a_metric_has_a_value_only_with_evidence(checks, events, metric, expected, autojump_clock):
+    run = await measured(ScriptedSupervisor(checks, events))
+    assert run.trouble is None
+    if isinstance(expected, str):
+        assert expected in run.missing[metric][0].why
+    else:
+        assert ([sample.value for sample in run.samples[metric]], metric in run.missing) == (expected, False)
+
+
+async def test_a_stopped_load_counts_with_its_waits_and_needs_readable_records(autojump_clock, monkeypatch):
+    async def never(_cluster, _topic):
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(ScenarioCluster, "_stored", never)
+    load = StoppedLoad(CHECK | {"unavailable_ms": 3000}, {StoredRecord("t", 0, 0, 0)})
+    run = await measured(ScriptedSupervisor([NO_LOAD], [CHECK]), [load])
+    assert [sample.value for sample in run.samples["unavailable_ms"]] == [3000]
+    assert ("acked_lost" in run.samples, "cannot be read" in run.missing["acked_lost"][0].why) == (False, True)
+
+
+@pytest.mark.parametrize(
+    ("checks", "replies", "message"),
+    [
+        ([None], {}, "not healed and measured within"),
+        ([CHECK], {"heal": ClusterError(Code.CONFLICT, "broker 1 stays dead")}, "broker 1 stays dead"),
+        ([CHECK], {"timeline": ClusterError(Code.NOT_FOUND, "the supervisor is gone")}, "the supervisor is gone"),
+    ],
+)
+async def test_a_run_fails_if_it_cannot_be_healed_or_measured(checks, replies, message, autojump_clock):
+    run = await measured(ScriptedSupervisor(checks, [INJECTED], **replies))
+    assert (run.trouble.kind, message in run.trouble.message) == ("could_not_run", True)
+
+
+async def test_the_healing_does_not_count_as_the_recovery(autojump_clock):
+    class Healing(ScriptedSupervisor):
+        async def call(self, verb, *callback, **arguments):
+            if verb == "heal":
+                self.replies["timeline"] = FAULT | {"moments": moments | {"writable_ms": 5}}
+            return await super().call(verb, *callback, **arguments)
+
+    moments = {"writable_ms": None, "replicated_ms": None, "outages": []}
+    run = await measured(Healing([CHECK], [INJECTED], timeline=FAULT | {"moments": moments}), awaited=["f7"])
+    assert ("writable_ms" in run.samples, "writable_ms" in run.missing) == (False, True)
+
+
+CUT = FAULT | {"kind": "cut", "t_ns": 0, "detected_by": None, "healed_ms": 500, "unavailable_ms": None}
+
+
+@pytest.mark.parametrize(
+    ("fault", "events", "warnings"),
+    [
+        (CUT, [], 1),
+        (CUT, [{"event": "isr_changed", "t_ns": 400e6}], 0),
+        (CUT, [{"event": "isr_changed", "t_ns": 600e6}, {"event": "mark", "t_ns": 400e6}], 1),
+        (CUT | {"detected_by": "session_timeout"}, [], 0),
+        (CUT | {"unavailable_ms": 480}, [], 0),
+        (CUT | {"unavailable_ms": 480, "healed_ms": 3}, [], 1),
+        (CUT | {"kind": "slow", "delay_ms": 50}, [], 0),
+        (CUT | {"kind": "kill"}, [], 0),
+    ],
+)
+def test_a_fault_without_an_effect_gets_a_warning(fault, events, warnings):
+    assert len(list(run_warnings.of_short_faults([fault], events))) == warnings
+
+
+MOVED = {"event": "replica_moves_finished", "partitions": ["demo/0"], "t_ns": 15}
+
+
+@pytest.mark.parametrize(
+    ("metric", "brokers", "events", "heals_ns", "replicated_ns", "warning"),
+    [
+        ("writable_ms", 4, [], [20], 30, "`heal` ended"),
+        ("replicated_ms", 4, [], [20], None, "`heal` ended"),
+        ("writable_ms", 4, [], [20], None, ""),
+        ("replicated_ms", 4, [], [5, 40], 30, ""),
+        ("replicated_ms", 4, [MOVED], [20], 30, ""),
+        ("replicated_ms", 3, [], [20], 30, ""),  # no broker could take the replicas
+        ("reassign_ms", 4, [MOVED], [], 30, "reassign_ms measures the election"),
+        ("reassign_ms", 4, [], [], None, ""),
+    ],
+)
+def test_timing_something_other_than_the_move_gets_a_warning(metric, brokers, events, heals_ns, replicated_ns, warning):
+    declared = replace(scenario(thresholds={metric: "max<500"})(story), brokers=brokers)
+    calls_ns = {FAULT["fault"]: replicated_ns} if replicated_ns else {}
+    found = run_warnings.of_moves(declared, [FAULT | {"kind": "kill", "t_ns": 10}], events, heals_ns, calls_ns)
+    assert [sentence[: len(warning)] for sentence in found] == [warning] * bool(warning)
+
+
+@pytest.mark.parametrize(
+    ("names", "warnings"),
+    [("fault_injected first_ack", 1), ("first_ack fault_injected", 0), ("fault_injected first_ack fault_healed", 0)],
+)
+def test_a_load_that_begins_after_the_faults_gets_a_warning(names, warnings):
+    thresholds = scenario(thresholds={"acked_lost": "count==0"})(story).thresholds
+    assert len(list(run_warnings.of_late_load([{"event": name} for name in names.split()], thresholds))) == warnings

@@ -1,0 +1,82 @@
+"""How the runs of a scenario add up to its verdict, its exit code and its JUnit report. No cluster starts here."""
+
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.scenario.declare import scenario
+from brokerdemo.scenario.report import Result, Run, Trouble, junit
+
+FAILED, BROKEN = Trouble("assertion", "story", "too few"), Trouble("could_not_run", "heal", "broker 1 stays dead")
+
+
+async def story(cluster):
+    pass
+
+
+def finished(outcomes, metric="recovery_ms", **options):
+    """Judge `max<500` on runs that each have a value, a reason for none, nothing, or a `Trouble` and a good value."""
+    declared = scenario(thresholds={metric: "max<500"}, metrics={"mine": "ms"})(story)
+    result = Result(declared, 42, len(outcomes), Path(), {}, **options)
+    for number, outcome in enumerate(outcomes, 1):
+        result.runs.append(run := Run(number, 42))
+        if isinstance(outcome, Trouble):
+            run.trouble, outcome = outcome, 1
+        if outcome is not None:
+            run.note(metric, outcome, "")
+    assert result.status == "running"
+    result.finish()
+    return result
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "exit_code", "tags"),
+    [
+        ([1, 499], 0, []),
+        ([500, 1], 10, ["failure"]),
+        ([1, "there was no failover"], 10, ["failure"]),
+        ([1, None], 10, ["failure"]),
+        ([None, 1], 10, ["failure"]),
+        ([1, FAILED], 10, ["failure"]),
+        ([FAILED, BROKEN], 11, ["failure"]),
+        ([500, BROKEN], 11, ["error", "failure"]),
+        ([], 11, ["error", "failure"]),
+    ],
+)
+def test_every_run_must_meet_the_threshold_with_a_value(outcomes, exit_code, tags):
+    result = finished(outcomes)
+    assert (result.exit_code, result.status) == (exit_code, "failed" if exit_code else "passed")
+    assert [element.tag for element in ElementTree.fromstring(junit(result)).iterfind(".//testcase/*")] == tags
+
+
+@pytest.mark.parametrize(
+    ("metric", "why"),
+    [
+        ("writable_ms", "never calls `await cluster.recovered(fault)`"),
+        ("mine", "never calls `cluster.metric('mine', ...)`"),
+        ("rejoin_ms", "it did not restart"),
+    ],
+)
+def test_a_run_without_a_value_says_why(metric, why):
+    result = finished([1, None], metric)
+    assert why in result.as_json()["runs"][1]["missing"][metric][0]["why"]
+    assert "1 of 2 values missing: run 2: " in result.trouble.message
+
+
+def test_the_self_test_fails_a_good_run():
+    assert finished([1], self_test=True).exit_code == 10
+
+
+@pytest.mark.parametrize(
+    ("errors", "kind"),
+    [
+        ([AssertionError(), AssertionError()], "assertion"),
+        ([ClusterError(Code.NOT_FOUND, "no broker 9")], "could_not_run"),
+        ([AssertionError(), KeyError()], "could_not_run"),
+        ([AssertionError(), ClusterError(Code.NOT_FOUND, "no broker 9")], "could_not_run"),
+    ],
+)
+def test_only_assertions_are_failures_of_the_cluster(errors, kind):
+    assert Trouble.of(ExceptionGroup("in a nursery", errors), Path(__file__)).kind == kind
