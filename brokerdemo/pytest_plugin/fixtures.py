@@ -27,7 +27,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.zookeeper.fixture import ZooKeeper, zookeeper_server
 from brokerdemo.pytest_plugin.environment import monkey_patcher, require_sockets, require_trio, stable_home
-from brokerdemo.pytest_plugin.plugin import IN_USE, KEPT, external_options
+from brokerdemo.pytest_plugin.plugin import IN_USE, KEPT, KEPT_BY_WORKER, external_options
 
 if TYPE_CHECKING:
     from brokerdemo.external.commands import ExternalOptions
@@ -54,9 +54,10 @@ def brokers(
     Configure it with `@pytest.mark.brokers(...)`. Tests with the same marker arguments share a cluster. After each test
     the cluster is healed, and its topics, consumer groups and settings are restored.
     """
-    found = _cluster_of(request.node.get_closest_marker("brokers"), _broker_clusters, brokers_arguments)
+    marker, uses_session = request.node.get_closest_marker("brokers"), "session_brokers" in request.fixturenames
+    found = _cluster_of(marker, _broker_clusters, brokers_arguments, uses_session=uses_session)
     request.node.stash[IN_USE] = found
-    if found.kept and "session_brokers" in request.fixturenames:
+    if found.kept and uses_session:
         yield found
     else:
         yield from _one_test(found, _broker_clusters)
@@ -78,9 +79,11 @@ def session_brokers(
     """A `Brokers` object for session-scoped fixtures, such as a service that is slow to start.
 
     The cluster is healed after each test that depends on this fixture. Topics and consumer groups that existed before
-    the test are kept, including their records, and so are all transactional ids.
+    the test are kept, including their records, and so are all transactional ids. Tests that do not depend on this
+    fixture get another cluster, so they stay isolated.
     """
-    found = _cluster_of(None, _broker_clusters, brokers_arguments)
+    _broker_clusters.session_shape = brokers_arguments
+    found = _cluster_of(None, _broker_clusters, brokers_arguments, uses_session=True)
     found.keep()
     request.session.stash[IN_USE] = found
     with stable_home():
@@ -109,9 +112,12 @@ def _broker_clusters(request: pytest.FixtureRequest) -> Iterator["Clusters"]:
     finally:
         clusters.close()
         request.config.stash[KEPT] = clusters.running
+        getattr(request.config, "workeroutput", {})[KEPT_BY_WORKER] = clusters.running
 
 
-def _cluster_of(marker: pytest.Mark | None, clusters: "Clusters", defaults: Mapping[str, Any]) -> "Brokers":
+def _cluster_of(
+    marker: pytest.Mark | None, clusters: "Clusters", defaults: Mapping[str, Any], *, uses_session: bool
+) -> "Brokers":
     """Return the cluster that matches a test's marker. Fail the test with a one-line message if it is invalid."""
     require_trio()
     require_sockets(unix=True)
@@ -123,7 +129,7 @@ def _cluster_of(marker: pytest.Mark | None, clusters: "Clusters", defaults: Mapp
         pytest.fail(f"@pytest.mark.brokers has no argument {wrong[0]!r}; it has {', '.join(known)}", pytrace=False)
     try:
         with stable_home():
-            return clusters.get(**shape)
+            return clusters.for_session(**shape) if uses_session else clusters.get(**shape)
     except (ClusterError, TypeError, ValueError) as error:
         if isinstance(error, ClusterError) and error.code == Code.ENVIRONMENT:
             raise pytest.fail.Exception(str(error), pytrace=False) from None
@@ -151,15 +157,30 @@ class Clusters:
         self._by_shape: dict[str, tuple[Brokers, ExitStack]] = {}
         self._numbers = itertools.count(1)
         self._has_failed = False
+        self.session_shape: Mapping[str, Any] = {}
+        """The marker arguments of `session_brokers`."""
         self.running: list[str] = []
         """The names of the clusters that `--brokers-keep` leaves running."""
 
     def get(self, **shape: Any) -> "Brokers":
         """Return the cluster for these marker arguments, starting it if necessary."""
-        shape.setdefault("isolate", self._isolate)
-        key = repr(sorted(shape.items()))
+        return self._get(self._key(shape), shape)
+
+    def for_session(self, **shape: Any) -> "Brokers":
+        """Return the cluster for a test that depends on `session_brokers`.
+
+        That fixture's cluster keeps its records between tests, so the tests that expect empty topics do not share it.
+        """
+        if self._key(shape) != self._key(self.session_shape) or not shape.get("isolate", self._isolate):
+            return self.get(**shape)
+        return self._get("session_brokers", shape)
+
+    def _key(self, shape: Mapping[str, Any]) -> str:
+        return repr(sorted({"isolate": self._isolate, **shape}.items()))
+
+    def _get(self, key: str, shape: Mapping[str, Any]) -> "Brokers":
         if key not in self._by_shape:
-            self._by_shape[key] = self.start(**shape)
+            self._by_shape[key] = self.start(**{"isolate": self._isolate, **shape})
         return self._by_shape[key][0]
 
     def start(
@@ -233,15 +254,16 @@ class Clusters:
     def clean_up(self, brokers: "Brokers") -> str:
         """Clean up a cluster after a test, and return an error message or an empty string.
 
-        If the cleanup fails, the cluster is discarded so that the next test gets a new one, unless a session-scoped
-        fixture uses it. With `keep`, the cluster of the first failed test is left untouched for inspection.
+        If the cleanup fails, or the test has removed a broker, the cluster is discarded so that the next test gets a
+        new one, unless a session-scoped fixture uses it.
+        With `keep`, the cluster of the first failed test is left untouched for inspection.
         """
         if self._keep and brokers.failed and not self._has_failed:
             self._has_failed = True
             self._forget(brokers)
             return ""
         trouble = brokers.clean_up()
-        if trouble and not brokers.kept:
+        if (trouble or brokers._has_lost_brokers()) and not brokers.kept:
             self._forget(brokers)
         return trouble
 
@@ -276,6 +298,9 @@ class ExternalClusters(Clusters):
             pytest.skip(f"this test needs {wanted} brokers, and the cluster has {here}")
         self._brokers.shape = shape
         return self._brokers
+
+    def for_session(self, **shape: Any) -> "Brokers":
+        return self.get(**shape)
 
     def _supervise(self, seed: int) -> "ExternalBrokers":
         from brokerdemo.external.supervisor import Needs, supervised

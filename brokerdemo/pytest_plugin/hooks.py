@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from brokerdemo.pytest_plugin.plugin import IN_USE, KEPT, VARIANT, external_options
+from brokerdemo.pytest_plugin.plugin import IN_USE, KEPT, KEPT_BY_WORKER, VARIANT, external_options
 
 if TYPE_CHECKING:
     from brokerdemo.scenario.declare import Scenario
@@ -155,6 +155,12 @@ def _warn(item: pytest.Item, text: str) -> None:
         item.ihook.pytest_warning_recorded.call_historic(
             kwargs={"warning_message": message, "when": "runtest", "nodeid": item.nodeid, "location": None}
         )
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_testnodedown(node: Any) -> None:
+    """Collect the names of the clusters that an xdist worker has left running. A crashed worker has no output."""
+    node.config.stash.setdefault(KEPT, []).extend(getattr(node, "workeroutput", {}).get(KEPT_BY_WORKER, ()))
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:

@@ -36,6 +36,8 @@ else:
     VARIANT = pytest.StashKey[str]()
     """A suffix for the report directory, which distinguishes the runs of a test under the `explore` marker."""
 
+KEPT_BY_WORKER = "brokerdemo_kept"
+"""The key under which an xdist worker passes its `KEPT` to the controller."""
 _MARKER = (
     "brokers(n=5, session_timeout='1500ms', topics={'demo': (6, 3)}, certificates=True, tls=False, sasl='', "
     "settings={'min.insync.replicas': '2'}, isolate=True, host='127.0.0.1', advertise=None, kafka_version=3): "

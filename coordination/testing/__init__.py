@@ -9,15 +9,21 @@
 Like trio.testing, this package is public. Its functions are blocking, so they work in pytest session fixtures and in
 scripts.
 
+    from pathlib import Path
+    from tempfile import TemporaryDirectory
+
     from coordination.testing import apache, server
 
-    with server.serve() as ours:
+    with TemporaryDirectory() as data_dir, server.serve(Path(data_dir)) as ours:
         ours.connect            # "127.0.0.1:40123"
         ours.kill(); ours.restart()
 
     reason = apache.why_unavailable()       # None if Apache ZooKeeper can run on this machine
     with apache.ensemble(3) as zoo:
         zoo.connect, zoo.members[0].kill()
+
+Give a server a data directory if you restart it. Without one it restarts empty, at zxid 0. Like ZooKeeper, it then
+refuses every client that has seen a later zxid, so a client that was connected keeps trying to reconnect for ever.
 """
 
 from coordination.moved_modules import keep_importable

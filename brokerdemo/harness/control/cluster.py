@@ -295,11 +295,7 @@ class Cluster(ClusterObserver):
             NotInTime: If the cluster does not reach the steady state in time.
         """
         within_ms = parse_ms(within)
-        await self._ask("heal")
-        await self.refresh()
-        if not self.external:
-            # This includes the coordination servers, which brokers need in order to register again.
-            await self._ask("resume", targets=["all"], within_ms=within_ms)
+        await self._resume_everything(within_ms=within_ms)
 
         async def look() -> list[str]:
             rows = (await self.refresh()).status.get("brokers", ())
@@ -313,6 +309,14 @@ class Cluster(ClusterObserver):
 
         # Repeat after every event, because the last signal may not have taken effect yet.
         await self._waiter.view(look, since=self._since, within_ms=within_ms)
+
+    async def _resume_everything(self, **options: Any) -> None:
+        """End all network, disk and request faults, and resume the paused processes. Dead brokers stay dead."""
+        await self._ask("heal")
+        await self.refresh()
+        if not self.external:
+            # This includes the coordination servers, which brokers need in order to register again.
+            await self._ask("resume", targets=["all"], **options)
 
     async def recovered(self, fault: Fault, *, within: str = WITHIN) -> Recovery:
         """Wait until new leaders serve every partition that a fault affected.

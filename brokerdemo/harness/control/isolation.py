@@ -2,13 +2,14 @@
 
     before = await Baseline.read(cluster)
     ...                                    # the test
+    await before.heal(cluster)
     await before.restore(cluster)
 
 The comparison covers the topic and config znodes and the brokers' consumer groups, so it finds changes made through any
-client. The cluster must be in the steady state for both calls.
+client. The cluster must be in the steady state for `read` and `restore`.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass
 
@@ -71,6 +72,24 @@ class Baseline:
         topics = {name: topic for name, topic in self.topics.items() if name in first.topics}
         return Baseline(first.settings, topics, first.groups)
 
+    async def heal(self, cluster: Cluster, *, within: str = "20s") -> None:
+        """Heal the cluster and restore its settings.
+
+        The settings are written before any broker is needed, because they may be what keeps the brokers from starting
+        or from getting in sync. Afterwards they are written again, and this time every broker has to confirm them.
+        """
+        await cluster._resume_everything(wait=False)
+        spared = {znodes.topic_config_path(PROBER_TOPIC)} if cluster.view.status["prober"] else set()
+        async with coordination.connect(cluster.zookeeper) as zk:
+            now = await _settings(zk)
+            changed = {znode for znode in now.keys() - spared if now[znode] != self.settings.get(znode)}
+            for znode in changed:
+                with suppress(coordination.NoNodeError):  # its topic has just been deleted
+                    await zk.set(znode, self.settings.get(znode) or _NO_SETTINGS)
+            await cluster.heal(within=within)
+            if changed:
+                await self._restore_settings(cluster, zk, spared, changed)
+
     async def restore(self, cluster: Cluster, *, keep_records: bool) -> None:
         """Delete new topics and groups, recreate deleted topics, and restore the settings.
 
@@ -105,11 +124,13 @@ class Baseline:
                 used |= {name for (name, _), end_offset in (await admin.offsets(asked)).items() if end_offset > 0}
         return used
 
-    async def _restore_settings(self, cluster: Cluster, zk: coordination.Client, spared: set[str]) -> None:
+    async def _restore_settings(
+        self, cluster: Cluster, zk: coordination.Client, spared: set[str], only: Collection[str] = ()
+    ) -> None:
+        """Write the config znodes that differ from the baseline or, if given, those in `only`."""
         now = await _settings(zk)
-        for znode in sorted((now.keys() | self.settings.keys()) - spared):
-            if now.get(znode) == self.settings.get(znode):
-                continue
+        differing = {znode for znode in now | self.settings if now.get(znode) != self.settings.get(znode)}
+        for znode in sorted((now.keys() & only if only else differing) - spared):
             value = self.settings.get(znode) or _NO_SETTINGS
             since = await cluster.now()
             if znode in now:
@@ -119,7 +140,7 @@ class Baseline:
                 version = 0
             if version or value != _NO_SETTINGS:  # brokers emit no event for a new, empty config znode
                 named = znode.removeprefix(f"{znodes.CONFIG_BROKERS}/")
-                for broker in cluster.live if named == znode else (int(named),):
+                for broker in (one for one in cluster.live if named in (znode, str(one))):
                     await cluster.event("config_applied", since=since, znode=znode, version=version, broker=broker)
             if znode not in self.settings:
                 await zk.delete(znode)

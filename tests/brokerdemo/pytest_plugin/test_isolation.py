@@ -170,6 +170,15 @@ def test_it_is_the_same_cluster(service, brokers):
     test_only_the_service_stays(service)
 
 
+@pytest.mark.parametrize("again", range(2))
+def test_without_the_service_the_topics_are_empty(brokers, again):
+    offsets = []
+    producer = Producer({"bootstrap.servers": brokers.bootstrap})
+    producer.produce("orders", b"mine", on_delivery=lambda _error, record: offsets.append(record.offset()))
+    producer.flush(10)
+    assert offsets == [0]
+
+
 @functools.cache
 def transactional_producer(bootstrap):
     producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": "service"})

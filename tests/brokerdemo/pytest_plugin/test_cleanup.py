@@ -1,0 +1,179 @@
+"""The cleanup after a test undoes each kind of change, and the plugin's clusters are stopped or kept as promised.
+
+The tests drive `Clusters` and `Brokers` as the fixtures do, which saves the start of a pytest for each.
+"""
+
+import json
+from contextlib import ExitStack
+
+import pytest
+import trio
+from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient
+
+from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.pytest_plugin.fixtures import Clusters
+from tests.brokerdemo.scenario.pytest_in_project import run
+
+SHAPE = {"n": 2, "session_timeout": "6s", "topics": {"orders": (2, 2)}}
+
+
+@pytest.fixture
+def clusters(request):
+    return request.getfixturevalue("_broker_clusters")
+
+
+@pytest.fixture
+def cluster(clusters):
+    """A cluster on which a test has begun, and which no fixture cleans up."""
+    brokers = clusters.get(**SHAPE)
+    brokers.begin_test()
+    return brokers
+
+
+def produce(brokers, client_id="shop"):
+    producer = Producer({"bootstrap.servers": brokers.bootstrap, "client.id": client_id})
+    producer.produce("orders", b"order", partition=0)
+    assert producer.flush(20) == 0
+
+
+def commit(brokers):
+    consumer = Consumer({"bootstrap.servers": brokers.bootstrap, "group.id": "shop"})
+    consumer.commit(offsets=[TopicPartition("orders", 0, 1)], asynchronous=False)
+    consumer.close()
+
+
+def ask(brokers, verb, /, **arguments):
+    return ControlClient(brokers.socket_path).call(verb, **arguments)
+
+
+def state_of(brokers):
+    view, admin = brokers.view(), AdminClient({"bootstrap.servers": brokers.bootstrap})
+    consumer = Consumer({"bootstrap.servers": brokers.bootstrap, "group.id": "none"})
+    offsets = consumer.get_watermark_offsets(TopicPartition("orders", 0), timeout=20)
+    consumer.close()
+    return {
+        "problems": view.not_steady() + [fault["kind"] for fault in view.status["faults"]],
+        "brokers": view.brokers,
+        "partitions": [name for name, _ in view.partitions()],
+        "offsets": offsets,
+        "groups": admin.list_consumer_groups().result().valid,
+        "settings": [trio.run(brokers.aio.config.get, scope) for scope in ("cluster", "broker:1", "topic:orders")],
+        "load": view.status["prober"],
+    }
+
+
+CLEAN = {
+    "problems": [], "brokers": (1, 2), "partitions": ["orders/0", "orders/1"], "offsets": (0, 0), "groups": [],
+    "settings": [{}, {}, {}], "load": None,
+}  # fmt: skip
+
+
+def write_and_commit(brokers):
+    brokers.topic("invoices", exact=True)
+    produce(brokers)
+    commit(brokers)
+    brokers.load("20/s")
+
+
+def delete_the_topic(brokers):
+    brokers.delete_topic("orders")
+    brokers.configure("cluster", {"log.level": "error"})
+
+
+def leave_faults(brokers):
+    brokers.configure("topic:orders", {"max.message.bytes": "2000"})
+    brokers.begin("cut", 1, peers=2)
+    brokers.pause(2)
+    brokers.pause("coordination")
+
+
+def keep_a_broker_from_getting_in_sync(brokers):
+    brokers.configure("broker:1", {"advertised.listeners": "PLAINTEXT://127.0.0.1:1"})
+    brokers.configure("cluster", {"log.level": "error"})
+    brokers.kill(2)
+
+
+def add_a_broker(brokers):
+    ask(brokers, "add", brokers=1)
+    brokers.topic("wide", rf=3)
+
+
+@pytest.mark.parametrize(
+    "test", [write_and_commit, delete_the_topic, leave_faults, keep_a_broker_from_getting_in_sync, add_a_broker]
+)
+def test_the_cleanup_undoes_a_test(test, cluster, clusters):
+    test(cluster)
+    assert clusters.clean_up(cluster) == ""
+    assert (clusters.get(**SHAPE), state_of(cluster)) == (cluster, CLEAN)
+
+
+def test_what_a_leftover_client_creates_between_tests_is_deleted(cluster):
+    cluster.topic("late", exact=True)
+    cluster.begin_test()
+    assert state_of(cluster) == CLEAN
+
+
+def test_a_service_ends_with_its_test_or_with_the_session_that_started_it(cluster):
+    of_session = cluster.service("sleep 600")
+    cluster.begin_test()
+    of_test = cluster.service("sleep 600")
+    assert (cluster.clean_up(), of_session.exit_code, of_test.exit_code) == ("", None, -15)
+    session = Clusters()
+    session._by_shape["any"] = (cluster, ExitStack())
+    session.close()
+    assert of_session.exit_code == -15
+
+
+def test_a_report_has_the_requests_and_the_watches_of_the_failed_test_only(cluster, tmp_path):
+    with cluster.watch():
+        produce(cluster, "earlier")
+    cluster.clean_up()
+    cluster.begin_test()
+    produce(cluster, "failed")
+    assert "What watch() found" not in cluster.explain("test_shop", tmp_path)
+    requests = "".join(log.read_text() for log in tmp_path.rglob("requests.ndjson"))
+    assert ('"failed"' in requests, '"earlier"' in requests, cluster.failed) == (True, False, True)
+    cluster.clean_up()
+
+
+def test_a_cluster_that_has_lost_a_broker_is_replaced(cluster, clusters):
+    ask(cluster, "remove", targets=[2])
+    assert clusters.clean_up(cluster) == ""
+    assert cluster.name not in state_dir.known()
+
+
+@pytest.mark.long
+def test_the_cluster_of_a_session_gets_a_new_broker_for_a_lost_one(cluster, clusters):
+    cluster.keep()
+    ask(cluster, "remove", targets=[1])
+    assert (clusters.clean_up(cluster), cluster.brokers, cluster.view().not_steady()) == ("", (2, 3), [])
+    clusters.close()
+
+
+KEPT = """
+import pytest
+
+pytestmark = pytest.mark.brokers(n=1, session_timeout="8s", topics={})
+
+def test_fails(brokers):
+    brokers.topic("evidence", partitions=1, exact=True)
+    assert False
+
+def test_gets_another_cluster(brokers):
+    assert brokers.view().status["topics"] == []
+"""
+
+
+def test_brokers_keep_leaves_the_failed_cluster_as_it_is_and_names_all_under_xdist(project, run_command):
+    (project / "pyproject.toml").write_text("")
+    (project / "test_shop.py").write_text(KEPT)
+    try:
+        _, out = run(project, "-p", "no:trio", "-p", "no:hypothesispytest", "-p", "no:anyio", "-n1", "--brokers-keep")
+        names = sorted(state_dir.running())
+        topics = [json.loads(run_command("status", "--cluster", name, "--json").stdout)["topics"] for name in names]
+    finally:
+        run_command("down", "--all", "-y", "--force")
+    assert ("1 failed, 1 passed" in out, [len(one) for one in topics]) == (True, [1, 0]), out
+    assert all(f"brokerdemo down --cluster {name}" in out for name in names), out
