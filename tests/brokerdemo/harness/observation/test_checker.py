@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from brokerdemo.harness.observation.checker import differing_replicas, leaders_of_one_epoch
+from brokerdemo.harness.observation.checker import differing_replicas, leaders_of_one_epoch, problems_of
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.record_batch import Record
 
@@ -69,6 +69,27 @@ def test_replicas_are_the_same_below_the_high_watermark(
 ) -> None:
     logs = {1: log(tmp_path, 1, [A, B, C]), 2: log(tmp_path, 2, *other)}
     assert differing_replicas(logs, end_offset=2) == problems
+
+
+@pytest.mark.parametrize(
+    ("found", "events", "second", "problem"),
+    [
+        ({}, [], B, ""),
+        ({"problems": ["t/0: a record is gone"]}, [], B, "a record is gone"),
+        ({"unreadable": 2}, [], B, "2 acknowledged records cannot be read"),
+        ({}, [started(1, 0), started(2, 0)], B, "both led at epoch 0"),
+        ({}, [], batch(1, b"x"), "differ at offset 1"),
+    ],
+)
+def test_each_invariant_fails_the_check(found, events, second, problem, tmp_path: Path) -> None:
+    logs = {1: log(tmp_path, 1, [A, B]), 2: log(tmp_path, 2, [A, second])}
+    status = {
+        "brokers": [{"id": broker, "data_dir": str(directory.parent)} for broker, directory in logs.items()],
+        "topics": [{"name": "t", "partitions": [{"partition": 0, "isr": [1, 2]}]}],
+        "internal_topics": [],
+    }
+    problems = problems_of({"topic": "t", "unreadable": 0, "end_offsets": [2]} | found, status, events)
+    assert [problem in one for one in problems] == [True] * bool(problem)
 
 
 @pytest.mark.brokers(n=1, topics={})
