@@ -3,6 +3,7 @@
 from brokerdemo.scenario import Cluster, scenario
 
 FLAPS = 10
+CUT_MS = 150
 
 
 @scenario(
@@ -26,7 +27,8 @@ async def flapping_link(cluster: Cluster) -> None:
     Watch for: ten cuts, no new leader, no new session. Each record is stored once, in order.
     """
     for flap in range(FLAPS):
-        async with cluster.cut("leader:__prober/0"):
-            await cluster.mark(f"cut {flap + 1}")
+        await cluster.mark(f"cut {flap + 1}")
+        (fault,) = await cluster.begin("cut", "leader:__prober/0", for_ms=CUT_MS)
+        await cluster.event("records_checked", fault=fault.id)  # the cut is over, and the delayed writes are stored
     await cluster.steady()
     await cluster.check()

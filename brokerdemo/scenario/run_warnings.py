@@ -45,7 +45,9 @@ def of_short_faults(healed: Sequence[FaultReport], events: Sequence[JSON]) -> It
         )
         has_delayed_writes = min(lasted_ms, fault["unavailable_ms"] or 0) >= NOTICEABLE_MS
         has_delayed_messages = lasted_ms >= fault.get("delay_ms", math.inf)
-        if not (has_reaction or has_delayed_writes or has_delayed_messages):
+        # The prober does not use a coordination server, so it cannot show what that server's own clients noticed.
+        may_have_delayed_clients = isinstance(fault["target"], str) and lasted_ms >= NOTICEABLE_MS
+        if not (has_reaction or has_delayed_writes or has_delayed_messages or may_have_delayed_clients):
             advice = "wait for the effect first, as with `await cluster.recovered(fault)`"
             yield f"{_name(fault)} was healed before it had any effect; {advice}"
 

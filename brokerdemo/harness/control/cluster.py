@@ -250,7 +250,8 @@ class Cluster(ClusterObserver):
         Args:
             verb: `"cut"`, `"slow"` or `"disk"`.
             target: The affected process.
-            **args: Further arguments of the control request: `peers`, `one_way`, `delay_ms`, `jitter_ms` or `kind`.
+            **args: Further arguments of the control request: `peers`, `one_way`, `delay_ms`, `jitter_ms`, `kind`,
+                or `for_ms`, after which the fault ends by itself.
 
         Returns:
             One fault for each affected process. The faults are already in effect.

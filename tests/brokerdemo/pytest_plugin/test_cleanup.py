@@ -3,7 +3,10 @@
 The tests drive `Clusters` and `Brokers` as the fixtures do, which saves the start of a pytest for each.
 """
 
+import gc
 import json
+import socket
+import weakref
 from contextlib import ExitStack
 
 import pytest
@@ -11,8 +14,12 @@ import trio
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
+import coordination
+from brokerdemo import znodes
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.errors import ClusterError
+from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
 from brokerdemo.pytest_plugin.fixtures import Clusters
 from tests.brokerdemo.scenario.pytest_in_project import run
 
@@ -48,6 +55,11 @@ def ask(brokers, verb, /, **arguments):
     return ControlClient(brokers.socket_path).call(verb, **arguments)
 
 
+async def broker_config_znodes(hosts):
+    async with coordination.connect(hosts) as zk:
+        return await zk.children(znodes.CONFIG_BROKERS) if await zk.exists(znodes.CONFIG_BROKERS) else []
+
+
 def state_of(brokers):
     view, admin = brokers.view(), AdminClient({"bootstrap.servers": brokers.bootstrap})
     consumer = Consumer({"bootstrap.servers": brokers.bootstrap, "group.id": "none"})
@@ -59,14 +71,15 @@ def state_of(brokers):
         "partitions": [name for name, _ in view.partitions()],
         "offsets": offsets,
         "groups": admin.list_consumer_groups().result().valid,
-        "settings": [trio.run(brokers.aio.config.get, scope) for scope in ("cluster", "broker:1", "topic:orders")],
+        "settings": [trio.run(brokers.aio.config.get, scope) for scope in ("cluster", "topic:orders")],
+        "broker_settings": trio.run(broker_config_znodes, brokers.zookeeper),
         "load": view.status["prober"],
     }
 
 
 CLEAN = {
     "problems": [], "brokers": (1, 2), "partitions": ["orders/0", "orders/1"], "offsets": (0, 0), "groups": [],
-    "settings": [{}, {}, {}], "load": None,
+    "settings": [{}, {}], "broker_settings": [], "load": None,
 }  # fmt: skip
 
 
@@ -89,10 +102,19 @@ def leave_faults(brokers):
     brokers.pause("coordination")
 
 
-def keep_a_broker_from_getting_in_sync(brokers):
-    brokers.configure("broker:1", {"advertised.listeners": "PLAINTEXT://127.0.0.1:1"})
-    brokers.configure("cluster", {"log.level": "error"})
-    brokers.kill(2)
+def make_the_brokers_unreachable(brokers):
+    for broker in (1, 2):
+        brokers.configure(f"broker:{broker}", {"advertised.listeners": f"PLAINTEXT://{closed_address()}"})
+
+
+def closed_address():
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        return f"127.0.0.1:{server.getsockname()[1]}"
+
+
+def change_the_partitions(brokers):
+    brokers.delete_topic("orders")
+    brokers.create_topic("orders", partitions=3)
 
 
 def add_a_broker(brokers):
@@ -101,7 +123,15 @@ def add_a_broker(brokers):
 
 
 @pytest.mark.parametrize(
-    "test", [write_and_commit, delete_the_topic, leave_faults, keep_a_broker_from_getting_in_sync, add_a_broker]
+    "test",
+    [
+        write_and_commit,
+        delete_the_topic,
+        change_the_partitions,
+        leave_faults,
+        make_the_brokers_unreachable,
+        add_a_broker,
+    ],
 )
 def test_the_cleanup_undoes_a_test(test, cluster, clusters):
     test(cluster)
@@ -113,6 +143,17 @@ def test_what_a_leftover_client_creates_between_tests_is_deleted(cluster):
     cluster.topic("late", exact=True)
     cluster.begin_test()
     assert state_of(cluster) == CLEAN
+
+
+def test_a_client_that_only_a_reference_cycle_keeps_alive_is_finalized(cluster):
+    class Client:
+        pass
+
+    client = Client()
+    client.itself, reference = client, weakref.ref(client)
+    gc.collect()  # moves it to the oldest generation, which is rarely collected
+    del client
+    assert (cluster.clean_up(), reference()) == ("", None)
 
 
 def test_a_service_ends_with_its_test_or_with_the_session_that_started_it(cluster):
@@ -136,6 +177,16 @@ def test_a_report_has_the_requests_and_the_watches_of_the_failed_test_only(clust
     requests = "".join(log.read_text() for log in tmp_path.rglob("requests.ndjson"))
     assert ('"failed"' in requests, '"earlier"' in requests, cluster.failed) == (True, False, True)
     cluster.clean_up()
+
+
+def test_reset_closes_an_open_watch_and_restores_the_settings_first(cluster):
+    shell = ShellFixture(state_dir.layout(cluster.name))
+    shell.begin_watch({})
+    make_the_brokers_unreachable(cluster)
+    shell.reset([("orders", 2, 2)])
+    assert state_of(cluster) == CLEAN
+    with pytest.raises(ClusterError, match="no watch is open"):
+        shell.end_watch({})
 
 
 def test_a_cluster_that_has_lost_a_broker_is_replaced(cluster, clusters):

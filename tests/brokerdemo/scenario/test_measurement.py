@@ -142,6 +142,7 @@ CUT = FAULT | {"kind": "cut", "t_ns": 0, "detected_by": None, "healed_ms": 500, 
         (CUT | {"unavailable_ms": 480}, [], 0),
         (CUT | {"unavailable_ms": 480, "healed_ms": 3}, [], 1),
         (CUT | {"kind": "slow", "delay_ms": 50}, [], 0),
+        (CUT | {"target": "coordination:1"}, [], 0),
         (CUT | {"kind": "kill"}, [], 0),
     ],
 )

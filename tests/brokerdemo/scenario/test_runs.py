@@ -214,6 +214,7 @@ def test_the_example_of_the_manual_passes(home: Path, call: Call) -> None:
 def test_out_replaces_earlier_results_but_no_other_file(name: str, home: Path, call: Call, shared: Shared) -> None:
     words = (*shared, str(write(home, "fine", "pass")), "--out", ".")
     assert [call(*words)[0], call(*words, "--junit", "junit.xml")[0]] == [0, 0]
+    assert (home / "events.ndjson").read_text().count('"seq": 1,') == 1
     (home / name).write_text("mine")
     code, _, err = call(*words)
     assert (code, (home / name).read_text()) == (Code.CONFLICT, "mine")
@@ -384,6 +385,22 @@ async def refuse(): raise AssertionError('no answer')
 cluster.config._restore = refuse"""
     code, out, _ = call(*shared, str(write(home, "guest", body)))
     assert (code, "could not be restored: no answer" in out) == (11, True)
+
+
+def test_a_cluster_that_is_not_steady_runs_no_scenario(
+    home: Path, call: Call, shared: Shared, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("brokerdemo.scenario.runner.STEADY_WITHIN", "500ms")
+    client = ControlClient.find(SHARED)
+    client.call("pause", targets=[1], wait=False)
+    code, out, _ = call(*shared, str(write(home, "fine", "pass")))
+    client.call("resume", targets=[1])
+    assert (code, "steady state before" in out) == (11, True)
+
+
+def test_a_failed_run_keeps_the_logs_of_its_cluster(home: Path, call: Call) -> None:
+    assert call(str(write(home, "wrong", "assert False", "brokers=1, topics={}")), "--out", "out")[0] == 10
+    assert (len(list(home.glob("out/logs-run1/**/*.log"))) > 0, no_cluster_left()) == (True, True)
 
 
 def test_self_test_needs_thresholds(home: Path, call: Call) -> None:
