@@ -22,6 +22,8 @@ from coordination.zab.peer_output import ConfigurationChanged, HungUp, Looking, 
 
 FAILURE_PAUSE_MS, FAILURE_PAUSE_MS_MAX = 10, 1000
 CONNECT_TRIES = 8
+EARLY_VOTE_MS = 200
+"""How long a vote that arrives before an election stays valid. The sender of an older one may hang by now."""
 CONNECT_RETRY_MS, CONNECT_RETRY_MS_MAX = 10, 200
 
 
@@ -78,8 +80,8 @@ class QuorumPeer:
         self._connected: set[int] = set()
         self.election = LeaderElection(my_id, self.output.send_notification, self._connected.__contains__)
         self._electing = False
-        self._early_votes: dict[int, Notification] = {}
-        """The votes that arrived since the last election, by sender. Apache ZooKeeper is slow to repeat a vote."""
+        self._early_votes: dict[int, tuple[Notification, int]] = {}
+        """The votes since the last election and their times, by sender. Apache ZooKeeper is slow to repeat a vote."""
         self.looking_count = 0
         """The number of times that this member has entered the LOOKING state."""
         self.election_ms: int | None = None
@@ -146,8 +148,9 @@ class QuorumPeer:
             self._electing = True
             self.election.start(self.membership, vote if votes else Vote(NO_VOTE, NO_VOTE, NO_VOTE), self.now_ms)
             early_votes, self._early_votes = self._early_votes, {}
-            for sender, notification in early_votes.items():
-                if sender in self.membership.voters and self.election.decided is None:
+            for sender, (notification, received_ms) in early_votes.items():
+                is_recent = self.now_ms - received_ms <= EARLY_VOTE_MS
+                if is_recent and sender in self.membership.voters and self.election.decided is None:
                     self.election.receive(sender, notification, self.now_ms)
             self._follow_decision()
 
@@ -226,7 +229,7 @@ class QuorumPeer:
             self._adopt(notification.config)
         self._early_votes.pop(sender, None)
         if not self._electing and notification.state is ServerState.LOOKING:
-            self._early_votes[sender] = notification
+            self._early_votes[sender] = notification, self.now_ms
         if self.state is ServerState.LOOKING:
             # A non-voter gets no answer until there is a result. It would answer the answer, and so on without end.
             if self._electing and sender in self.membership.voters:

@@ -14,7 +14,7 @@ from coordination.zab.leader_election import (
 from coordination.zab.learner_handler import CommittedLog
 from coordination.zab.membership import Configuration, Membership, Timing, parse_configuration
 from coordination.zab.peer_output import AppendTxns, Outgoing, Txn
-from coordination.zab.quorum_peer import QuorumPeer
+from coordination.zab.quorum_peer import EARLY_VOTE_MS, QuorumPeer
 from tests.coordination.zab.scripted_peers import E1, OBSERVER, TO_LEADER, looking, synchronise
 
 THREE = parse_configuration("server.1=h:1:11\nserver.2=h:2:12\nserver.3=h:3:13")
@@ -90,15 +90,23 @@ def test_a_worse_vote_is_answered_once() -> None:
     assert voter.told() == []
 
 
-@pytest.mark.parametrize(("is_connected", "connects_to"), [(True, 2), (False, None)])
-def test_a_vote_that_arrives_before_the_election_counts(is_connected: bool, connects_to: int | None) -> None:
-    """Member 2 notices the leader's death first. If it is Apache ZooKeeper, it will not answer a worse vote."""
+@pytest.mark.parametrize(
+    ("is_connected", "age_ms", "connects_to"), [(True, EARLY_VOTE_MS, 2), (False, 0, None), (True, 1000, None)]
+)
+def test_a_vote_that_arrives_before_the_election_counts(
+    is_connected: bool, age_ms: int, connects_to: int | None
+) -> None:
+    """Member 2 notices the leader's death first. If it is Apache ZooKeeper, it will not answer a worse vote.
+
+    An old vote does not count, because its sender may hang by now.
+    """
     peer = looking(1)
     synchronise(peer)
     peer.member_connected(2)
     peer.notified(2, Notification(LOOKING, 2, E1 + 5, peer.election.round + 1, 2))
     if not is_connected:
         peer.member_disconnected(2)
+    peer.now_ms += age_ms
     peer.disconnected(TO_LEADER)
     assert peer.output.take().connect == connects_to
 
