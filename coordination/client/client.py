@@ -6,6 +6,7 @@ next server of the connect string.
 
 import ssl
 import sys
+import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
@@ -143,7 +144,7 @@ class Client:
         self._asked_timeout_ms = session_timeout_ms
         self._connect_timeout_ms = connect_timeout_ms
         self._close_timeout_ms = close_timeout_ms
-        self._states = ConnectionStateManager()
+        self._states = ConnectionStateManager(lambda: self.alive_until() - time.monotonic())
         self._renewing = trio.Lock()
         self._closed = False
         self._new_session = partial(new_session, states=self._states, began=self._began)
@@ -239,12 +240,16 @@ class Client:
 
         Pings keep the value recent on an idle connection. It is the time at which the client started to wait for the
         reply, so a process that was paused does not mistake an old reply for a fresh one.
-
-        The server cannot expire the session before `last_heard()` plus the session timeout, minus one round trip. A
-        task
-        that must stop before the session expires can compare that deadline with the current time.
         """
         return self._session.last_heard_s
+
+    def alive_until(self) -> float:
+        """Return the time before which the server cannot expire the session, on the `time.monotonic()` clock.
+
+        It is one session timeout after the sending of the latest request or ping that has been answered, and minus
+        infinity once the session has ended.
+        """
+        return self._session.alive_until_s
 
     async def wait_for(self, state: ConnectionState) -> None:
         """Wait until the connection is in `state`. Return immediately if it already is.
@@ -269,8 +274,8 @@ class Client:
         Args:
             ends_on: The state that cancels the scope. The default is SUSPENDED, because another client may acquire a
                 lock before this one learns that its session has expired. With LOST, the scope is cancelled only when
-                the session ends; while disconnected, that is assumed one session timeout after `last_heard()`.
-            margin_ms: With `ends_on=LOST`, cancel this much before the assumed expiry, for work that is slow to stop.
+                the session has ended or may have expired; see `alive_until`.
+            margin_ms: Cancel this much before the session may expire, for work that is slow to stop.
 
         Yields:
             The `trio.CancelScope`. Check its `cancelled_caught` after the block.
@@ -487,7 +492,7 @@ class Client:
 
         Args:
             path: The znode that must exist.
-            container: Create the missing znodes as containers instead of persistent znodes.
+            container: Create the missing znodes as containers instead of persistent znodes, except for the chroot.
         """
         paths.validate(path)
         session = self._session
@@ -495,14 +500,18 @@ class Client:
 
     async def _ensure(self, session: KazooSession, server_path: str, container: bool) -> None:
         exists = serialization.Exists(server_path, False)
-        if server_path == "/" or await session.until_answered(session.submit_request, server_path, exists):
-            return
-        await self._ensure(session, paths.parent_of(server_path), container)
+        container = container and server_path != session.servers.chroot
         request, flags = (CreateContainer, CONTAINER) if container else (serialization.Create2, 0)
         create = request(server_path, b"", OPEN_ACL_UNSAFE, flags)
-        # Another client may have created it, or an earlier attempt whose reply was lost. Both are fine.
-        with suppress(NodeExistsError):
-            await session.until_answered(session.submit_request, server_path, create)
+        while server_path != "/" and not await session.until_answered(session.submit_request, server_path, exists):
+            await self._ensure(session, paths.parent_of(server_path), container)
+            try:
+                await session.until_answered(session.submit_request, server_path, create)
+            except NoNodeError:
+                continue  # the parent was an empty container, and the server has just deleted it
+            except NodeExistsError:
+                pass  # another client has created it, or an earlier attempt whose reply was lost
+            return
 
     async def set(self, path: str, value: bytes, version: int = ANY_VERSION) -> Stat:
         """Replace a znode's value and return its new Stat.
@@ -610,6 +619,14 @@ class Client:
             A `WatchStream` that yields the sorted child names, or None while the znode does not exist.
         """
         return self._watch(path, watches.look_at_children)
+
+    def watch_children_with_stat(self, path: str) -> WatchStream[tuple[list[str], Stat]]:
+        """Watch the list of a znode's children. The Stat's `czxid` reveals a znode that was deleted and recreated.
+
+        Returns:
+            A `WatchStream` that yields (sorted child names, Stat), or None while the znode does not exist.
+        """
+        return self._watch(path, watches.look_at_children_with_stat)
 
     async def wait_for_change(self, path: str) -> bool:
         """Wait until a znode may have been modified or deleted.

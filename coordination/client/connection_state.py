@@ -118,29 +118,54 @@ class StateChanges(Changes[ConnectionState]):
 
 
 class ConnectionStateManager:
-    """Holds the current connection state, and notifies the iterators and cancel scopes that depend on it."""
+    """Holds the current connection state, and notifies the iterators and cancel scopes that depend on it.
 
-    def __init__(self) -> None:
+    `lifetime_s` returns the seconds for which the server certainly keeps the session. The scopes end with that time in
+    any state, because the connection thread may be blocked in a read or a write and notice nothing.
+    """
+
+    def __init__(self, lifetime_s: Callable[[], float] = lambda: math.inf) -> None:
         self.state = ConnectionState.SUSPENDED
-        # The time on trio's clock after which a suspended session is assumed to have expired.
-        self._over_at_s = math.inf
+        self._lifetime_s = lifetime_s
         self._changes = Publisher[ConnectionState]()
         self._scopes: dict[trio.CancelScope, tuple[ConnectionState, float]] = {}
+        self._timer: trio.CancelScope | None = None
 
-    def publish(self, state: ConnectionState, *, over_at_s: float = math.inf) -> None:
-        """Change the connection state. Must be called in the trio thread.
+    def publish(self, state: ConnectionState) -> None:
+        """Change the connection state. Must be called in the trio thread."""
+        if state is not self.state:
+            self.state = state
+            self._changes.publish(state)
+        self.check_scopes()  # a reconnect may change the session timeout without changing the state
 
-        For SUSPENDED, `over_at_s` is the earliest time at which the server may expire the session.
+    def check_scopes(self) -> None:
+        """Cancel the scopes whose state or time has come."""
+        for scope in self._scopes:
+            self._check(scope)
+
+    def _check(self, scope: trio.CancelScope) -> None:
+        """Cancel a scope, or make sure that it is checked again when its time may have come.
+
+        The scope has a deadline only while SUSPENDED. Otherwise a program that blocks trio's thread would miss it,
+        although the connection thread keeps the session alive.
         """
-        if state is self.state:
-            return
-        self.state = state
-        self._over_at_s = over_at_s
-        self._changes.publish(state)
-        for scope, (ends_on, margin_s) in list(self._scopes.items()):
-            if state is ends_on or state is ConnectionState.LOST:
-                scope.cancel()
-            scope.deadline = over_at_s - margin_s
+        ends_on, margin_s = self._scopes[scope]
+        remaining_s = self._lifetime_s() - margin_s
+        due_s = trio.current_time() + remaining_s
+        scope.deadline = due_s if self.state is ConnectionState.SUSPENDED else math.inf
+        if self.state in (ends_on, ConnectionState.LOST) or remaining_s <= 0:
+            scope.cancel()
+        elif self._timer is None:
+            self._timer = trio.move_on_at(due_s)
+            trio.lowlevel.spawn_system_task(self._run_timer, self._timer)
+        else:
+            self._timer.deadline = min(self._timer.deadline, due_s)
+
+    async def _run_timer(self, timer: trio.CancelScope) -> None:
+        with timer:
+            await trio.sleep_forever()
+        self._timer = None
+        self.check_scopes()
 
     def follow(self) -> StateChanges:
         return cast("StateChanges", self._changes.follow([self.state], StateChanges))
@@ -158,12 +183,11 @@ class ConnectionStateManager:
     def scope_until(self, ends_on: ConnectionState, margin_s: float = 0) -> Iterator[trio.CancelScope]:
         """Open a cancel scope that is cancelled when the state becomes `ends_on` or LOST.
 
-        It is also cancelled `margin_s` before a suspended session may expire.
+        It is also cancelled `margin_s` before the session may expire.
         """
-        with trio.CancelScope(deadline=self._over_at_s - margin_s) as scope:
+        with trio.CancelScope() as scope:
             self._scopes[scope] = ends_on, margin_s
-            if self.state is ends_on or self.state is ConnectionState.LOST:
-                scope.cancel()
+            self._check(scope)
             try:
                 yield scope
             finally:

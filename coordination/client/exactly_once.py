@@ -42,8 +42,6 @@ from coordination.errors import (
 T = TypeVar("T")
 
 COUNTERS = "/exactly_once"
-# How long, in total, a client's cancelled tasks wait for writes that they started. The writes continue afterwards.
-CANCELLED_WAIT_S = 1.0
 
 
 class Executed(NamedTuple):
@@ -216,8 +214,8 @@ async def uninterrupted(
     """Run `work` to completion even if the caller is cancelled, and return its result.
 
     A write that was sent may be applied whether or not its sender is cancelled. So a cancelled caller still gets the
-    result if it arrives within a second, and sees the cancellation at its next checkpoint. If it takes longer, for
-    example during an outage, the caller is cancelled and `undo(result)` runs once the result arrives.
+    result, and sees the cancellation at its next checkpoint. Only during an outage (see `until_outage`) is the caller
+    cancelled first, and `undo(result)` then runs once the result arrives.
 
     `work` runs in a trio system task. Other clients use a background thread for this (Curator's guaranteed deletes).
     """
@@ -238,16 +236,23 @@ async def uninterrupted(
     except trio.Cancelled:
         # A program that exits during an outage releases many znodes. They share one deadline, so that it exits fast.
         began_s = _waiting_since_s.setdefault(zk, trio.current_time())
-        with trio.CancelScope(deadline=began_s + CANCELLED_WAIT_S, shield=True):
-            await finished.wait()
+        with trio.CancelScope(shield=True):
+            await until_outage(zk, began_s, finished)
         if not results:
             abandoned = True
             raise
     return results[0].unwrap()
 
 
+async def until_outage(zk: Client, began_s: float, finished: trio.Event) -> None:
+    """Wait for `finished`, or until the server has been silent since `began_s` for a second plus two round trips."""
+    while not finished.is_set() and (patience_s := zk._session.patience_s(trio.current_time() - began_s)) > 0:
+        with trio.move_on_after(patience_s):
+            await finished.wait()
+
+
 async def to_its_end(zk: Client, work: Callable[[], Awaitable[object]]) -> None:
-    """Run cleanup `work` even in a cancelled scope. Wait for it for up to a second, then leave it in the background."""
+    """Run cleanup `work` even in a cancelled scope. During an outage, leave it in the background."""
     with trio.CancelScope() as scope:
         scope.cancel()
         await uninterrupted(zk, work)

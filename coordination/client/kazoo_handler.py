@@ -6,6 +6,7 @@ kazoo counterparts: SequentialThreadingHandler, ConnectionHandler.
 * Only replies count as a sign of life from the server. Watch events do not, because a server that no longer receives
   from this client still sends them. A reply is timestamped with the start of the wait for it, because a process that
   was paused may read bytes that are as old as the pause.
+* A reply proves only that the session was alive when its request was sent, so the expiry counts from that time.
 * The client disconnects from a server that has not replied for 2/3 of the session timeout, even if writes still work.
 * A ping is sent after at most 2/3 of that read timeout, and at most 20 pings are sent per session timeout.
 * Requests, credentials and session passwords are never logged, and errors in the thread are not printed to stderr.
@@ -104,6 +105,8 @@ class KazooHandler:
         self.session_timeout_s = session_timeout_ms / 1000
         self.host_count = 1
         self.last_heard_s = time.monotonic()
+        self.confirmed_s = self.last_heard_s  # when the latest request that has been answered was sent
+        self.round_trip_s = 0.0  # how long its reply took
         self.crash: Exception | None = None
         self.last_failure = ""  # why the last connection attempt failed
         self.has_requests: Callable[[], bool] = lambda: False  # replaced by `KazooConnection`
@@ -113,6 +116,7 @@ class KazooHandler:
         self._finish_by_s: float | None = None
         self._socket: BufferedSocket | None = None
         self._requests_since_poll = 0
+        self._unanswered_since_s: deque[float] = deque()  # the send times of the requests and pings in flight
         self._waiting_since_s = self._received_s = self.last_heard_s
 
     # --- callable from any thread
@@ -165,6 +169,7 @@ class KazooHandler:
         else:
             new = EncryptedSocket(family, self._note_received, self._tls, hostname or host)
         self._socket = new
+        self._unanswered_since_s.clear()
         try:
             # Each server gets an equal share of the session timeout, so that one unreachable server cannot use it all
             # up.
@@ -271,9 +276,16 @@ class KazooHandler:
     def _note_received(self) -> None:
         self._received_s = self._waiting_since_s
 
+    def note_request(self) -> None:
+        """Record that a request or a ping is about to be sent."""
+        self._unanswered_since_s.append(time.monotonic())
+
     def note_answer(self) -> None:
         """Record that the most recently received bytes contained a reply, which proves that the server is alive."""
         self.last_heard_s = max(self.last_heard_s, self._received_s)
+        if self._unanswered_since_s:
+            self.confirmed_s = self._unanswered_since_s.popleft()
+            self.round_trip_s = time.monotonic() - self.confirmed_s
 
     def sleep_func(self, seconds: float) -> None:
         if self._end_wait.wait(seconds) and self._finish_by_s is None:
@@ -374,10 +386,14 @@ class KazooConnection(ConnectionHandler):
             answer = super()._invoke(timeout, request, xid)
         except (ConnectionLoss, SessionMovedError) as error:
             raise ConnectionDropped from error  # kazoo would let these end its thread
-        self._kazoo_handler.note_answer()
-        if isinstance(request, Connect) and answer[0].time_out > 0:
+        if isinstance(request, Connect) and answer[0].time_out > 0:  # any other reply has a header
             self._kazoo_handler.session_timeout_s = answer[0].time_out / 1000
+            self._kazoo_handler.note_answer()
         return answer
+
+    def _submit(self, request: Any, timeout: float, xid: int | None = None) -> None:
+        self._kazoo_handler.note_request()
+        super()._submit(request, timeout, xid)
 
     def _read_header(self, timeout: float) -> Any:
         header, buffer, offset = super()._read_header(timeout)

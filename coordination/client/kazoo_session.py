@@ -16,6 +16,7 @@ cores. kazoo's own handler adds a worker thread in between, and starts three thr
 
 # mypy: untyped-calls-exclude=kazoo
 
+import math
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -55,6 +56,8 @@ T = TypeVar("T")
 PAUSES = {"max_tries": -1, "delay": 0.015, "max_delay": 0.200, "backoff": 1.6, "max_jitter": 0.2}
 # Extra time after the close deadline for joining the connection thread.
 JOIN_GRACE_S = 0.5
+# A call that is out of time gives up once the server has been silent for this long, plus two round trips.
+OUTAGE_S = 1.0
 
 
 class _Call:
@@ -161,6 +164,20 @@ class KazooSession:
     def last_heard_s(self) -> float:
         """The `time.monotonic()` of the last reply from the server, including replies to pings."""
         return self._handler.last_heard_s
+
+    @property
+    def alive_until_s(self) -> float:
+        """The `time.monotonic()` before which the server cannot expire the session. It is past once that has ended."""
+        return -math.inf if self.is_over else self._handler.confirmed_s + self._handler.session_timeout_s
+
+    def patience_s(self, waited_s: float) -> float:
+        """Return how much longer to wait for the server, after `waited_s`, before its silence counts as an outage.
+
+        Each reply extends the wait, so that work of several requests can finish at any latency.
+        """
+        handler = self._handler
+        silent_s = min(waited_s, time.monotonic() - handler.confirmed_s - handler.round_trip_s)
+        return OUTAGE_S + min(2 * handler.round_trip_s, handler.session_timeout_s) - silent_s
 
     async def open(self, connect_timeout_ms: int) -> None:
         """Establish the session.
@@ -326,15 +343,9 @@ class KazooSession:
             self.watches.recheck()
         if self._over is not None or (state is ConnectionState.SUSPENDED and self._held is not None):
             return
+        self._states.publish(state)
         if state is ConnectionState.CONNECTED:
-            self._states.publish(state)
             self._attached.set()
-        else:
-            self._suspended()
-
-    def _suspended(self) -> None:
-        lives_s = self.last_heard_s + self._handler.session_timeout_s - time.monotonic()
-        self._states.publish(ConnectionState.SUSPENDED, over_at_s=trio.current_time() + lives_s)
 
     def _lost(self, keeper_state: str) -> None:
         if self._closing:
@@ -353,6 +364,7 @@ class KazooSession:
     def _finish(self, why: Callable[[str], CoordinationError]) -> None:
         if self._over is None:
             self._over = why
+        self._states.check_scopes()  # before the server learns of a close, and gives the session's locks to others
         for call in list(self._calls):
             call.fail(self._over_error(call.path))
         self.watches.recheck()
@@ -395,4 +407,4 @@ class KazooSession:
             self._held.set()
             self._held = None
             if not self.kazoo.connected and not self.is_over:
-                self._suspended()
+                self._states.publish(ConnectionState.SUSPENDED)

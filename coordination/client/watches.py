@@ -183,7 +183,7 @@ class WatchStream(Generic[T]):
 
     def changed(self, path: str) -> None:
         """Handle a watch event for `path`. The client calls this; applications need not."""
-        if path == self.path or self._look is look_at_children:
+        if path == self.path or self._look in (look_at_children, look_at_children_with_stat):
             self._stale.set()
 
     def recheck(self) -> None:
@@ -217,22 +217,36 @@ class WatchStream(Generic[T]):
             SessionExpiredError: The session has ended.
             StopAsyncIteration: The `async with` block has exited.
         """
-        if not self._entered:
-            raise RuntimeError("a watch can only be iterated inside its `async with` block")
+        self._raise_unless_entered()
         while True:
             await self._stale.wait()
             if self._left:
                 raise StopAsyncIteration
-            # Reset the event before reading, so that a change during the read triggers another read.
-            self._stale = trio.Event()
-            try:
-                item, mark = await self._session.until_answered(self._look, self._session, self.path)
-            except BaseException:
-                self._stale.set()
-                raise
-            if mark != self._last_mark:
-                self._last_mark = mark
+            last_mark = self._last_mark
+            item = await self.read()
+            if self._last_mark != last_mark:
                 return item
+
+    async def read(self) -> T | None:
+        """Return the znode's current state, whether or not it has changed.
+
+        To limit the wait for a change, put the timeout around `wait`, and call this afterwards. A timeout around the
+        iteration also cancels the read, which then never completes if the timeout is shorter than a round trip.
+        """
+        self._raise_unless_entered()
+        # Reset the event before reading, so that a change during the read triggers another read.
+        if self._stale.is_set():
+            self._stale = trio.Event()
+        try:
+            item, self._last_mark = await self._session.until_answered(self._look, self._session, self.path)
+        except BaseException:
+            self._stale.set()
+            raise
+        return item
+
+    def _raise_unless_entered(self) -> None:
+        if not self._entered:
+            raise RuntimeError("a watch can only be iterated inside its `async with` block")
 
 
 async def _read(session: Session, path: str, kind: str, request: Any) -> Any:
@@ -265,10 +279,16 @@ async def look_at_stat(session: Session, path: str) -> tuple[Stat | None, Hashab
 
 async def look_at_children(session: Session, path: str) -> tuple[list[str] | None, Hashable]:
     """Read a znode's sorted child names, and watch for changes to them. The item is None if the znode is missing."""
+    item, mark = await look_at_children_with_stat(session, path)
+    return None if item is None else item[0], mark
+
+
+async def look_at_children_with_stat(session: Session, path: str) -> tuple[tuple[list[str], Stat] | None, Hashable]:
+    """Do the work of `look_at_children`, and also return the znode's Stat."""
     while True:
         try:
             names, stat = await _read(session, path, CHILDREN, GetChildren2)
-            return sorted(names), (stat.czxid, stat.pzxid)
+            return (sorted(names), Stat._make(stat)), (stat.czxid, stat.pzxid)
         except NoNodeError:
             if await _read(session, path, DATA, Exists) is None:
                 return None, None

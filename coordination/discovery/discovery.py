@@ -17,9 +17,10 @@ import trio
 from coordination import paths
 from coordination.client.client import Client
 from coordination.client.connection_state import Changes, ConnectionState
+from coordination.client.exactly_once import uninterrupted
 from coordination.client.operations import Set
 from coordination.discovery.instance import ServiceInstance, ServiceType, decode, encode
-from coordination.errors import BadVersionError, NoAuthError, NoNodeError, SessionExpiredError
+from coordination.errors import BadVersionError, NoAuthError, NoNodeError, NotEmptyError, SessionExpiredError
 from coordination.recipes.base import Block, OwnZnode, all_at_once, background_task, children_of, in_each_session
 from coordination.recipes.cache import CacheView, Change, ChildrenCache, Kind
 
@@ -45,8 +46,7 @@ class ServiceDiscovery(Block):
             await discovery.register(ServiceInstance("shop", "10.0.0.1", 80))
 
     Inside the block, dynamic instances are registered again after a lost session. On exit they are unregistered, and
-    the
-    client stays open. The query methods also work without `async with`.
+    the client stays open. The query methods also work without `async with`.
 
     Args:
         zk: The client.
@@ -74,7 +74,10 @@ class ServiceDiscovery(Block):
         registration = self._registered.setdefault(path, _Registration(instance))
         registration.instance = instance
         try:
-            await self._put(path)
+            if registration.own is None:
+                await self._put(path)
+            else:  # the previous znode is replaced, so an undo of the creation would unregister the instance
+                await uninterrupted(self.zk, partial(self._put, path))
         finally:
             if registration.own is None:
                 self._registered.pop(path, None)
@@ -106,13 +109,17 @@ class ServiceDiscovery(Block):
         """Unregister every client's STATIC instances that have not been re-registered for `lifetime_ms` milliseconds.
 
         The age is measured from the last write to the znode. `registration_time_utc` is not used, because the
-        registering
-        client chooses it and may send the same value every time.
+        registering client chooses it and may send the same value every time. Znodes that this client may not read or
+        delete are skipped.
         """
         for name in await self.query_for_names():
-            for id_ in await children_of(self.zk, paths.join(self.base_path, name)):
+            ids = []
+            with suppress(NoAuthError):
+                ids = await children_of(self.zk, paths.join(self.base_path, name))
+            for id_ in ids:
                 path = self.path_of(name, id_)
-                with suppress(ValueError, NoNodeError, NoAuthError, BadVersionError):  # BadVersionError: just renewed
+                # BadVersionError means that the instance has just been renewed.
+                with suppress(ValueError, NoNodeError, NoAuthError, NotEmptyError, BadVersionError):
                     value, stat = await self.zk.get(path)
                     age_ms = time.time_ns() // 1_000_000 - stat.mtime_ms
                     if decode(value).service_type is ServiceType.STATIC and age_ms > lifetime_ms:
@@ -124,7 +131,11 @@ class ServiceDiscovery(Block):
         return await children_of(self.zk, self.base_path)
 
     async def query_for_instances(self, name: str) -> list[ServiceInstance]:
-        """Return all instances of the service `name`, including disabled ones. Unreadable znodes are skipped."""
+        """Return all instances of the service `name`, including disabled ones. Unreadable instances are skipped.
+
+        Raises:
+            NoAuthError: This client may not list the service's instances.
+        """
         directory = paths.join(self.base_path, name)
         return await self._read(directory, await children_of(self.zk, directory))
 

@@ -30,10 +30,11 @@ from starlette.routing import Route
 from coordination.client.client import Client
 from coordination.discovery.discovery import BASE_PATH, ServiceDiscovery
 from coordination.discovery.instance import ServiceInstance, check_ports, encode, fields_of, from_fields
-from coordination.errors import BadArgumentsError, ConnectionLossError, SessionExpiredError
+from coordination.errors import BadArgumentsError, ConnectionLossError, NoAuthError, SessionExpiredError
+from coordination.recipes.base import move_on_in_outage
 from coordination.text_files import parse_json
 
-OUTAGE_WAIT_S = 2.0
+OUTAGE_WAIT_S = 1.0  # after this time, a request fails once ZooKeeper has been silent for about a second
 BODY_BYTES_MAX = 1 << 20  # about the largest value that a znode can hold
 NO_CONTENT_FIELDS = ("port", "sslPort", "uriSpec")  # omitted from responses when null
 
@@ -79,6 +80,7 @@ def openapi() -> dict[str, Any]:
         parameters = [{"name": each, "in": "path", "required": True, "schema": text} for each in named]
         done = {"description": "done", **(content(answer) if answer else {})}
         responses = {"201" if method == "put" else "200": done, "503": {"description": "ZooKeeper does not answer"}}
+        responses["403"] = {"description": "an ACL forbids it"}
         operation = {"summary": summary, "responses": responses | {code: {"description": summary} for code in others}}
         body = {"requestBody": {"required": True, **content(instance)}} if method == "put" else {}
         routes.setdefault(route, {"parameters": parameters})[method] = operation | body
@@ -89,17 +91,20 @@ def openapi() -> dict[str, Any]:
 Handler = Callable[[Request], Awaitable[Response]]
 
 
-def _or_503(handler: Handler) -> Handler:
-    """Wrap a handler to respond with 503 if ZooKeeper is unavailable, and with 400 if a name is invalid."""
+def _with_error_responses(zk: Client, handler: Handler) -> Handler:
+    """Wrap a handler to respond with 400 for an invalid name, 403 if an ACL forbids it, and 503 during an outage."""
 
     async def handle(request: Request) -> Response:
         try:
-            with trio.fail_after(OUTAGE_WAIT_S):
+            async with move_on_in_outage(zk, trio.current_time() + OUTAGE_WAIT_S):
                 return await handler(request)
-        except (trio.TooSlowError, ConnectionLossError, SessionExpiredError):
-            return _error("the coordination service does not answer; try again", 503)
         except BadArgumentsError as error:
             return _error(str(error))
+        except NoAuthError as error:
+            return _error(str(error), 403)
+        except (ConnectionLossError, SessionExpiredError):
+            pass
+        return _error("the coordination service does not answer; try again", 503)
 
     return handle
 
@@ -165,13 +170,13 @@ def application(discovery: ServiceDiscovery, allowed_hosts: list[str]) -> Starle
 
     Requests whose Host header is not in `allowed_hosts` are rejected, which prevents DNS rebinding attacks.
     """
-    routes = _Routes(discovery)
+    routes, guarded = _Routes(discovery), partial(_with_error_responses, discovery.zk)
     return Starlette(
         routes=[
-            Route("/v1/service", _or_503(routes.names)),
-            Route("/v1/service/{name}", _or_503(routes.instances)),
-            Route("/v1/service/{name}/{id}", _or_503(routes.instance), methods=["GET", "PUT", "DELETE"]),
-            Route("/v1/anyservice/{name}", _or_503(routes.any_instance)),
+            Route("/v1/service", guarded(routes.names)),
+            Route("/v1/service/{name}", guarded(routes.instances)),
+            Route("/v1/service/{name}/{id}", guarded(routes.instance), methods=["GET", "PUT", "DELETE"]),
+            Route("/v1/anyservice/{name}", guarded(routes.any_instance)),
             Route("/openapi.json", _openapi),
         ],
         middleware=[Middleware(TrustedHostMiddleware, allowed_hosts=allowed_hosts)],
@@ -214,5 +219,6 @@ async def _delete_old(discovery: ServiceDiscovery, lifetime_ms: int) -> None:
     """
     while True:
         await trio.sleep(lifetime_ms / 2000)
-        with suppress(ConnectionLossError, SessionExpiredError):  # an outage; `discovery` renews the session
+        # After an outage, `discovery` renews the session.
+        with suppress(ConnectionLossError, SessionExpiredError, NoAuthError):
             await discovery.unregister_stale(lifetime_ms)

@@ -2,15 +2,15 @@
 
 import re
 from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 from coordination import paths
 from coordination.client.client import Client
 from coordination.client.exactly_once import exactly_once, to_its_end
-from coordination.client.operations import Create, Delete
-from coordination.errors import NodeExistsError, NoNodeError
-from coordination.recipes.base import Block, OwnZnode, children_of, in_each_session, in_order, sequence_of
+from coordination.client.operations import Check, Create, Delete, Operation
+from coordination.errors import NoAuthError, NodeExistsError, NoNodeError
+from coordination.recipes.base import Block, OwnZnode, absent, children_of, in_each_session, in_order, sequence_of
 
 MEMBER, READY = "member-", "ready-"
 READY_NAME = re.compile(rf"{READY}(?P<first>\d+)-(?P<last>\d+)")
@@ -20,8 +20,7 @@ class Barrier(Block):
     """A barrier that blocks clients in `wait` for as long as its znode exists.
 
     `async with barrier:` creates the barrier and removes it when the block exits, unless it already existed. The znode
-    is
-    persistent, so the barrier stays in place if the process that created it dies.
+    is persistent, so the barrier stays in place if the process that created it dies.
 
     Args:
         zk: The client.
@@ -52,8 +51,14 @@ class Barrier(Block):
         return True
 
     async def wait(self) -> None:
-        """Wait until the barrier is removed. Return immediately if it does not exist."""
-        await self._zk.wait_until_deleted(self._path)
+        """Wait until the barrier is removed, even if it is created again at once. Return if it does not exist."""
+        try:
+            async with self._zk.watch_exists(self._path) as changes:
+                first = stat = await anext(changes)
+                while first is not None and stat is not None and stat.czxid == first.czxid:
+                    stat = await anext(changes)
+        except NoAuthError:
+            await self._zk.wait_until_deleted(self._path)
 
     @asynccontextmanager
     async def _run(self) -> AsyncIterator[None]:
@@ -80,11 +85,12 @@ def round_of(names: Iterable[str], mine: str) -> tuple[int, int] | None:
     return None
 
 
-def ended_rounds(names: Iterable[str]) -> list[str]:
-    """Return the names of the `ready` znodes whose rounds have no members left."""
+def ended_rounds(names: Iterable[str]) -> dict[str, range]:
+    """Return the `ready` znodes whose rounds have no members left, each with the sequence numbers of its round."""
     rounds = {round_of(names, name) for name in names if name.startswith(MEMBER)}
     matches = [ready for name in names if (ready := READY_NAME.fullmatch(name))]
-    return [ready.string for ready in matches if (int(ready["first"]), int(ready["last"])) not in rounds]
+    numbers = {ready.string: (int(ready["first"]), int(ready["last"])) for ready in matches}
+    return {name: range(first, last + 1) for name, (first, last) in numbers.items() if (first, last) not in rounds}
 
 
 def full_round(names: list[str], size: int) -> str | None:
@@ -101,8 +107,7 @@ class DoubleBarrier(Block):
 
     Entering waits until `size` clients have arrived, and a normal exit waits until all of them have finished. A client
     that dies or is cancelled counts as finished. The barrier is reusable: every `size` clients, in order of arrival,
-    form
-    one round. If the session is lost, the block is cancelled and SessionExpiredError is raised.
+    form one round. If the session is lost, the block is cancelled and SessionExpiredError is raised.
 
     Args:
         zk: The client.
@@ -123,9 +128,11 @@ class DoubleBarrier(Block):
                 yield
         finally:
             await self._depart(own)
-        async with self._zk.watch_children(self._path) as changes:
-            async for names in changes:
-                members = [sequence_of(name) or 0 for name in names or () if name.startswith(MEMBER)]
+        async with self._zk.watch_children_with_stat(self._path) as changes:
+            async for listing in changes:
+                if listing is None or listing[1].czxid > own.czxid:
+                    break  # the parent was empty, and the members of a new one reuse the numbers
+                members = [sequence_of(name) or 0 for name in listing[0] if name.startswith(MEMBER)]
                 if not any(first <= number <= last for number in members):
                     break
         await self._remove_ended_rounds()  # the last member may have died
@@ -143,10 +150,17 @@ class DoubleBarrier(Block):
                             return own, mine
                         ready = full_round(names or [], self._size)
                         if ready is not None:
-                            await Barrier(self._zk, paths.join(self._path, ready)).create()
+                            await self._start_round(own, names or [], ready)
             except BaseException:
                 await self._depart(own)
                 raise
+
+    async def _start_round(self, own: OwnZnode, names: list[str], ready: str) -> None:
+        """Create the `ready` znode, unless a member has left. Other clients may then be forming a different round."""
+        members = [name for name in names if name.startswith(MEMBER) and round_of([ready], name)]
+        checks = [Check(paths.join(self._path, name)) for name in (own.name, *members)]
+        with suppress(NodeExistsError, NoNodeError):
+            await exactly_once(self._zk, [*checks, Create(paths.join(self._path, ready))], session_id=own.session_id)
 
     async def _depart(self, own: OwnZnode) -> None:
         await own.delete()
@@ -154,5 +168,10 @@ class DoubleBarrier(Block):
         await to_its_end(self._zk, partial(in_each_session, self._zk, self._remove_ended_rounds))
 
     async def _remove_ended_rounds(self) -> None:
-        for name in ended_rounds(await children_of(self._zk, self._path)):
-            await Barrier(self._zk, paths.join(self._path, name)).remove()
+        for name, numbers in ended_rounds(await children_of(self._zk, self._path)).items():
+            # The delete may arrive after the parent has been recreated, when a new round has the same name.
+            operations: list[Operation] = [Delete(paths.join(self._path, name))]
+            for number in numbers[: self._size]:
+                operations += absent(paths.join(self._path, f"{MEMBER}{number:0{paths.SEQUENCE_DIGITS}}"))
+            with suppress(NodeExistsError, NoNodeError):
+                await exactly_once(self._zk, operations)

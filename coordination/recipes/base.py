@@ -2,10 +2,11 @@
 client.
 """
 
+import math
 import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
@@ -16,7 +17,7 @@ import trio
 from coordination import paths
 from coordination.client.client import Client
 from coordination.client.connection_state import ConnectionState
-from coordination.client.exactly_once import Executed, exactly_once, to_its_end
+from coordination.client.exactly_once import Executed, exactly_once, to_its_end, uninterrupted, until_outage
 from coordination.client.operations import Create, Delete, Operation, Set
 from coordination.errors import (
     BadVersionError,
@@ -104,6 +105,27 @@ async def background_task(task: Callable[[], Awaitable[None]]) -> AsyncIterator[
         raise next((error for error in errors if not isinstance(error, trio.Cancelled)), errors[0])
 
 
+@asynccontextmanager
+async def move_on_in_outage(zk: Client, deadline_s: float) -> AsyncIterator[None]:
+    """Cancel the block if the server stops replying after `deadline_s`.
+
+    A timeout limits the wait for other clients. If it also cancelled requests, a distant server would make a free lock
+    look taken.
+    """
+
+    async def give_up() -> None:
+        await trio.sleep_until(deadline_s)
+        await until_outage(zk, deadline_s, trio.Event())
+        scope.cancel()
+
+    if deadline_s == math.inf:
+        yield
+        return
+    with trio.CancelScope() as scope:
+        async with background_task(give_up):
+            yield
+
+
 # The maximum number of reads that `all_at_once` has in flight.
 READS_AT_ONCE = 500
 
@@ -175,12 +197,18 @@ class OwnZnode:
 
         Missing parents are created as containers, which the server deletes once they are empty.
         """
-        create = Create(path, value, ephemeral=ephemeral, sequence=sequence)
-        while True:
-            try:
-                return await cls.made_by(zk, [create])
-            except NoNodeError:
+        create = partial(cls.made_by, zk, [Create(path, value, ephemeral=ephemeral, sequence=sequence)])
+
+        async def create_with_parents() -> OwnZnode:
+            while True:
                 await zk.ensure_path(paths.parent_of(path + "0"), container=True)
+                with suppress(NoNodeError):
+                    return await create()
+
+        with suppress(NoNodeError):
+            return await create()
+        # A cancellation must not separate the two steps: the server keeps a container that has never had a child.
+        return await uninterrupted(zk, create_with_parents, cls._take_back)
 
     @classmethod
     async def put(cls, zk: Client, path: str, value: bytes, *, ephemeral: bool = True) -> "OwnZnode":
@@ -215,7 +243,14 @@ class OwnZnode:
         def own(executed: Executed) -> "OwnZnode":
             return cls(zk, executed.created, executed.zxid, executed.session_id if is_ephemeral else None)
 
-        return own(await exactly_once(zk, operations, lambda executed: own(executed).delete()))
+        return own(await exactly_once(zk, operations, lambda executed: own(executed)._take_back()))
+
+    async def _take_back(self) -> None:
+        """Undo the creation, unless the znode is persistent and a later write has made it another call's."""
+        if self.session_id is not None:
+            await self.delete()
+        elif (stat := await self.zk.exists(self.path)) is not None and stat.mzxid == self.czxid:
+            await exactly_once(self.zk, [Delete(self.path, stat.version)])
 
     @property
     def name(self) -> str:
@@ -223,13 +258,8 @@ class OwnZnode:
 
     @property
     def is_certain(self) -> bool:
-        """True if the znode's session is certainly still alive on the server.
-
-        While disconnected, this becomes False one session timeout after the server's last reply.
-        """
-        heard_s = time.monotonic() - self.zk.last_heard()
-        is_alive = self.zk.state is not ConnectionState.LOST and heard_s < self.zk.session_timeout_ms / 1000
-        return self.session_id in (None, self.zk.session_id) and is_alive
+        """True if the znode's session is certainly still alive on the server; see `Client.alive_until`."""
+        return self.session_id in (None, self.zk.session_id) and time.monotonic() < self.zk.alive_until()
 
     def raise_if_lost(self) -> None:
         """Raise SessionExpiredError if the client has moved on to a new session.
@@ -277,13 +307,15 @@ class OwnZnode:
             SessionExpiredError: The session ended.
             NoNodeError: Another client deleted the znode.
         """
-        with self.zk.while_connected(ends_on=ConnectionState.LOST) as scope:
-            async with background_task(self._until_gone):
-                yield
-        if scope.cancelled_caught:
-            raise SessionExpiredError(
-                self.path, "the session has ended, so another client may have taken over this znode's role"
-            )
+        if self.is_certain:  # even a cancelled block would run up to its first checkpoint
+            with self.zk.while_connected(ends_on=ConnectionState.LOST) as scope:
+                async with background_task(self._until_gone):
+                    yield
+            if not scope.cancelled_caught:
+                return
+        raise SessionExpiredError(
+            self.path, "the session has ended, so another client may have taken over this znode's role"
+        )
 
     async def _until_gone(self) -> None:
         async with self.zk.watch_exists(self.path) as changes:
@@ -292,6 +324,11 @@ class OwnZnode:
                     raise NoNodeError(
                         self.path, "the znode was deleted, so another client may have taken over its role"
                     )
+
+
+def absent(path: str) -> list[Operation]:
+    """Return operations that fail a multi with NodeExistsError if a znode exists. `Check` cannot express this."""
+    return [Create(path), Delete(path)]
 
 
 def sequence_of(name: str) -> int | None:

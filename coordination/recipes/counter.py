@@ -1,11 +1,12 @@
 """A shared counter whose updates are never lost or applied twice."""
 
 from contextlib import suppress
+from functools import partial
 
 from coordination import paths
 from coordination.client.client import Client
 from coordination.client.connection_state import Changes
-from coordination.client.exactly_once import Executed, exactly_once
+from coordination.client.exactly_once import Executed, exactly_once, uninterrupted
 from coordination.client.operations import Set
 from coordination.errors import BadVersionError, NodeExistsError, NoNodeError, UnreadableError
 from coordination.recipes.base import OwnZnode
@@ -49,21 +50,29 @@ class Counter(CacheView[int]):
         Raises:
             UnreadableError: The znode does not contain an integer.
         """
-
-        async def undo(_executed: Executed) -> None:
-            await self.add(-number)
-
         while True:
             try:
                 value, stat = await self._zk.get(self._path)
                 new = self._parse(value) + number
+                undo = partial(self._subtract, number, stat.czxid)
                 await exactly_once(self._zk, [Set(self._path, b"%d" % new, stat.version)], undo)
                 return new
             except BadVersionError:
                 pass
             except NoNodeError:
+                # The creation is never undone, because other clients may add to the znode at once.
+                create = partial(OwnZnode.create, self._zk, self._path, b"%d" % self._default, ephemeral=False)
                 with suppress(NodeExistsError):
-                    await OwnZnode.create(self._zk, self._path, b"%d" % self._default, ephemeral=False)
+                    await uninterrupted(self._zk, create)
+
+    async def _subtract(self, number: int, czxid: int, _addition: Executed) -> None:
+        """Undo an addition, unless its znode has been deleted since."""
+        while True:
+            value, stat = await self._zk.get(self._path)
+            with suppress(BadVersionError):
+                if stat.czxid == czxid:
+                    await exactly_once(self._zk, [Set(self._path, b"%d" % (self._parse(value) - number), stat.version)])
+                return
 
     def changes(self) -> Changes[int]:
         """Return an async iterator over the current value and later ones. Use it inside `async with counter:`.

@@ -2,16 +2,20 @@
 
 import json
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
+from functools import partial
 
 import trio
 
 from coordination import paths
 from coordination.client.client import Client
-from coordination.client.exactly_once import Executed, exactly_once
+from coordination.client.exactly_once import Executed, exactly_once, uninterrupted
 from coordination.client.operations import Set
 from coordination.errors import BadVersionError, CoordinationError, NodeExistsError, NoNodeError
 from coordination.recipes.base import Block, OwnZnode
+
+# How often `async with` obtains a lease that has already expired when the reply arrives.
+LATE_TRIES = 3
 
 
 class LeaseExpiredError(CoordinationError):
@@ -22,16 +26,22 @@ def lease_value(holder: str, duration_ms: int) -> bytes:
     return json.dumps({"holder": holder, "duration_ms": duration_ms}).encode()
 
 
-def free_in_ms(value: bytes, written_at_ms: int, now_ms: int, holder: str) -> int:
-    """Return the milliseconds until `holder` may take the lease stored in `value`, or 0 if it may take it now.
+def term_of(value: bytes, written_at_ms: int) -> tuple[object, int]:
+    """Return the holder of the lease stored in `value`, and its end on the server's clock.
 
-    Both times are on the server's clock. A malformed value counts as a free lease.
+    A malformed value counts as a free lease.
     """
     try:
         lease = json.loads(value)
-        return 0 if lease["holder"] == holder else max(written_at_ms + int(lease["duration_ms"]) - now_ms, 0)
+        return lease["holder"], written_at_ms + min(int(lease["duration_ms"]), 1 << 63)
     except (ValueError, LookupError, TypeError, OverflowError, RecursionError):
-        return 0
+        return None, 0
+
+
+def free_in_ms(value: bytes, written_at_ms: int, now_ms: int, holder: str) -> int:
+    """Return the milliseconds until `holder` may take the lease stored in `value`, or 0 if it may take it now."""
+    current_holder, end_ms = term_of(value, written_at_ms)
+    return 0 if current_holder == holder else max(end_ms - now_ms, 0)
 
 
 class Lease(Block):
@@ -42,8 +52,7 @@ class Lease(Block):
 
     `async with lease:` waits for the lease, and cancels the block if the lease expires. Exiting the block does not
     release the lease. Expiry is decided by the server's clock, so the clients' clocks need not agree. kazoo
-    counterpart:
-    NonBlockingLease.
+    counterpart: NonBlockingLease.
 
     Args:
         zk: The client.
@@ -72,7 +81,8 @@ class Lease(Block):
     async def obtain(self) -> bool:
         """Try to obtain or renew the lease for `duration_ms`, without waiting for another holder.
 
-        Inside `async with lease:`, a renewal also extends the block's deadline.
+        Inside `async with lease:`, a renewal also extends the block's deadline. A cancelled renewal leaves the current
+        term in place.
 
         Returns:
             True on success, False if another holder has the lease.
@@ -90,13 +100,13 @@ class Lease(Block):
                 wait_ms = free_in_ms(value, stat.mtime_ms, now_ms, self._holder)
                 if wait_ms:
                     return wait_ms
-                executed = await exactly_once(self._zk, [Set(self._path, new, stat.version)], self._give_back)
+                undo = partial(self._give_back, term_of(value, stat.mtime_ms)[1])
+                executed = await exactly_once(self._zk, [Set(self._path, new, stat.version)], undo)
             except NoNodeError:
-                try:
-                    own = await OwnZnode.create(self._zk, self._path, new, ephemeral=False)
-                except NodeExistsError:
-                    continue
-                executed = Executed(own.czxid, 0, 0, "")
+                free = lease_value(self._holder, 0)
+                with suppress(NodeExistsError):  # never undone, because another client may obtain the lease at once
+                    await uninterrupted(self._zk, partial(OwnZnode.create, self._zk, self._path, free, ephemeral=False))
+                continue
             except BadVersionError:
                 continue  # lost a race with another client
             self.fencing_token = executed.zxid
@@ -105,28 +115,46 @@ class Lease(Block):
                 block.deadline = self._ends_at_s
             return 0
 
-    async def _give_back(self, executed: Executed) -> None:
-        """Release a lease that was obtained after its caller had been cancelled."""
+    async def _give_back(self, previous_end_ms: int, executed: Executed) -> None:
+        """Undo the write of a cancelled call. What remains of the term that it has renewed stays with this holder."""
         _, stat = await self._zk.get(self._path)
         if stat.mzxid == executed.zxid:
-            await self._zk.set(self._path, lease_value(self._holder, 0), stat.version)
+            remaining_ms = max(previous_end_ms - executed.time_ms, 0)
+            await exactly_once(self._zk, [Set(self._path, lease_value(self._holder, remaining_ms), stat.version)])
+
+    async def _wait_and_obtain(self) -> None:
+        if not await self._try():
+            return
+        async with self._zk.watch_exists(self._path) as changes:
+            while True:
+                await changes.read()  # sets the watch first, so that no change after the attempt is missed
+                if not (wait_ms := await self._try()):
+                    return
+                with trio.move_on_after(wait_ms / 1000):
+                    await changes.wait()
 
     @asynccontextmanager
     async def _run(self) -> AsyncIterator[None]:
         self.cancelled_caught = False
-        while wait_ms := await self._try():
-            with trio.move_on_after(wait_ms / 1000):
-                async with self._zk.watch_exists(self._path) as changes:
-                    await anext(changes)
-                    await anext(changes)  # it was renewed or deleted
+        for _ in range(LATE_TRIES):
+            await self._wait_and_obtain()
+            if trio.current_time() < self._ends_at_s:
+                break
+        else:
+            self._expired()  # even a cancelled block would run up to its first checkpoint
         with trio.CancelScope(deadline=self._ends_at_s) as block:
             self._blocks.add(block)
             try:
                 yield
             finally:
                 self._blocks.remove(block)
-        self.cancelled_caught = block.cancelled_caught
-        if block.cancelled_caught and self._raise_on_expiry:
+        self.cancelled_caught = False
+        if block.cancelled_caught:
+            self._expired()
+
+    def _expired(self) -> None:
+        self.cancelled_caught = True
+        if self._raise_on_expiry:
             raise LeaseExpiredError(
                 f"the lease {self._path} expired after {self._duration_ms} ms, so its block was cancelled; "
                 "increase duration_ms, renew the lease with obtain() inside the block, "

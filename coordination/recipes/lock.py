@@ -11,10 +11,7 @@ import trio
 from coordination import paths
 from coordination.client.client import Client
 from coordination.errors import NodeExistsError, NoNodeError
-from coordination.recipes.base import Block, OwnZnode, children_of, in_order, values_below
-
-# An acquire timeout limits the wait for other clients. The server's replies may take this much longer.
-ANSWERS_S = 1.0
+from coordination.recipes.base import Block, OwnZnode, children_of, in_order, move_on_in_outage, values_below
 
 
 class Grant(Block):
@@ -46,11 +43,11 @@ class Grant(Block):
         """Acquire the lock.
 
         Prefer `async with`, which also cancels the block if the session is lost. If this call is cancelled or times
-        out,
-        the client leaves the queue.
+        out, the client leaves the queue.
 
         Args:
-            timeout_ms: How long to wait for other holders. None waits without limit, and 0 tries once.
+            timeout_ms: How long to wait for other holders. None waits without limit, and 0 tries once. After this time,
+                the call still waits for the server's replies, unless the server is silent for about a second.
 
         Returns:
             True if the lock was acquired, False on timeout.
@@ -62,7 +59,7 @@ class Grant(Block):
         if self._holder is trio.lowlevel.current_task():
             raise RuntimeError(f"this task holds the {type(self).__name__} already, and would wait for itself")
         deadline_s = math.inf if timeout_ms is None else trio.current_time() + timeout_ms / 1000
-        with trio.CancelScope(deadline=deadline_s + ANSWERS_S):
+        async with move_on_in_outage(self._zk, deadline_s):
             try:
                 self._turn.acquire_nowait()
             except trio.WouldBlock:
@@ -216,8 +213,7 @@ class Lock(Grant):
         """Return the contenders in queue order, or None if `own` is no longer one of them.
 
         If the parent was deleted and recreated, sequence numbers restart at 0 and another client may have the same
-        name.
-        The parent's czxid reveals that.
+        name. The parent's czxid reveals that.
         """
         try:
             names, stat = await self._zk.children_with_stat(self._directory)
@@ -256,11 +252,17 @@ class SimpleLock(Grant):
 
 
 READ, WRITE = "read-", "write-"
+FOREIGN_READERS = ("__rlock__", "__READ__")  # in the names of kazoo's and Curator's readers
+
+
+def is_reader(name: str) -> bool:
+    """Return True if a contender asks for shared access. Any unknown contender counts as exclusive."""
+    return name.startswith(READ) or any(marker in name for marker in FOREIGN_READERS)
 
 
 def last_writer_before(names: list[str], mine: str) -> str | None:
     """Return the nearest writer queued ahead of reader `mine`, or None. Readers do not wait for other readers."""
-    return next((name for name in reversed(names[: names.index(mine)]) if name.startswith(WRITE)), None)
+    return next((name for name in reversed(names[: names.index(mine)]) if not is_reader(name)), None)
 
 
 class ReadWriteLock:
@@ -336,16 +338,13 @@ class Semaphore(Grant):
                 return None
             try:
                 async with self._lock.holding(), self._zk.watch_children(self._leases) as changes:
-                    while own is None:
-                        names: list[str] | None = await anext(changes)
-                        if len(in_order(names or ())) < self._limit:
-                            lease = paths.join(self._leases, "lease-")
-                            own = await OwnZnode.create(self._zk, lease, self._value, sequence=True)
-                            continue
-                        with trio.CancelScope(deadline=deadline_s) as waiting:
-                            await changes.wait()
-                        if waiting.cancelled_caught:
+                    while len(in_order(await changes.read() or ())) >= self._limit:
+                        if trio.current_time() >= deadline_s:
                             return None
+                        with trio.CancelScope(deadline=deadline_s):
+                            await changes.wait()
+                    lease = paths.join(self._leases, "lease-")
+                    own = await OwnZnode.create(self._zk, lease, self._value, sequence=True)
             except BaseException as error:
                 if own is not None:
                     await own.delete()

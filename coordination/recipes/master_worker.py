@@ -9,8 +9,8 @@ Every participant caches these znodes and re-evaluates the full state after each
 """
 
 import json
-from collections.abc import AsyncIterator, Iterable, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from uuid import uuid4
 
@@ -25,7 +25,6 @@ from coordination.errors import BadVersionError, NodeExistsError, NoNodeError
 from coordination.recipes.base import Block, OwnZnode, background_task, in_each_session
 from coordination.recipes.cache import TreeCache, Znode
 from coordination.recipes.lock import SimpleLock
-from coordination.recipes.persistent_node import PersistentNode
 
 Assignments = dict[str, list[str]]
 
@@ -60,8 +59,9 @@ class MasterWorker(Block):
             async for tasks in me.assignments():
                 ...
 
-    A worker must stop a task when it disappears from its assignments. A reassigned task may briefly run on both
-    workers.
+    A worker must stop a task when it disappears from its assignments. They become empty before the worker's session
+    can expire, and the worker joins again once it has reconnected. A task that moves between two live workers may run
+    on both until the first has read the new assignments.
 
     Args:
         zk: The client.
@@ -89,6 +89,8 @@ class MasterWorker(Block):
         self._mine: Publisher[dict[str, bytes]] = Publisher()
         self._last_mine: dict[str, bytes] = {}
         self._has_changed = trio.Event()
+        self._own: OwnZnode | None = None  # this worker's latest znode
+        self._is_registered = False
 
     @property
     def master(self) -> str | None:
@@ -131,11 +133,39 @@ class MasterWorker(Block):
             stack.enter_context(self._mine.publishing())
             await stack.enter_async_context(self._cache)
             if self._is_worker:
-                me = PersistentNode(self._zk, paths.join(self._at("workers"), self.name), self._address)
-                await stack.enter_async_context(me)
+                joined = trio.Event()
+                stack.push_async_callback(self._leave)
+                await stack.enter_async_context(self._in_background(partial(self._be_worker, joined)))
+                await joined.wait()
             if self._is_candidate:
-                await stack.enter_async_context(background_task(partial(in_each_session, self._zk, self._be_master)))
+                await stack.enter_async_context(self._in_background(self._be_master))
             yield
+
+    def _in_background(self, role: Callable[[], Awaitable[None]]) -> AbstractAsyncContextManager[None]:
+        """Run `role` while the block runs, and again whenever its session is lost or its znode is deleted."""
+
+        async def repeat() -> None:
+            while True:
+                with suppress(NoNodeError):
+                    await in_each_session(self._zk, role)
+
+        return background_task(repeat)
+
+    async def _be_worker(self, joined: trio.Event) -> None:
+        self._own = await OwnZnode.put(self._zk, paths.join(self._at("workers"), self.name), self._address)
+        async with self._own.cancel_when_lost():
+            try:
+                self._is_registered = True
+                self._publish_mine()
+                joined.set()
+                await trio.sleep_forever()
+            finally:
+                self._is_registered = False
+                self._publish_mine()
+
+    async def _leave(self) -> None:
+        if self._own is not None:
+            await self._own.delete()
 
     async def _be_master(self) -> None:
         async with SimpleLock(self._zk, self._at("master"), self._address):
@@ -171,10 +201,17 @@ class MasterWorker(Block):
         self._has_changed.set()
         tasks = self._below("tasks")
         names = _decode(self._cache.get(self._at("assignments"))).get(self.name, ())
-        mine = {name: tasks[name].value for name in names if name in tasks}
+        mine = {name: tasks[name].value for name in names if name in tasks} if self._may_work() else {}
         if mine != self._last_mine:
             self._last_mine = mine
             self._mine.publish(mine)
+
+    def _may_work(self) -> bool:
+        """Return True if this worker is registered, and the cache has caught up with that registration."""
+        if self._own is None or not self._is_registered:
+            return False
+        cached = self._cache.get(self._own.path)
+        return cached is not None and cached.stat.czxid == self._own.czxid
 
     def _at(self, name: str) -> str:
         return paths.join(self._path, name)

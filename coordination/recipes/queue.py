@@ -2,13 +2,18 @@
 
 The first three remove an item when it is taken, so the item is lost if its consumer dies while processing it.
 `LockingQueue` removes an item only after it has been processed.
+
+An item's name is unique only while its parent exists, because the sequence numbers of a new parent start at 0 again.
+Parents are therefore persistent. Those that earlier releases created are containers, which the server deletes when
+they are empty. A multi cannot check a czxid, so the znode that replaces one gets the version 1 instead of 0, and each
+write to an item checks the version of the parent in which the item was found.
 """
 
 import math
 import time
 from collections import deque
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import islice
 from typing import NamedTuple, Self
@@ -17,14 +22,16 @@ import trio
 
 from coordination import paths
 from coordination.client.client import Client
-from coordination.client.exactly_once import exactly_once, uninterrupted
-from coordination.client.operations import Check, Create, Delete
-from coordination.errors import NodeExistsError, NoNodeError
-from coordination.recipes.base import OwnZnode, all_at_once, children_of, values_below
+from coordination.client.exactly_once import Executed, exactly_once, uninterrupted
+from coordination.client.operations import Check, Create, Delete, Operation, Set, Stat
+from coordination.errors import BadVersionError, NodeExistsError, NoNodeError
+from coordination.recipes.base import OwnZnode, absent, children_of, values_below
 
 PREFIX = "qn-"
 # The number of item values to prefetch. Other consumers may take some of those items first.
 READ_AHEAD = 20
+# A consumer that was away for longer checks that nobody has deleted and recreated the queue since it was listed.
+AWAY_S = 0.001
 
 
 class NoSuchElement(LookupError):
@@ -37,6 +44,40 @@ def items_in_order(names: list[str]) -> list[str]:
     Their prefixes have equal length within a queue, so a text sort suffices.
     """
     return sorted(name for name in names if name.startswith(PREFIX))
+
+
+async def _add(
+    zk: Client, prefix: str, value: bytes, unclaimed: Callable[[str], Sequence[Operation]] = lambda _name: ()
+) -> None:
+    """Create an item, and its parent if that is missing.
+
+    After a cancellation the item is removed again, provided that the operations `unclaimed(name)` succeed.
+    """
+    directory = paths.parent_of(prefix)
+
+    async def take_back(executed: Executed) -> None:
+        parent, item = await zk.exists(directory), await zk.exists(executed.created)
+        if parent is not None and item is not None and item.czxid == executed.zxid:
+            conditions = [Check(directory, parent.version), *unclaimed(paths.name_of(executed.created))]
+            await exactly_once(zk, [*conditions, Delete(executed.created)])
+
+    while True:
+        with suppress(NoNodeError):
+            await exactly_once(zk, [Create(prefix, value, sequence=True)], take_back)
+            return
+        await zk.ensure_path(paths.parent_of(directory))
+        with suppress(NodeExistsError, NoNodeError):
+            await exactly_once(zk, [Create(directory), Set(directory, b"")])
+
+
+class _Listing:
+    """The listed items that were not tried yet. One listing serves many takes, because newer items sort last."""
+
+    def __init__(self, names: list[str], parent: Stat) -> None:
+        self.names = deque(names)
+        self.parent = parent
+        self.values: dict[str, bytes | None] = {}  # prefetched; None if the item is already gone
+        self.used_s = trio.current_time()
 
 
 class Queue:
@@ -53,9 +94,7 @@ class Queue:
     def __init__(self, zk: Client, path: str) -> None:
         self._zk = zk
         self._path = paths.validate(path)
-        # Items that were listed but not tried yet. One listing serves many takes, because newer items sort after them.
-        self._listed: deque[str] = deque()
-        self._values: dict[str, bytes | None] = {}  # prefetched values; None if the item is already gone
+        self._listing: _Listing | None = None
 
     async def offer(self, value: bytes) -> None:
         """Append an item to the queue, exactly once.
@@ -92,9 +131,12 @@ class Queue:
             item = await self._take_listed()
             if item is not None:
                 return item
-            # Let the read finish even if the caller is cancelled, so that a loop with short timeouts makes progress.
-            self._list(await uninterrupted(self._zk, partial(children_of, self._zk, self._path)))
-            if not self._listed:
+            try:
+                # Let the read finish even if the caller is cancelled, so that a loop with short timeouts progresses.
+                names, parent = await uninterrupted(self._zk, partial(self._zk.children_with_stat, self._path))
+            except NoNodeError:
+                return None
+            if not self._list(names, parent):
                 return None
 
     async def take(self) -> bytes:
@@ -105,15 +147,13 @@ class Queue:
         item = await self.poll()
         if item is not None:
             return item
-        async with self._zk.watch_children(self._path) as changes:
-            names: list[str] = []
+        async with self._zk.watch_children_with_stat(self._path) as changes:
             while True:
-                with trio.move_on_after(self._next_due_s(names)):
-                    present = await anext(changes)
-                    names = present or []
-                self._list(names)
-                item = await self._take_listed()
-                if item is not None:
+                children = await changes.read()
+                if children is None or not self._list(*children):
+                    with trio.move_on_after(self._next_due_s(children[0] if children else [])):
+                        await changes.wait()
+                elif (item := await self._take_listed()) is not None:
                     return item
 
     async def items(self) -> list[bytes]:
@@ -139,36 +179,57 @@ class Queue:
         """Return the seconds until an item becomes available without any change to the znodes."""
         return math.inf
 
-    def _list(self, names: list[str]) -> None:
-        self._listed = deque(self._due(names))
+    def _list(self, names: list[str], parent: Stat) -> bool:
+        """Replace the listing. Return True if it has an item."""
+        self._listing = _Listing(self._due(names), parent)
+        return bool(self._listing.names)
 
     async def _add(self, prefix: str, value: bytes) -> None:
-        await OwnZnode.create(self._zk, paths.join(self._path, prefix), value, ephemeral=False, sequence=True)
+        await _add(self._zk, paths.join(self._path, prefix), value)
 
     async def _take_listed(self) -> bytes | None:
-        while self._listed:
-            if self._listed[0] not in self._values:
-                ahead = list(islice(self._listed, READ_AHEAD))
+        if (listing := self._listing) is None:
+            return None
+        if listing.names and trio.current_time() > listing.used_s + AWAY_S:
+            parent = await uninterrupted(self._zk, partial(self._zk.exists, self._path))
+            if parent is None or parent.czxid != listing.parent.czxid:
+                listing.names.clear()
+            listing.used_s = trio.current_time()
+        while listing.names:
+            if listing.names[0] not in listing.values:
+                ahead = list(islice(listing.names, READ_AHEAD))
                 read = partial(values_below, self._zk, self._path, ahead)
-                self._values = dict.fromkeys(ahead) | await uninterrupted(self._zk, read)
+                listing.values = dict.fromkeys(ahead) | await uninterrupted(self._zk, read)
                 continue  # other tasks may have taken some of them
-            name = self._listed.popleft()
-            value = self._values.pop(name)
-            if value is not None and await self._remove(name, value):
+            name = listing.names.popleft()
+            value = listing.values.pop(name)
+            if value is not None and await self._remove(listing, name, value):
+                listing.used_s = trio.current_time()
                 return value
         return None
 
-    async def _remove(self, name: str, value: bytes) -> bool:
+    async def _remove(self, listing: _Listing, name: str, value: bytes) -> bool:
         """Delete an item. Return False if another consumer took it first."""
-        path = paths.join(self._path, name)
-        put_back = partial(OwnZnode.create, self._zk, path, value, ephemeral=False)
+        path, same_parent = paths.join(self._path, name), Check(self._path, listing.parent.version)
+
+        async def put_back(_executed: Executed) -> None:
+            parent = await self._zk.exists(self._path)
+            if parent is not None and parent.czxid == listing.parent.czxid:
+                with suppress(BadVersionError, NodeExistsError, NoNodeError):
+                    await exactly_once(self._zk, [same_parent, Create(path, value)])
+                    return
+            await self._add(name[: -paths.SEQUENCE_DIGITS], value)  # a later offer would collide with its old name
+
         try:
-            await exactly_once(self._zk, [Delete(path)], lambda _executed: put_back())
+            await exactly_once(self._zk, [same_parent, Delete(path)], put_back)
         except NoNodeError:
             return False
+        except BadVersionError:
+            listing.names.clear()
+            return False
         except BaseException:
-            self._listed.appendleft(name)  # not removed, so it is still first
-            self._values[name] = value
+            listing.names.appendleft(name)  # not removed, so it is still first
+            listing.values[name] = value
             raise
         return True
 
@@ -193,14 +254,14 @@ class PriorityQueue(Queue):
         """
         await self._add(f"{PREFIX}{_priority_digits(priority)}-", value)
 
-    def _list(self, names: list[str]) -> None:
-        self._listed = deque(self._due(names)[:1])  # only the first: a newer item may outrank the second
+    def _list(self, names: list[str], parent: Stat) -> bool:
+        return super()._list(self._due(names)[:1], parent)  # only the first: a newer item may outrank the second
 
     async def _take_listed(self) -> bytes | None:
         try:
             return await super()._take_listed()
         finally:
-            self._listed.clear()
+            self._listing = None
 
 
 def _priority_digits(priority: int) -> str:
@@ -293,7 +354,7 @@ class LockingQueue:
             ValueError: `priority` is out of range.
         """
         entry = f"{self._entries}/entry-{_priority_digits(priority)}-"
-        await OwnZnode.create(self._zk, entry, value, ephemeral=False, sequence=True)
+        await _add(self._zk, entry, value, lambda name: absent(paths.join(self._taken, name)))
 
     async def size(self) -> int:
         """Return the number of items, including those that are being processed."""
@@ -333,19 +394,33 @@ class LockingQueue:
         raise AssertionError("a tree watch only ends by raising")
 
     async def _claim_free(self) -> tuple[Item, OwnZnode] | None:
-        (_, entries), (_, taken) = await all_at_once(partial(children_of, self._zk), [self._entries, self._taken])
-        for name in free_items(entries, taken):
-            claim = await self._claim(name)
+        try:
+            entries, parent = await self._zk.children_with_stat(self._entries)
+        except NoNodeError:
+            return None
+        for name in free_items(entries, await children_of(self._zk, self._taken) if entries else []):
+            claim = await self._claim(name, parent)
             if claim is not None:
                 return claim
         return None
 
-    async def _claim(self, name: str) -> tuple[Item, OwnZnode] | None:
+    async def _claim(self, name: str, parent: Stat) -> tuple[Item, OwnZnode] | None:
         entry, claim = paths.join(self._entries, name), paths.join(self._taken, name)
         try:
-            value, _ = await self._zk.get(entry)
-            await self._zk.ensure_path(self._taken)
-            own = await OwnZnode.made_by(self._zk, [Check(entry), Create(claim, ephemeral=True)])
-        except (NoNodeError, NodeExistsError):
+            checks = [Check(self._entries, parent.version), Check(entry)]
+            own = await OwnZnode.made_by(self._zk, [*checks, Create(claim, ephemeral=True)])
+        except (NodeExistsError, BadVersionError):
             return None  # another consumer claimed it first
+        except NoNodeError as error:
+            if error.path != claim:
+                return None  # another consumer has finished it
+            await self._zk.ensure_path(self._taken)
+            return await self._claim(name, parent)
+        try:
+            value, _ = await self._zk.get(entry)  # until it is claimed, its name may pass to a newer item
+        except BaseException as error:
+            await own.delete()
+            if isinstance(error, NoNodeError):
+                return None
+            raise
         return Item(name, value, own.czxid), own

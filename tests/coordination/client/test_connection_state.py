@@ -118,7 +118,7 @@ async def test_a_suspended_session_is_assumed_lost_after_its_timeout(own: Any) -
                 await trio.sleep_forever()
             assert scope.cancelled_caught
             assert zk.state is SUSPENDED
-            assert time.monotonic() - zk.last_heard() >= 0.6
+            assert time.monotonic() >= zk.alive_until() > zk.last_heard()
             # A busy machine delays the cancellation, but not the deadline.
             clock_offset_s = time.monotonic() - trio.current_time()
             assert scope.deadline + clock_offset_s - zk.last_heard() < 0.9

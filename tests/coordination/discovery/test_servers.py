@@ -149,6 +149,19 @@ async def test_a_static_instance_ages_from_its_last_registration(zk: coordinatio
         nursery.cancel_scope.cancel()
 
 
+async def test_a_protected_service_does_not_disturb_the_http_server(zk: coordination.Client, path: str) -> None:
+    await zk.create(f"{path}/payroll", acl=[(31, "digest", "team:x")], makepath=True)
+    await ServiceDiscovery(zk, path).register(ServiceInstance("shop", "a", id="a", service_type=ServiceType.STATIC))
+    async with trio.open_nursery() as nursery:
+        url = await nursery.start(partial(http_server.serve, zk, port=0, base_path=path, static_lifetime_ms=100))
+        with trio.fail_after(30):
+            await zk.wait_until_deleted(f"{path}/shop/a")
+        with pytest.raises(urllib.error.HTTPError, match="403") as rejection:
+            await trio.to_thread.run_sync(urllib.request.urlopen, f"{url}/v1/service/payroll")
+        rejection.value.close()
+        nursery.cancel_scope.cancel()
+
+
 def is_instance(value: bytes) -> bool:
     try:
         decode(value)

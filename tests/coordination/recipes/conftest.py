@@ -3,7 +3,7 @@
 import re
 import struct
 from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any
 from uuid import uuid4
 
@@ -139,6 +139,77 @@ async def unlucky(hosts: str, quick_reconnects: None) -> AsyncIterator[coordinat
             yield zk
         nursery.cancel_scope.cancel()
     assert replies.lost >= 3
+
+
+class Link:
+    """A TCP proxy that delays the bytes in both directions, and can hold back those of one direction.
+
+    Attributes:
+        address: The connect string of the proxy.
+        delay_s: The latency of each direction.
+        holding: Set when the proxy begins to hold bytes back.
+    """
+
+    def __init__(self, server_port: int) -> None:
+        self.address = ""
+        self.delay_s = 0.0
+        self.holding = trio.Event()
+        self._server_port = server_port
+        self._marker: bytes | None = None
+        self._is_triggered = False
+        self._held_direction = ""
+        self._released = trio.Event()
+
+    def hold(self, direction: str, marker: bytes = b"") -> None:
+        """Hold back the "requests" or the "replies", from the next request that contains `marker`."""
+        self._held_direction, self._marker, self._is_triggered = direction, marker, False
+        self.holding, self._released = trio.Event(), trio.Event()
+
+    def release(self) -> None:
+        self._released.set()
+
+    async def serve(self, task_status: trio.TaskStatus[None]) -> None:
+        listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        self.address = f"127.0.0.1:{listeners[0].socket.getsockname()[1]}"
+        await trio.serve_listeners(self._forward, listeners, task_status=task_status)
+
+    async def _forward(self, client: trio.SocketStream) -> None:
+        async def copy(source: trio.SocketStream, sink: trio.SocketStream, direction: str) -> None:
+            with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+                async for data in source:
+                    if direction == "requests" and self._marker is not None and self._marker in data:
+                        self._is_triggered = True
+                    if self._is_triggered and direction == self._held_direction:
+                        self.holding.set()
+                        await self._released.wait()
+                    await trio.sleep(self.delay_s)
+                    await sink.send_all(data)
+            nursery.cancel_scope.cancel()
+
+        upstream = await trio.open_tcp_stream("127.0.0.1", self._server_port)
+        async with client, upstream, trio.open_nursery() as nursery:
+            nursery.start_soon(copy, client, upstream, "requests")
+            nursery.start_soon(copy, upstream, client, "replies")
+
+
+@pytest.fixture
+async def link(hosts: str, nursery: trio.Nursery) -> Link:
+    link = Link(int(hosts.rpartition(":")[2]))
+    await nursery.start(link.serve)
+    return link
+
+
+@pytest.fixture
+async def far(link: Link) -> AsyncIterator[coordination.Client]:
+    """A client that is connected through `link`."""
+    async with coordination.connect(link.address, session_timeout_ms=20_000) as client:
+        yield client
+
+
+@pytest.fixture
+def short_outages(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make calls that are out of time give up sooner when the server is silent."""
+    monkeypatch.setattr(kazoo_session, "OUTAGE_S", 0.02)
 
 
 async def ends_with_the_session(zk: coordination.Client, grant: AbstractAsyncContextManager[object]) -> None:
