@@ -10,6 +10,7 @@ import getpass
 import io
 import json
 import os
+import re
 import sys
 from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
@@ -81,8 +82,44 @@ class Parser(argparse.ArgumentParser):
         self._as_json = "--json" in (args or ())
         return super().parse_known_intermixed_args(args, namespace)
 
+    def parse_in_any_order(
+        self, args: Sequence[str], command_follows: Callable[[list[str]], bool] = lambda _positionals: False
+    ) -> Namespace:
+        """Parse arguments whose options may stand anywhere before `--` or before a command to run.
+
+        The command begins once `command_follows` accepts the positional arguments. Its words are stored in `command`.
+        `parse_intermixed_args` supports neither a command nor subcommands, and ignores a leading `--`.
+        """
+        own: list[str] = []
+        of_subcommand: list[str] = []
+        positionals: list[str] = []
+        words = list(args)
+        while words and words[0] != "--" and (is_option(words[0]) or not command_follows(positionals)):
+            if not is_option(word := words.pop(0)):
+                positionals.append(word)
+                continue
+            name = word.partition("=")[0] if word.startswith("--") else word[:2]
+            action = self._option_string_actions.get(name)
+            options = of_subcommand if positionals and (action is None or action.dest == "help") else own
+            options.append(word)
+            if word == name and (action is None or action.nargs != 0):
+                options.append(words.pop(0) if words else "--")  # argparse reports the missing value
+        if words and not command_follows(positionals):
+            del words[0]  # a `--` that protects positional arguments
+            while words and not command_follows(positionals):
+                positionals.append(words.pop(0))
+        separator = ["--"] if any(word.startswith("-") for word in positionals[1:]) else []
+        parsed = self.parse_args([*own, *positionals[:1], *of_subcommand, *separator, *positionals[1:]])
+        parsed.command = words[1:] if words[:1] == ["--"] else words
+        return parsed
+
     def error(self, message: str) -> NoReturn:
         raise SystemExit(fail(message, f"{self.prog} --help", as_json=self._as_json))
+
+
+def is_option(word: str) -> bool:
+    """Return True if argparse takes `word` for an option: not a negative number, a lone `-` or a text with spaces."""
+    return word.startswith("-") and not re.fullmatch(r"-\d*\.?\d*", word) and " " not in word.partition("=")[0]
 
 
 def fail(message: str, hint: str = "", exit_code: int = Exit.USAGE, as_json: bool = False) -> int:

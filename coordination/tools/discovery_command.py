@@ -56,7 +56,7 @@ def run(argv: list[str]) -> int:
         if action == "dns":
             option("--domain", default="services.internal", help="DNS domain of the services (default: %(default)s)")
             option("--ttl", type=_ttl, default=1, metavar="SECONDS", help="TTL of the DNS records (default: 1)")
-    options = parser.parse_args(argv)
+    options = parser.parse_in_any_order(argv, command_follows=lambda words: len(words) == 3 and words[0] == "register")
     try:
         return recipe_commands.run(options, partial(ACTIONS[options.action], options))
     except ModuleNotFoundError as error:
@@ -88,9 +88,8 @@ async def _register(options: argparse.Namespace, zk: coordination.Client) -> int
         async with ServiceDiscovery(zk, options.base_path) as discovery:
             yield await discovery.register(instance)
 
-    command = recipe_commands.command_of(options)
-    if command:
-        return await recipe_commands.run_while(zk, registered(), command)
+    if options.command:
+        return await recipe_commands.run_while(zk, registered(), options.command)
     async with registered() as registration:
         recipe_commands.print_result(
             options, {"id": registration.id}, f"registered {registration.id}; press Ctrl-C to stop"
@@ -113,8 +112,12 @@ async def _resolve(options: argparse.Namespace, zk: coordination.Client) -> int:
 async def _list(options: argparse.Namespace, zk: coordination.Client) -> int:
     discovery = ServiceDiscovery(zk, options.base_path)
     for name in await discovery.query_for_names():
-        count = len(await discovery.query_for_instances(name))
-        recipe_commands.print_result(options, {"name": name, "instances": count}, f"{name}  {count}")
+        try:
+            count = len(await discovery.query_for_instances(name))
+        except coordination.NoAuthError:
+            recipe_commands.print_result(options, {"name": name, "instances": None}, f"{name}  (not readable)")
+        else:
+            recipe_commands.print_result(options, {"name": name, "instances": count}, f"{name}  {count}")
     return 0
 
 

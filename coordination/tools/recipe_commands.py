@@ -19,7 +19,7 @@ import trio
 import coordination
 from coordination.durations import parse_ms
 from coordination.recipes import Barrier, Counter, Election, Lock, Party, Queue
-from coordination.recipes.base import background_task
+from coordination.recipes.base import background_task, move_on_in_outage
 from coordination.text_files import TextFileError
 from coordination.tools.commands import (
     AUTH_HELP,
@@ -35,6 +35,7 @@ from coordination.tools.process_group import PASSED_ON, run_group
 from coordination.tools.shell import zkcli_texts
 
 TERMINATION_MAX_S = 5.0
+KILL_MARGIN = 1 / 30  # the fraction of the session timeout that is left for SIGKILL to take effect
 EXIT_TIMEOUT = 1  # the same as flock(1)
 
 
@@ -142,9 +143,10 @@ async def run_while(
     outage it is terminated before the session can expire, because another host may then start the same command.
     """
     termination_s = min(TERMINATION_MAX_S, zk.session_timeout_ms / 3000)
+    margin_ms = termination_s * 1000 + zk.session_timeout_ms * KILL_MARGIN
     async with held:
         environ = {**os.environ, "COORDINATION_FENCING_TOKEN": str(token())}
-        with zk.while_connected(ends_on=coordination.ConnectionState.LOST, margin_ms=termination_s * 1000):
+        with zk.while_connected(ends_on=coordination.ConnectionState.LOST, margin_ms=margin_ms):
             try:
                 return await run_group(command, environ, termination_s)
             except OSError as error:
@@ -155,13 +157,12 @@ async def run_while(
 
 
 def add_command(parser: argparse.ArgumentParser, what: str) -> None:
-    parser.add_argument("command", nargs=argparse.REMAINDER, metavar="-- COMMAND", help=what)
+    """Add the command to the parser's help. `Parser.parse_in_any_order` finds its words."""
+    parser.add_argument("command", nargs="*", metavar="-- COMMAND", help=what)
 
 
-def command_of(options: argparse.Namespace) -> list[str]:
-    """Return the command and arguments that follow `--`."""
-    words: list[str] = options.command
-    return words[1:] if words[:1] == ["--"] else words
+def has_path(positionals: list[str]) -> bool:
+    return len(positionals) == 1
 
 
 def identity() -> bytes:
@@ -197,8 +198,8 @@ def lock(argv: list[str]) -> int:
     )  # fmt: skip
     parser.add_argument("path", metavar="PATH", help="znode of the lock; created if missing")
     add_command(parser, "command to run")
-    options = parser.parse_args(argv)
-    command = command_of(options)
+    options = parser.parse_in_any_order(argv, command_follows=has_path)
+    command = options.command
     if not command:
         return fail("there is no command to run", "coordination lock /locks/backup -- ls", as_json=options.json)
 
@@ -227,8 +228,8 @@ def elect(argv: list[str]) -> int:
     parser.add_argument("--name", default=identity().decode(), help="name of this candidate (default: HOSTNAME:PID)")
     parser.add_argument("path", metavar="PATH", help="znode of the election; created if missing")
     add_command(parser, "command to run once elected; omit to print the leader")
-    options = parser.parse_args(argv)
-    command = command_of(options)
+    options = parser.parse_in_any_order(argv, command_follows=has_path)
+    command = options.command
 
     async def work(zk: coordination.Client) -> int:
         election = Election(zk, options.path, os.fsencode(options.name))
@@ -256,8 +257,8 @@ def party(argv: list[str]) -> int:
     parser.add_argument("--watch", action="store_true", help="keep running, and list the members after every change")
     parser.add_argument("path", metavar="PATH", help="znode of the group")
     add_command(parser, "command to run as a member; omit to list the members")
-    options = parser.parse_args(argv)
-    command = command_of(options)
+    options = parser.parse_in_any_order(argv, command_follows=has_path)
+    command = options.command
 
     def show(members: list[bytes]) -> None:
         names = [member.decode(errors="backslashreplace") for member in members]
@@ -288,6 +289,17 @@ _QUEUE = """\
 exit codes: 0 success, 2 usage error, 3 the queue is empty, 5 server unreachable"""
 
 
+async def take_within(zk: coordination.Client, queue: Queue, timeout_s: float) -> bytes | None:
+    """Take an item, or return None after the timeout. An item that is already there is taken at any latency."""
+    deadline_s, item = trio.current_time() + timeout_s, None
+    async with move_on_in_outage(zk, deadline_s):
+        item = await queue.poll()
+    if item is None and trio.current_time() < deadline_s:
+        with trio.move_on_at(deadline_s):
+            item = await queue.take()
+    return item
+
+
 def queue(argv: list[str]) -> int:
     """Run `coordination queue put|take|peek|ls PATH`."""
     parser = new_parser("queue", "Use a distributed FIFO queue. Each item is delivered to one consumer.", _QUEUE)
@@ -301,7 +313,7 @@ def queue(argv: list[str]) -> int:
     )  # fmt: skip
     parser.add_argument("path", metavar="PATH", help="znode of the queue")
     parser.add_argument("items", nargs="*", metavar="ITEM", help="items to add with 'put'")
-    options = parser.parse_args(argv)
+    options = parser.parse_in_any_order(argv)
     if bool(options.items) != (options.action == "put"):
         parser.error("put needs items" if options.action == "put" else f"{options.action} takes no items")
 
@@ -310,10 +322,11 @@ def queue(argv: list[str]) -> int:
         for item in options.items:
             await queue.offer(os.fsencode(item))
         if options.action == "take":
-            with trio.move_on_after(options.timeout):
-                show_bytes(options, await queue.take())
-                return 0
-            return Exit.NO_NODE
+            taken = await take_within(zk, queue, options.timeout)
+            if taken is None:
+                return Exit.NO_NODE
+            show_bytes(options, taken)
+            return 0
         if options.action != "put":
             items = await queue.items()
             for item in items[:1] if options.action == "peek" else items:
@@ -337,7 +350,7 @@ def counter(argv: list[str]) -> int:
     parser.add_argument(
         "number", nargs="?", type=int, default=0, metavar="NUMBER", help="amount to add; may be negative"
     )
-    options = parser.parse_args(argv)
+    options = parser.parse_in_any_order(argv)
 
     async def work(zk: coordination.Client) -> int:
         counter = Counter(zk, options.path)
@@ -360,7 +373,7 @@ def barrier(argv: list[str]) -> int:
     parser = new_parser("barrier", "Create or remove a barrier, or wait until it has been removed.", _BARRIER)
     parser.add_argument("action", choices=("create", "remove", "wait"), help="what to do with the barrier")
     parser.add_argument("path", metavar="PATH", help="znode of the barrier")
-    options = parser.parse_args(argv)
+    options = parser.parse_in_any_order(argv)
 
     async def work(zk: coordination.Client) -> int:
         barrier = Barrier(zk, options.path)

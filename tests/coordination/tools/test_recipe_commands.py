@@ -44,6 +44,37 @@ def test_a_command_runs_while_the_lock_is_held(run: Run, zk: ForkedServer, top: 
     assert run("lock", "-c", zk.connect, path, "--", *inner).code == 1
 
 
+def test_options_may_stand_anywhere_before_the_command(run: Run, zk: ForkedServer, top: str) -> None:
+    server, echo = ("-c", zk.connect), ("sh", "-c", 'echo "$@"', "sh", "--json", "--", "-c")
+    for words in (
+        ("lock", f"{top}/lock", "--timeout", "1s", *server, "--", *echo),
+        ("lock", f"{top}/lock", f"--connect={zk.connect}", "--json", *echo),
+        ("lock", f"-c{zk.connect}", "--", f"{top}/lock", *echo),
+        ("discovery", "register", "shop", "--base-path", top, "host:80", "--payload", "-1", *server, *echo),
+    ):
+        ran = run(*words)
+        assert (ran.code, ran.out) == (0, "--json -- -c\n")
+    assert "unrecognized arguments: --timeut" in run("lock", *server, top, "--timeut", "1s", "--", "true").err
+    assert "--timeout: expected one argument" in run("lock", *server, top, "--timeout").err
+    assert run("party", f"{top}/party", "--json", *server).out == '{"members": []}\n'
+    assert run("discovery", "resolve", "shop", "--base-path", top, *server).code == 3
+    assert run("counter", f"{top}/counter", *server, "-2").out == "-2\n"
+    assert run("queue", "put", f"{top}/queue", *server, "a", "--", "-b").code == 0
+    assert run("queue", *server, "--", "put", f"{top}/queue", "--json").code == 0
+    assert run("queue", "ls", f"{top}/queue", *server).out == "a\n-b\n--json\n"
+
+
+def test_taking_without_waiting_finds_an_item(run: Run, zk: ForkedServer, top: str) -> None:
+    assert run("queue", "-c", zk.connect, "put", top, "a").code == 0
+    results = [run("queue", "-c", zk.connect, "take", "--timeout", "0s", top) for _ in range(2)]
+    assert [(ran.code, ran.out) for ran in results] == [(0, "a\n"), (3, "")]
+
+
+def test_discovery_lists_a_protected_service(run: Run, zk: ForkedServer, top: str) -> None:
+    assert run("cli", "-c", zk.connect, "create", f"{top}/payroll", "", "digest:team:x:cdrwa").code == 0
+    assert run("discovery", "-c", zk.connect, "--base-path", top, "list").out == "payroll  (not readable)\n"
+
+
 def test_elect_and_party(run: Run, zk: ForkedServer, top: str) -> None:
     def asks(command: str) -> list[str]:
         return [sys.executable, "-m", "coordination", command, "-c", zk.connect, f"{top}/{command}"]
