@@ -96,7 +96,7 @@ def _with_error_responses(zk: Client, handler: Handler) -> Handler:
 
     async def handle(request: Request) -> Response:
         try:
-            async with move_on_in_outage(zk, trio.current_time() + OUTAGE_WAIT_S):
+            with move_on_in_outage(zk, trio.current_time() + OUTAGE_WAIT_S):
                 return await handler(request)
         except BadArgumentsError as error:
             return _error(str(error))

@@ -5,8 +5,8 @@ client.
 import math
 import time
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
@@ -105,25 +105,30 @@ async def background_task(task: Callable[[], Awaitable[None]]) -> AsyncIterator[
         raise next((error for error in errors if not isinstance(error, trio.Cancelled)), errors[0])
 
 
-@asynccontextmanager
-async def move_on_in_outage(zk: Client, deadline_s: float) -> AsyncIterator[None]:
+@contextmanager
+def move_on_in_outage(zk: Client, deadline_s: float) -> Iterator[None]:
     """Cancel the block if the server stops replying after `deadline_s`.
 
     A timeout limits the wait for other clients. If it also cancelled requests, a distant server would make a free lock
     look taken.
     """
 
-    async def give_up() -> None:
-        await trio.sleep_until(deadline_s)
-        await until_outage(zk, deadline_s, trio.Event())
-        scope.cancel()
+    scope, timer = trio.CancelScope(), trio.CancelScope()
 
-    if deadline_s == math.inf:
-        yield
-        return
-    with trio.CancelScope() as scope:
-        async with background_task(give_up):
+    async def give_up() -> None:
+        with timer:
+            await trio.sleep_until(deadline_s)
+            await until_outage(zk, deadline_s, trio.Event())
+            scope.cancel()
+
+    if deadline_s < math.inf:
+        # The end of a nursery would be a checkpoint, at which a cancellation could discard what the block has acquired.
+        trio.lowlevel.spawn_system_task(give_up)
+    try:
+        with scope:
             yield
+    finally:
+        timer.cancel()
 
 
 # The maximum number of reads that `all_at_once` has in flight.

@@ -59,7 +59,7 @@ class Grant(Block):
         if self._holder is trio.lowlevel.current_task():
             raise RuntimeError(f"this task holds the {type(self).__name__} already, and would wait for itself")
         deadline_s = math.inf if timeout_ms is None else trio.current_time() + timeout_ms / 1000
-        async with move_on_in_outage(self._zk, deadline_s):
+        with move_on_in_outage(self._zk, deadline_s):
             try:
                 self._turn.acquire_nowait()
             except trio.WouldBlock:

@@ -292,7 +292,7 @@ exit codes: 0 success, 2 usage error, 3 the queue is empty, 5 server unreachable
 async def take_within(zk: coordination.Client, queue: Queue, timeout_s: float) -> bytes | None:
     """Take an item, or return None after the timeout. An item that is already there is taken at any latency."""
     deadline_s, item = trio.current_time() + timeout_s, None
-    async with move_on_in_outage(zk, deadline_s):
+    with move_on_in_outage(zk, deadline_s):
         item = await queue.poll()
     if item is None and trio.current_time() < deadline_s:
         with trio.move_on_at(deadline_s):

@@ -10,7 +10,17 @@ import trio
 import coordination
 from coordination.client import kazoo_session
 from coordination.discovery import ServiceDiscovery, ServiceInstance, ServiceType
-from coordination.recipes import Barrier, Counter, DelayQueue, Lease, Lock, LockingQueue, MasterWorker, Queue
+from coordination.recipes import (
+    Barrier,
+    Counter,
+    DelayQueue,
+    Lease,
+    Lock,
+    LockingQueue,
+    MasterWorker,
+    Queue,
+    SimpleLock,
+)
 from tests.coordination.recipes.conftest import Link
 from tests.coordination.recipes.test_master_worker import read_until
 
@@ -43,6 +53,24 @@ async def test_a_free_lock_is_acquired_at_any_latency(link: Link, path: str, mon
         link.hold("replies")
         assert not await Lock(far, f"{path}/b").acquire(timeout_ms=0)
         link.release()
+
+
+async def test_an_attempt_that_is_cancelled_as_it_succeeds_does_not_lose_the_lock(
+    far: Client, link: Link, path: str
+) -> None:
+    await far.create(path)
+    lock, results = SimpleLock(far, f"{path}/lock"), []
+
+    async def acquire() -> None:
+        results.append(await lock.acquire(timeout_ms=60_000))
+
+    link.hold("replies", path.encode())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(acquire)
+        await link.holding.wait()
+        nursery.cancel_scope.cancel()
+        link.release()
+    assert results == [True] * lock.is_owner
 
 
 async def test_a_delay_queue_consumer_reads_again_after_a_rival_took_the_due_item(
