@@ -275,12 +275,14 @@ class Client:
             ends_on: The state that cancels the scope. The default is SUSPENDED, because another client may acquire a
                 lock before this one learns that its session has expired. With LOST, the scope is cancelled only when
                 the session has ended or may have expired; see `alive_until`.
-            margin_ms: Cancel this much before the session may expire, for work that is slow to stop.
+            margin_ms: With `ends_on=LOST`, cancel this much before the session may expire, for work that is slow to
+                stop. While the state is CONNECTED, at most half the session timeout applies, so that pings can keep up.
 
         Yields:
             The `trio.CancelScope`. Check its `cancelled_caught` after the block.
         """
-        with self._states.scope_until(ends_on, margin_ms / 1000) as scope:
+        connected_margin_ms = min(margin_ms, self.session_timeout_ms / 2) if ends_on is ConnectionState.LOST else 0
+        with self._states.scope_until(ends_on, margin_ms / 1000, connected_margin_ms / 1000) as scope:
             yield scope
 
     async def set_session_timeout(self, session_timeout_ms: int) -> int:

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from enum import Enum
-from typing import Generic, Self, TypeVar, cast
+from typing import Generic, NamedTuple, Self, TypeVar, cast
 
 import trio
 
@@ -117,18 +117,28 @@ class StateChanges(Changes[ConnectionState]):
     """
 
 
+class _Limit(NamedTuple):
+    """What ends a scope: a state, or a margin before the session may expire."""
+
+    ends_on: ConnectionState
+    margin_s: float
+    connected_margin_s: float
+
+
 class ConnectionStateManager:
     """Holds the current connection state, and notifies the iterators and cancel scopes that depend on it.
 
     `lifetime_s` returns the seconds for which the server certainly keeps the session. The scopes end with that time in
-    any state, because the connection thread may be blocked in a read or a write and notice nothing.
+    any state, because the connection thread may be blocked in a read or a write and notice nothing. While connected,
+    a timer checks the time instead of a deadline: a program that blocks trio's thread would miss a deadline, although
+    the connection thread keeps the session alive.
     """
 
     def __init__(self, lifetime_s: Callable[[], float] = lambda: math.inf) -> None:
         self.state = ConnectionState.SUSPENDED
         self._lifetime_s = lifetime_s
         self._changes = Publisher[ConnectionState]()
-        self._scopes: dict[trio.CancelScope, tuple[ConnectionState, float]] = {}
+        self._scopes: dict[trio.CancelScope, _Limit] = {}
         self._timer: trio.CancelScope | None = None
 
     def publish(self, state: ConnectionState) -> None:
@@ -136,30 +146,29 @@ class ConnectionStateManager:
         if state is not self.state:
             self.state = state
             self._changes.publish(state)
+            for scope, limit in self._scopes.items():
+                scope.deadline = self._deadline_s(limit.margin_s)
         self.check_scopes()  # a reconnect may change the session timeout without changing the state
+
+    def _deadline_s(self, margin_s: float) -> float:
+        is_suspended = self.state is ConnectionState.SUSPENDED
+        return trio.current_time() + self._lifetime_s() - margin_s if is_suspended else math.inf
 
     def check_scopes(self) -> None:
         """Cancel the scopes whose state or time has come."""
-        for scope in self._scopes:
-            self._check(scope)
+        for scope, limit in self._scopes.items():
+            self._check(scope, limit)
 
-    def _check(self, scope: trio.CancelScope) -> None:
-        """Cancel a scope, or make sure that it is checked again when its time may have come.
-
-        The scope has a deadline only while SUSPENDED. Otherwise a program that blocks trio's thread would miss it,
-        although the connection thread keeps the session alive.
-        """
-        ends_on, margin_s = self._scopes[scope]
-        remaining_s = self._lifetime_s() - margin_s
-        due_s = trio.current_time() + remaining_s
-        scope.deadline = due_s if self.state is ConnectionState.SUSPENDED else math.inf
-        if self.state in (ends_on, ConnectionState.LOST) or remaining_s <= 0:
+    def _check(self, scope: trio.CancelScope, limit: _Limit) -> None:
+        """Cancel a scope, or make sure that it is checked again when its time may have come."""
+        remaining_s = self._lifetime_s() - limit.connected_margin_s
+        if self.state in (limit.ends_on, ConnectionState.LOST) or remaining_s <= 0:
             scope.cancel()
         elif self._timer is None:
-            self._timer = trio.move_on_at(due_s)
+            self._timer = trio.move_on_at(trio.current_time() + remaining_s)
             trio.lowlevel.spawn_system_task(self._run_timer, self._timer)
         else:
-            self._timer.deadline = min(self._timer.deadline, due_s)
+            self._timer.deadline = min(self._timer.deadline, trio.current_time() + remaining_s)
 
     async def _run_timer(self, timer: trio.CancelScope) -> None:
         with timer:
@@ -180,14 +189,17 @@ class ConnectionStateManager:
                 return state
 
     @contextmanager
-    def scope_until(self, ends_on: ConnectionState, margin_s: float = 0) -> Iterator[trio.CancelScope]:
+    def scope_until(
+        self, ends_on: ConnectionState, margin_s: float = 0, connected_margin_s: float = 0
+    ) -> Iterator[trio.CancelScope]:
         """Open a cancel scope that is cancelled when the state becomes `ends_on` or LOST.
 
-        It is also cancelled `margin_s` before the session may expire.
+        It is also cancelled before the session may expire: by `margin_s` while SUSPENDED, and otherwise by
+        `connected_margin_s`.
         """
-        with trio.CancelScope() as scope:
-            self._scopes[scope] = ends_on, margin_s
-            self._check(scope)
+        with trio.CancelScope(deadline=self._deadline_s(margin_s)) as scope:
+            self._scopes[scope] = _Limit(ends_on, margin_s, connected_margin_s)
+            self._check(scope, self._scopes[scope])
             try:
                 yield scope
             finally:

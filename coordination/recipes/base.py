@@ -112,7 +112,6 @@ def move_on_in_outage(zk: Client, deadline_s: float) -> Iterator[None]:
     A timeout limits the wait for other clients. If it also cancelled requests, a distant server would make a free lock
     look taken.
     """
-
     scope, timer = trio.CancelScope(), trio.CancelScope()
 
     async def give_up() -> None:

@@ -141,18 +141,18 @@ class Lease(Block):
             if trio.current_time() < self._ends_at_s:
                 break
         else:
-            self._expired()  # even a cancelled block would run up to its first checkpoint
+            self._report_expiry()  # even a cancelled block would run up to its first checkpoint
         with trio.CancelScope(deadline=self._ends_at_s) as block:
             self._blocks.add(block)
             try:
                 yield
             finally:
                 self._blocks.remove(block)
-        self.cancelled_caught = False
+        self.cancelled_caught = block.cancelled_caught
         if block.cancelled_caught:
-            self._expired()
+            self._report_expiry()
 
-    def _expired(self) -> None:
+    def _report_expiry(self) -> None:
         self.cancelled_caught = True
         if self._raise_on_expiry:
             raise LeaseExpiredError(

@@ -103,9 +103,9 @@ async def test_a_barrier_that_is_set_again_releases_its_waiters(zk: Client, far:
 
 
 async def test_a_scope_ends_in_time_although_the_connection_has_noticed_nothing(link: Link) -> None:
-    async with coordination.connect(link.address, session_timeout_ms=3000, close_timeout_ms=10) as far:
+    async with coordination.connect(link.address, session_timeout_ms=4500, close_timeout_ms=10) as far:
         link.hold("replies")
-        with far.while_connected(ends_on=coordination.ConnectionState.LOST, margin_ms=2700) as scope:
+        with far.while_connected(ends_on=coordination.ConnectionState.LOST, margin_ms=2250) as scope:
             await trio.sleep_forever()
         assert scope.cancelled_caught
         assert far.state is coordination.ConnectionState.CONNECTED
@@ -117,11 +117,13 @@ async def test_the_expiry_counts_from_the_request(far: Client, link: Link) -> No
     assert far.alive_until() <= time.monotonic() + 20 - 0.1
 
 
-async def test_a_block_survives_a_program_that_blocks_trio(hosts: str, path: str) -> None:
+async def test_neither_a_program_that_blocks_trio_nor_a_wide_margin_ends_a_block(hosts: str, path: str) -> None:
     async with coordination.connect(hosts, session_timeout_ms=1500) as zk, Lock(zk, path) as lock:
-        time.sleep(1.6)  # noqa: ASYNC251
-        await zk.exists(path)
+        with zk.while_connected(ends_on=coordination.ConnectionState.LOST, margin_ms=1500) as scope:
+            time.sleep(1.6)  # noqa: ASYNC251
+            await zk.exists(path)
         assert lock.is_owner
+        assert not scope.cancelled_caught
 
 
 async def test_a_worker_that_is_cut_off_stops_and_joins_again(zk: Client, link: Link, path: str) -> None:
