@@ -14,8 +14,11 @@ protected creates search for the znode instead, which cannot distinguish "consum
 For idempotent operations, use `RetryPolicy` instead.
 """
 
+import math
 import random
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import NamedTuple, TypeVar
 from uuid import uuid4
@@ -72,6 +75,7 @@ class _Counter:
 
 _unused: WeakKeyDictionary[Client, list[_Counter]] = WeakKeyDictionary()
 _waiting_since_s: WeakKeyDictionary[Client, float] = WeakKeyDictionary()
+_wait_limits: ContextVar[tuple[Callable[[], float], ...]] = ContextVar("wait_limits", default=())
 
 
 async def exactly_once(
@@ -214,8 +218,8 @@ async def uninterrupted(
     """Run `work` to completion even if the caller is cancelled, and return its result.
 
     A write that was sent may be applied whether or not its sender is cancelled. So a cancelled caller still gets the
-    result, and sees the cancellation at its next checkpoint. Only during an outage (see `until_outage`) is the caller
-    cancelled first, and `undo(result)` then runs once the result arrives.
+    result, and sees the cancellation at its next checkpoint. Only if `until_outage` gives up is the caller cancelled
+    first, and `undo(result)` then runs once the result arrives.
 
     `work` runs in a trio system task. Other clients use a background thread for this (Curator's guaranteed deletes).
     """
@@ -245,10 +249,31 @@ async def uninterrupted(
 
 
 async def until_outage(zk: Client, began_s: float, finished: trio.Event) -> None:
-    """Wait for `finished`, or until the server has been silent since `began_s` for a second plus two round trips."""
-    while not finished.is_set() and (patience_s := zk._session.patience_s(trio.current_time() - began_s)) > 0:
+    """Wait for `finished`, or until the server has been silent since `began_s` for a second plus two round trips.
+
+    The wait also ends with the time of an enclosing `limiting_waits`.
+    """
+    while not finished.is_set():
+        limits_s = [remaining_s() for remaining_s in _wait_limits.get()]
+        if (patience_s := min([zk._session.patience_s(trio.current_time() - began_s), *limits_s])) <= 0:
+            return
         with trio.move_on_after(patience_s):
             await finished.wait()
+
+
+@contextmanager
+def limiting_waits(remaining_s: Callable[[], float]) -> Iterator[None]:
+    """Keep `uninterrupted` from delaying a cancellation of the block beyond the seconds that `remaining_s` returns.
+
+    A block that holds a lock or a lease must end in time, even while it waits for the result of a write.
+    """
+    is_open = True  # a task that the block starts inherits the limit, and may outlive the block
+    token = _wait_limits.set((*_wait_limits.get(), lambda: remaining_s() if is_open else math.inf))
+    try:
+        yield
+    finally:
+        is_open = False
+        _wait_limits.reset(token)
 
 
 async def to_its_end(zk: Client, work: Callable[[], Awaitable[object]]) -> None:

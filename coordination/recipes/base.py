@@ -17,7 +17,14 @@ import trio
 from coordination import paths
 from coordination.client.client import Client
 from coordination.client.connection_state import ConnectionState
-from coordination.client.exactly_once import Executed, exactly_once, to_its_end, uninterrupted, until_outage
+from coordination.client.exactly_once import (
+    Executed,
+    exactly_once,
+    limiting_waits,
+    to_its_end,
+    uninterrupted,
+    until_outage,
+)
 from coordination.client.operations import Create, Delete, Operation, Set
 from coordination.errors import (
     BadVersionError,
@@ -312,7 +319,7 @@ class OwnZnode:
             NoNodeError: Another client deleted the znode.
         """
         if self.is_certain:  # even a cancelled block would run up to its first checkpoint
-            with self.zk.while_connected(ends_on=ConnectionState.LOST) as scope:
+            with self.zk.while_connected(ends_on=ConnectionState.LOST) as scope, limiting_waits(self._remaining_s):
                 async with background_task(self._until_gone):
                     yield
             if not scope.cancelled_caught:
@@ -320,6 +327,10 @@ class OwnZnode:
         raise SessionExpiredError(
             self.path, "the session has ended, so another client may have taken over this znode's role"
         )
+
+    def _remaining_s(self) -> float:
+        """Return the seconds until the session may expire. Once it is lost, cleanup may wait for a new session."""
+        return math.inf if self.zk.state is ConnectionState.LOST else self.zk.alive_until() - time.monotonic()
 
     async def _until_gone(self) -> None:
         async with self.zk.watch_exists(self.path) as changes:

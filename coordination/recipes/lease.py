@@ -9,7 +9,7 @@ import trio
 
 from coordination import paths
 from coordination.client.client import Client
-from coordination.client.exactly_once import Executed, exactly_once, uninterrupted
+from coordination.client.exactly_once import Executed, exactly_once, limiting_waits, uninterrupted
 from coordination.client.operations import Set
 from coordination.errors import BadVersionError, CoordinationError, NodeExistsError, NoNodeError
 from coordination.recipes.base import Block, OwnZnode
@@ -145,7 +145,8 @@ class Lease(Block):
         with trio.CancelScope(deadline=self._ends_at_s) as block:
             self._blocks.add(block)
             try:
-                yield
+                with limiting_waits(lambda: block.deadline - trio.current_time()):
+                    yield
             finally:
                 self._blocks.remove(block)
         self.cancelled_caught = block.cancelled_caught

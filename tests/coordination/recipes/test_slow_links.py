@@ -126,6 +126,18 @@ async def test_neither_a_program_that_blocks_trio_nor_a_wide_margin_ends_a_block
         assert not scope.cancelled_caught
 
 
+async def test_a_write_in_flight_does_not_delay_the_end_of_a_block(
+    far: Client, link: Link, path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(kazoo_session, "OUTAGE_S", 60)
+    async with Lease(far, path, "host1", duration_ms=500, raise_on_expiry=False) as lease:
+        link.hold("replies", b"host1")
+        await lease.obtain()
+    assert lease.cancelled_caught
+    assert far.state is coordination.ConnectionState.CONNECTED
+    link.release()
+
+
 async def test_a_worker_that_is_cut_off_stops_and_joins_again(zk: Client, link: Link, path: str) -> None:
     async with (
         coordination.connect(link.address, session_timeout_ms=1000) as far,
