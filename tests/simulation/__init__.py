@@ -4,6 +4,7 @@ simulated time, network, disks and faults.
     make simulate SEEDS=1-200
     python -m tests.simulation 17 --verbose
     python -m tests.simulation 1-600 --only servers
+    python -m tests.simulation 1-2000 --only recipes
 
 A seed decides every parameter, fault, delay and scheduling decision, so a history replays exactly. `history.py` is the
 place to start reading.
@@ -11,6 +12,7 @@ place to start reading.
     system/                  what the operating system provides: clock, processes, threads, TCP and disks
     cluster.py               starts `Broker.run`, unchanged, in simulated processes
     ensemble/                runs the coordination servers, and has the histories without brokers
+    recipes/                 the histories of the recipes and of service discovery
     coordination_server.py   chooses the servers for a history with brokers
     director.py              the process that runs a history
     parameters.py            the sizes, limits and timeouts of a seed

@@ -1,6 +1,7 @@
 """Runs seeds on all cores, each in a forked child, and prints one line for each. Exits with 1 if a seed fails.
 
-After several seeds, it also prints to stderr how often each rare situation has occurred.
+A seed has a history of brokers or of servers, and a short one of recipes. The latter gets a line if it fails, or with
+--only recipes or --verbose. After several seeds, stderr shows how often each rare situation has occurred.
 """
 
 import argparse
@@ -16,17 +17,20 @@ import tempfile
 import traceback
 from collections import Counter
 from collections.abc import Iterator
+from importlib import import_module
 from pathlib import Path
 from types import FrameType
 
 from . import breakages
 from .ensemble import breakages as server_breakages
+from .recipes import breakages as recipe_breakages
 from .system import seams
 from .system.kernel import START_S, kernel
 
-BREAKAGES = breakages.BREAKAGES | server_breakages.BREAKAGES
-KINDS = BROKERS, SERVERS = "brokers", "servers"
-"""The kinds of histories: a whole cluster, or only the coordination servers and their clients."""
+BREAKAGES = breakages.BREAKAGES | server_breakages.BREAKAGES | recipe_breakages.BREAKAGES
+KINDS = BROKERS, SERVERS, RECIPES = "brokers", "servers", "recipes"
+"""The kinds of histories: a whole cluster, the coordination servers with raw clients, or programs that use recipes."""
+MODULES = {BROKERS: ".history", SERVERS: ".ensemble.history", RECIPES: ".recipes.history"}
 LAST_EVENTS = 40
 # A history takes a few seconds. This limit only ends one in which a process loops without yielding, or spins.
 CPU_LIMIT_S = 60
@@ -34,6 +38,7 @@ PYTHON = os.path.relpath(sys.executable)
 
 
 def kind_of(seed: int) -> str:
+    """Return the kind of the history that a seed has besides that of the recipes."""
     return SERVERS if random.Random(f"kind {seed}").random() < 1 / 3 else BROKERS
 
 
@@ -54,10 +59,12 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--first", action="store_true", help="stop at the first seed that fails")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="how many seeds run at once")
     parser.add_argument("--breakage", choices=BREAKAGES, help="run with a known bug, to test the simulation")
-    parser.add_argument("--only", choices=KINDS, help="skip the seeds whose histories are of the other kind")
+    parser.add_argument("--only", choices=KINDS, help="run only the histories of this kind")
     options = parser.parse_args()
-    options.seeds = [seed for seed in options.seeds if options.only in (None, kind_of(seed))]
-    if not options.seeds:
+    options.histories = [
+        (seed, kind) for seed in options.seeds for kind in (kind_of(seed), RECIPES) if options.only in (None, kind)
+    ]
+    if not options.histories:
         parser.error(f"none of these seeds is a history of {options.only}; give more seeds")
     return options
 
@@ -73,7 +80,7 @@ def compile_codecs() -> None:
                 compiler(message, api.last_version, api.flexible(api.last_version))
 
 
-def report_of(seed: int, options: argparse.Namespace) -> str:
+def report_of(seed: int, kind: str, options: argparse.Namespace) -> str:
     """Describe the history that has just run."""
     lines = list(kernel.trace) if options.verbose else []
     summary = f"trace={kernel.checksum:08x} events={len(kernel.trace)} seconds={kernel.now - START_S:.1f}"
@@ -86,18 +93,16 @@ def report_of(seed: int, options: argparse.Namespace) -> str:
     if not options.verbose:
         details += ["last events:", *kernel.trace[-LAST_EVENTS:]]
     breakage = f" --breakage {options.breakage}" if options.breakage else ""
-    details.append(f"replay: {PYTHON} -m tests.simulation {seed}{breakage} --verbose")
+    details.append(f"replay: {PYTHON} -m tests.simulation {seed} --only {kind}{breakage} --verbose")
     return "\n".join([*lines, *(f"    {line}" for line in details)])
 
 
-def run_in_child(seed: int, report: Path, options: argparse.Namespace) -> None:
-    """Run one seed, write its report and exit, without running the finalizers of the simulated processes."""
-    from . import history
-    from .ensemble import history as server_history
+def run_in_child(seed: int, kind: str, report: Path, options: argparse.Namespace) -> None:
+    """Run one history, write its report and exit, without running the finalizers of the simulated processes."""
 
     def finish() -> None:
         kernel.current = None
-        report.write_text(json.dumps([report_of(seed, options), kernel.situations]))
+        report.write_text(json.dumps([report_of(seed, kind, options), kernel.situations]))
         os._exit(1 if kernel.failure else 0)
 
     def give_up(_signal: int, frame: FrameType | None) -> None:
@@ -111,7 +116,7 @@ def run_in_child(seed: int, report: Path, options: argparse.Namespace) -> None:
     signal.setitimer(signal.ITIMER_PROF, CPU_LIMIT_S)
     try:
         os.chdir(report.parent)  # so that the directory's random name is in no message
-        (history if kind_of(seed) == BROKERS else server_history).simulate(seed)
+        import_module(MODULES[kind], __package__).simulate(seed)
     except BaseException:
         kernel.fail(f"the simulation crashed\n{traceback.format_exc()}")
     finally:
@@ -119,25 +124,27 @@ def run_in_child(seed: int, report: Path, options: argparse.Namespace) -> None:
 
 
 def run_all(options: argparse.Namespace) -> Iterator[tuple[bool, str, dict[str, int]]]:
-    """Yield whether each seed has passed, its report and its rare situations, in the order of the seeds."""
+    """Yield whether each history has passed, its report and its rare situations, in the order of the seeds."""
     memory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
-    unstarted = list(enumerate(options.seeds))[::-1]
+    unstarted = list(enumerate(options.histories))[::-1]
     running: dict[int, tuple[int, tempfile.TemporaryDirectory[str]]] = {}
     results: dict[int, tuple[bool, str, dict[str, int]]] = {}
     try:
-        for position in range(len(options.seeds)):
+        for position in range(len(options.histories)):
             while position not in results:
                 while unstarted and len(running) < max(1, options.jobs):
-                    index, seed = unstarted.pop()
+                    index, (seed, kind) = unstarted.pop()
                     directory = tempfile.TemporaryDirectory(prefix="simulation-", dir=memory)
                     if (pid := os.fork()) == 0:
-                        run_in_child(seed, Path(directory.name, "report"), options)
+                        run_in_child(seed, kind, Path(directory.name, "report"), options)
                     running[pid] = index, directory
                 pid, status = os.wait()
                 index, directory = running.pop(pid)
                 with directory:
                     report = Path(directory.name, "report")
-                    died = f"seed {options.seeds[index]} FAILED: its process ended with the status {status}"
+                    died = "seed {} FAILED: the process of its {} ended with the status {}".format(
+                        *options.histories[index], status
+                    )
                     results[index] = status == 0, *(json.loads(report.read_text()) if report.exists() else (died, {}))
             yield results.pop(position)
     finally:
@@ -157,23 +164,27 @@ def main() -> int:
     if options.breakage:
         BREAKAGES[options.breakage].install()
     seams.install()
-    from . import history, situations  # noqa: F401 - once for all children
-    from .ensemble import history as server_history  # noqa: F401
+    from . import situations
 
-    if BROKERS in map(kind_of, options.seeds):
+    for module in MODULES.values():  # once for all children
+        import_module(module, __package__)
+    if any(kind == BROKERS for _, kind in options.histories):
         compile_codecs()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the children are ended too
     failures, counts = 0, Counter[str]()
-    for has_passed, report, occurred in run_all(options):
+    for (_, kind), (has_passed, report, occurred) in zip(options.histories, run_all(options), strict=True):
         counts.update(occurred)
-        print(report, flush=True)
+        if kind != RECIPES or options.only or options.verbose or not has_passed:
+            print(report, flush=True)
         failures += not has_passed
         if failures and options.first:
             break
     if len(options.seeds) > 1:
         print(situations.table(counts), file=sys.stderr)
     if failures:
-        print(f"{failures} of {len(options.seeds)} seeds failed" if not options.first else "stopped", file=sys.stderr)
+        print(
+            "stopped" if options.first else f"{failures} of {len(options.histories)} histories failed", file=sys.stderr
+        )
     return 1 if failures else 0
 
 

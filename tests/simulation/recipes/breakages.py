@@ -1,0 +1,61 @@
+"""Bugs of the recipes and the client that the simulation must find."""
+
+from tests.simulation.breakages import Breakage
+
+CLIENT, STATE = "coordination.client.client", "coordination.client.connection_state"
+BASE, BARRIER, LOCK = "coordination.recipes.base", "coordination.recipes.barrier", "coordination.recipes.lock"
+LEASE, QUEUE = "coordination.recipes.lease", "coordination.recipes.queue"
+COUNTER, MASTER_WORKER = "coordination.recipes.counter", "coordination.recipes.master_worker"
+
+BREAKAGES = {
+    # The server deletes an empty container.
+    "queue-trusts-reused-names": Breakage(
+        QUEUE, {"[same_parent, Delete(path)]": "[Delete(path)]", "listing.used_s + AWAY_S": "math.inf"}
+    ),
+    "queue-is-a-container": Breakage(
+        QUEUE,
+        {'exactly_once(zk, [Create(directory), Set(directory, b"")])': "zk.ensure_path(directory, container=True)"},
+    ),
+    "chroot-is-a-container": Breakage(CLIENT, {" and server_path != session.servers.chroot": ""}),
+    "double-barrier-trusts-reused-names": Breakage(BARRIER, {" or listing[1].czxid > own.czxid": ""}),
+    # A holder acts after its session may have expired.
+    "cut-off-worker-keeps-tasks": Breakage(MASTER_WORKER, {" if self._may_work() else {}": ""}),
+    "block-waits-for-expiry": Breakage(STATE, {"self._lifetime_s = lifetime_s": "self._lifetime_s = lambda: math.inf"}),
+    "command-outlives-lock": Breakage(STATE, {" - limit.connected_margin_s": ""}),
+    "write-delays-end-of-block": Breakage("coordination.client.exactly_once", {", *limits_s]": "]"}),
+    "lease-counts-from-reply": Breakage(LEASE, {"= began_s + self": "= trio.current_time() + self"}),
+    # An undo takes back more than its own effect, or less.
+    "cancelled-renewal-gives-lease-away": Breakage(LEASE, {"max(previous_end_ms - executed.time_ms, 0)": "0"}),
+    "cancelled-addition-stays": Breakage(COUNTER, {"stat.version)], undo)": "stat.version)])"}),
+    "cancelled-take-loses-item": Breakage(QUEUE, {"Delete(path)], put_back)": "Delete(path)])"}),
+    "cancelled-offer-stays": Breakage(QUEUE, {"sequence=True)], take_back)": "sequence=True)])"}),
+    "cancelled-lock-keeps-znode": Breakage(BASE, {", lambda executed: own(executed)._take_back()": ""}),
+    "cancelled-offer-removes-claimed-item": Breakage(QUEUE, {", *unclaimed(paths.name_of(executed.created))": ""}),
+    "cancelled-registration-unregisters": Breakage(
+        "coordination.discovery.discovery",
+        {"await uninterrupted(self.zk, partial(self._put, path))": "await self._put(path)"},
+    ),
+    # A timer assumes loopback.
+    "delay-queue-timer-cancels-read": Breakage(
+        QUEUE,
+        {
+            "            while True:\n                children = await changes.read()\n": (
+                "            children = None\n"
+                "            while True:\n"
+                "                with trio.move_on_after(self._next_due_s(children[0] if children else [])):\n"
+                "                    children = await anext(changes)\n"
+            ),
+            "                        await changes.wait()": "                        pass",
+        },
+    ),
+    "timeout-cancels-requests": Breakage(
+        BASE, {"await until_outage(zk, deadline_s, trio.Event())": "await trio.sleep(1)"}
+    ),
+    # A state changes twice between two reads.
+    "barrier-set-again-keeps-waiters": Breakage(BARRIER, {" and stat.czxid == first.czxid": ""}),
+    "rounds-overlap": Breakage(BARRIER, {"[*checks, Create(": "[Create("}),
+    "cache-is-not-reloaded": Breakage("coordination.recipes.cache", {"= dict.fromkeys(self._znodes)": "= {}"}),
+    # Another program uses the path.
+    "reader-ignores-other-locks": Breakage(LOCK, {"if not is_reader(name)": "if name.startswith(WRITE)"}),
+    "deleted-master-ends-participant": Breakage(MASTER_WORKER, {"with suppress(NoNodeError):": "with suppress():"}),
+}

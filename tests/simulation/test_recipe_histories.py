@@ -1,0 +1,27 @@
+"""Runs the histories of the recipes in a subprocess, as `test_simulation.py` does for the others."""
+
+import pytest
+
+from tests.simulation.__main__ import RECIPES
+from tests.simulation.recipes.breakages import BREAKAGES
+from tests.simulation.test_simulation import run_passing, simulate
+
+
+@pytest.mark.timeout(600)  # it is CPU-bound, so a busy machine slows it down
+def test_some_seeds_pass_and_one_replays_exactly() -> None:
+    run = simulate("1,6", "--only", RECIPES, "--jobs", "1")
+    assert run.returncode == 0, run.stdout + run.stderr
+    assert simulate("6", "--only", RECIPES).stdout.splitlines() == run.stdout.splitlines()[1:]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_2000_seeds_pass_and_reach_every_rare_situation() -> None:
+    assert run_passing("1-2000", RECIPES) == set()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("name", BREAKAGES)
+def test_the_breakage_is_found_within_200_seeds(name: str) -> None:
+    assert " FAILED " in simulate("1-200", "--first", "--only", RECIPES, "--breakage", name).stdout
