@@ -45,6 +45,7 @@ from coordination.errors import (
 T = TypeVar("T")
 
 COUNTERS = "/exactly_once"
+WITHDRAWN = b"withdrawn"  # the value of a counter that was advanced without the operations
 
 
 class Executed(NamedTuple):
@@ -158,11 +159,17 @@ async def _create(zk: Client, counter: _Counter) -> _Counter:
 async def _execute(
     zk: Client, counter: _Counter, operations: Sequence[Operation], caller_is_cancelled: Callable[[], bool]
 ) -> Executed | None:
-    """Send the multi until its outcome is known. Return None if it was not applied and the caller was cancelled."""
+    """Send the multi until its outcome is known. Return None if it was not applied and the caller was cancelled.
+
+    An attempt that has not been applied yet may still be waiting for the server's disk. So giving up takes a write too,
+    which advances the counter without the operations.
+    """
     too_large: RequestTooLargeError | None = None
+    withdraws = False
     while zk.session_id == counter.session_id:
+        advance = Set(counter.path, WITHDRAWN if withdraws else b"", counter.version)
         try:
-            results = await zk.multi([Set(counter.path, b"", counter.version), *operations])
+            results = await zk.multi([advance] if withdraws else [advance, *operations])
         except MultiError as rejection:
             if rejection.index > 0:
                 raise rejection.error from None
@@ -177,21 +184,24 @@ async def _execute(
             too_large = error  # raised below, unless the counter shows that the write was applied
             await zk.sync(counter.path)
         else:
-            counter.version += 1
-            assert isinstance(results[0], Stat)
-            created = next((result for result in results if isinstance(result, str)), "")
-            return Executed(results[0].mzxid, results[0].mtime_ms, counter.session_id, created)
+            if not withdraws:
+                counter.version += 1
+                assert isinstance(results[0], Stat)
+                created = next((result for result in results if isinstance(result, str)), "")
+                return Executed(results[0].mzxid, results[0].mtime_ms, counter.session_id, created)
         stat = await zk.exists(counter.path)
         if stat is None:
             break
-        if stat.version > counter.version:
-            counter.version = stat.version
+        if stat.version == counter.version:
+            withdraws = too_large is not None or caller_is_cancelled()
+            continue
+        counter.version = stat.version
+        if stat.data_length != len(WITHDRAWN):
             created = await _find_created(zk, operations, stat.mzxid)
             return Executed(stat.mzxid, stat.mtime_ms, counter.session_id, created)
         if too_large is not None:
             raise too_large
-        if caller_is_cancelled():
-            return None
+        return None
     raise SessionExpiredError(counter.path)
 
 

@@ -39,10 +39,14 @@ async def abandon(link: Link, marker: bytes, call: Callable[[], Awaitable[object
 async def finish_undo(link: Link, far: Client) -> None:
     """Deliver the held reply, and wait for the background tasks that undo the write."""
     link.release()
+    await until_undone(far)
+
+
+async def until_undone(zk: Client) -> None:
     nurseries = trio.lowlevel.current_root_task().child_nurseries
     with trio.fail_after(20):
         while any("uninterrupted" in task.name for nursery in nurseries for task in nursery.child_tasks):
-            await far.exists("/")
+            await zk.exists("/")
 
 
 async def test_a_free_lock_is_acquired_at_any_latency(link: Link, path: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -207,6 +211,33 @@ class TestAnUndoTakesBackOnlyItsOwnEffect:
             await ServiceDiscovery(zk, path).register(instance)
         await finish_undo(link, far)
         assert await zk.children(f"{path}/shop") == ["a"]
+
+
+async def test_a_cancelled_write_that_is_applied_late_is_not_taken_for_the_next_one(
+    zk: Client, path: str, short_outages: None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The connection is lost while the write waits for the server's disk, and the server applies it afterwards."""
+    await Counter(zk, path).add(0)
+    multi, pending, is_cancelled, is_applied = zk.multi, [], trio.Event(), trio.Event()
+
+    async def lose_first(operations: list[coordination.Set]) -> object:
+        if not pending:
+            pending.append(operations)
+            scope.cancel()
+            await is_cancelled.wait()
+            raise coordination.ConnectionLossError
+        if not is_applied.is_set():
+            is_applied.set()
+            await multi(pending[0])
+        return await multi(operations)
+
+    monkeypatch.setattr(zk, "multi", lose_first)
+    with trio.CancelScope() as scope:
+        await Counter(zk, path).add(100)
+    is_cancelled.set()
+    await until_undone(zk)
+    await Counter(zk, path).add(1)
+    assert await Counter(zk, path).get() == 1
 
 
 async def test_a_late_take_does_not_delete_an_item_of_a_recreated_queue(

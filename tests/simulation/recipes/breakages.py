@@ -3,6 +3,7 @@
 from tests.simulation.breakages import Breakage
 
 CLIENT, STATE = "coordination.client.client", "coordination.client.connection_state"
+EXACTLY_ONCE = "coordination.client.exactly_once"
 BASE, BARRIER, LOCK = "coordination.recipes.base", "coordination.recipes.barrier", "coordination.recipes.lock"
 LEASE, QUEUE = "coordination.recipes.lease", "coordination.recipes.queue"
 COUNTER, MASTER_WORKER = "coordination.recipes.counter", "coordination.recipes.master_worker"
@@ -22,10 +23,18 @@ BREAKAGES = {
     "cut-off-worker-keeps-tasks": Breakage(MASTER_WORKER, {" if self._may_work() else {}": ""}),
     "block-waits-for-expiry": Breakage(STATE, {"self._lifetime_s = lifetime_s": "self._lifetime_s = lambda: math.inf"}),
     "command-outlives-lock": Breakage(STATE, {" - limit.connected_margin_s": ""}),
-    "write-delays-end-of-block": Breakage("coordination.client.exactly_once", {", *limits_s]": "]"}),
+    "write-delays-end-of-block": Breakage(EXACTLY_ONCE, {", *limits_s]": "]"}),
     "lease-counts-from-reply": Breakage(LEASE, {"= began_s + self": "= trio.current_time() + self"}),
     # An undo takes back more than its own effect, or less.
     "cancelled-renewal-gives-lease-away": Breakage(LEASE, {"max(previous_end_ms - executed.time_ms, 0)": "0"}),
+    "cancelled-write-is-not-withdrawn": Breakage(
+        EXACTLY_ONCE,
+        {
+            "            withdraws = too_large is not None or caller_is_cancelled()\n": (
+                "            if caller_is_cancelled():\n                return None\n"
+            )
+        },
+    ),
     "cancelled-addition-stays": Breakage(COUNTER, {"stat.version)], undo)": "stat.version)])"}),
     "cancelled-take-loses-item": Breakage(QUEUE, {"Delete(path)], put_back)": "Delete(path)])"}),
     "cancelled-offer-stays": Breakage(QUEUE, {"sequence=True)], take_back)": "sequence=True)])"}),
