@@ -55,6 +55,9 @@ BREAKAGES = {
     "answers-sync-after-later-writes": Breakage(
         "coordination.zab.leader", {"_PendingSync(zxid, learner,": "_PendingSync(self.last_zxid, learner,"}
     ),
+    "old-vote-elects-hung-member": Breakage("coordination.zab.quorum_peer", {"if is_recent and sender": "if sender"}),
+    "restart-forgets-snapshot": Breakage(MEMBER, {"snapshot_zxid=store.newest_snapshot_zxid()": "snapshot_zxid=0"}),
+    "log-stays-behind-snapshot": Breakage(STORE, {"self.log.advance(restored.zxid)": "pass"}),
     "serves-before-revalidation": Breakage(
         "coordination.processors.pipeline", {"if connection.phase is REVALIDATING:": "if False:"}
     ),

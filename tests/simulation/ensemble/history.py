@@ -21,13 +21,15 @@ from .clients import MOVE_CHANCE, PATHS, SESSION_S, Client, contend_for_lock
 from .faults import ServerFaults
 from .invariants import ServerInvariants
 from .moments import MOMENTS, NEWLEADER_ACK, Moments
-from .parameters import ServiceParameters
+from .parameters import TICK_MS, ServiceParameters
 from .server_disk import DATA
 from .service import QUORUM_PORT, ServerProcess, Service, member_of
 from .situations import CALLS
 
 # A member may need initLimit to notice that an attempt has failed, and cnxTimeout for a connection.
 RECOVER_WITHIN_S = 20
+ELECT_WITHIN_S = 0.8
+"""For a connected quorum, from the time at which it has noticed that it has no leader."""
 Action = Callable[[int], Awaitable[None]]
 
 
@@ -77,6 +79,9 @@ class History:
             await self._write_much_during_pause(self._random.choice(list(self._service.servers)))
             await self._expect_recovery()
         await self._check_sessions()
+        if self._service.is_ensemble:
+            await self._expect("all trees are equal", self._problems_of_trees)
+            await self._check_election_beside_hung_members()
         await self._expect("all trees are equal", self._problems_of_trees)
         for server in list(self._service.servers.values()):
             self._random.choice((self._service.kill, self._service.cut_power))(server)
@@ -157,6 +162,7 @@ class History:
 
         A deposed leader rejoins in an epoch without txns, so its SNAP has the zxid of that epoch's start. It then logs
         a txn that only its leader has too. The other three voters elect a leader whose last txn is older than the SNAP.
+        The member may restart on the way, when its snapshot is ahead of its log or when it has that one txn.
         """
         kernel.note("history", "steers towards a TRUNC below a snapshot")
         member, epoch = await self._leader(), max(self._commits.epoch_starts)
@@ -165,19 +171,31 @@ class History:
                 await _attempt(lambda: self._commits.tree.last_zxid >> 32 > epoch)
                 pauses.enter_context(self._idle())
                 await trio.sleep(0.05)  # for the txns in flight
-                for socket in list((await self._leader()).sockets):
-                    if socket.remote is not None and socket.port == QUORUM_PORT:
-                        socket.reset()
+                self._reset_quorum_connections(await self._leader())
                 await trio.sleep(0.05)
                 leader = await self._leader()
+            await _attempt(lambda: member.serves)
+            member = self._maybe_restart(member)
             await _attempt(lambda: member.serves)
         with ExitStack() as pauses:
             with self._partition(member, leader):
                 await trio.sleep(0.3)
                 pauses.enter_context(self._idle())
                 await _attempt(lambda: not leader.serves)
+                member = self._maybe_restart(member)
                 await self._leader()
             await _attempt(lambda: member.serves)
+
+    def _maybe_restart(self, server: ServerProcess) -> ServerProcess:
+        if self._random.random() < 0.5:
+            self._service.kill(server)
+            self._service.start(server.id)
+        return self._service.servers[server.id]
+
+    def _reset_quorum_connections(self, server: ServerProcess) -> None:
+        for socket in list(server.sockets):
+            if socket.remote is not None and QUORUM_PORT in (socket.port, socket.remote.port):
+                socket.reset()
 
     async def _leader(self) -> ServerProcess:
         """Wait for a leader, and return it. Return another server if there is none in time."""
@@ -241,6 +259,40 @@ class History:
         )
         if session_id not in self._commits.sessions:
             kernel.fail(f"the session of {reader.name} has expired, although it kept reading")
+
+    async def _check_election_beside_hung_members(self) -> None:
+        """Hang a minority, and check that the others serve again within ELECT_WITHIN_S of losing their leader.
+
+        A leader that hangs is noticed after syncLimit. Only a member that hangs in the middle of the election may cost
+        initLimit as well, because it may have won already.
+        """
+        rng, settings = self._random, self._service.parameters.settings
+        voters = [self._service.servers[each] for each in sorted(self._commits.configuration.voters, reverse=True)]
+        if rng.random() < 0.3:  # otherwise those hang whose votes would win, because nobody writes any more
+            rng.shuffle(voters)
+        leader = await self._leader()
+        if rng.random() < 0.7:
+            voters.sort(key=lambda each: each is leader)
+        hung, healthy = voters[: (len(voters) - 1) // 2], voters[(len(voters) - 1) // 2 :]
+        for server in (each for each in hung if each is not leader):
+            self._reset_quorum_connections(server)  # it votes while the others still follow
+        await trio.sleep(0.5)
+        await self._expect("the members have rejoined", self._problems_of_roles)
+        leader, epoch = await self._leader(), max(self._commits.epoch_starts)
+        is_voting = rng.random() < 0.3
+        with ExitStack() as pauses:
+            if is_voting:
+                self._reset_quorum_connections(leader)
+                await trio.sleep(rng.uniform(0, 0.003))
+            for server in hung:
+                pauses.enter_context(paused(server))
+            if not is_voting and leader not in hung:
+                await trio.sleep(rng.uniform(0.3, 1))
+                self._reset_quorum_connections(leader)
+            ticks = settings["initLimit"] if is_voting else settings["syncLimit"] if leader in hung else 0
+            await trio.sleep(ticks * TICK_MS / 1000 + ELECT_WITHIN_S)
+            if max(self._commits.epoch_starts) == epoch or not all(each.serves for each in healthy):
+                kernel.fail(f"{[each.name for each in healthy]} are a connected quorum, but have no leader in time")
 
     def _problems_of_roles(self) -> Iterator[str]:
         members = [self._service.servers[each] for each in self._commits.configuration.members]

@@ -12,10 +12,12 @@ from coordination.server import ensemble_member
 from coordination.server.server_loop import ServerLoop, Standalone
 from coordination.storage.log_file import ZXID
 from coordination.storage.snapshot import SnapshotWriter
+from coordination.storage.txn_log import TxnLog
 from coordination.storage.txn_snap_log import ACCEPTED_EPOCH, CURRENT_EPOCH, TxnSnapLog
 from coordination.tree.txn import HEADER
 from coordination.zab import leader as leader_module
 from coordination.zab.leader import Leader
+from coordination.zab.leader_election import LeaderElection, Vote
 from coordination.zab.learner_handler import LearnerHandler, Phase
 from coordination.zab.membership import Configuration
 from coordination.zab.quorum_peer import QuorumPeer
@@ -37,6 +39,8 @@ class ServerInvariants:
     * A member begins to serve only when it has synced the epoch as currentEpoch, and its log has no abandoned txn.
     * It then has exactly the znodes and sessions that its last zxid stands for, and serves only while it has a role.
     * A snapshot holds only committed txns.
+    * A member's vote covers its newest snapshot, also if that is ahead of its log.
+    * It does not truncate its log below a snapshot that it has received, which may hold txns that never committed.
     * A leader keeps no learner that has not synced a txn after twice syncLimit, or whose backlog stays over the limit.
     * Members do not answer each other's election notifications without end.
     """
@@ -47,6 +51,7 @@ class ServerInvariants:
         self._committed_at_pings: dict[LearnerHandler, list[int]] = defaultdict(list)
         self._over_limit: set[LearnerHandler] = set()
         self._uncommitted_in: dict[SnapshotWriter, int] = {}
+        self._received_snapshots: set[tuple[int, int]] = set()  # server id and zxid
         self._notifications = Counter[tuple[int, int, int]]()  # by sender, receiver and second
         before_each_call(QuorumPeer, "notified", self._notified)
         before_each_call(Proposals, "take", self._proposing)
@@ -56,6 +61,9 @@ class ServerInvariants:
         before_each_call(ensemble_member, "write_epoch", self._saving_epoch)
         before_each_call(EnsembleRole, "_begin", self._beginning_role)
         before_each_call(TxnSnapLog, "begin_snapshot", self._taking_snapshot)
+        before_each_call(LeaderElection, "start", self._voting)
+        before_each_call(TxnSnapLog, "install_snapshot", self._installing_snapshot)
+        before_each_call(TxnLog, "truncate", self._truncating)
         before_each_call(SnapshotWriter, "next_slice", self._copying_znodes)
         before_each_call(SnapshotWriter, "finish", self._finishing_snapshot)
         before_each_call(ServerLoop, "run", self._starting_loop)
@@ -107,6 +115,22 @@ class ServerInvariants:
     def _taking_snapshot(self, _store: TxnSnapLog, zxid: int, *_content: object) -> None:
         if not self._commits.is_committed(self._commits.last_txn(zxid)):
             kernel.fail(f"{kernel.current.name} takes a snapshot of {zxid:#x}, which is not committed")
+
+    def _voting(self, _election: LeaderElection, _membership: object, vote: Vote, _now_ms: int) -> None:
+        snapshot_zxid = kernel.current.disk.newest_snapshot_zxid()
+        if 0 <= vote.zxid < self._commits.last_txn(snapshot_zxid):
+            kernel.fail(f"{kernel.current.name} votes with {vote.zxid:#x}, but has a snapshot of {snapshot_zxid:#x}")
+
+    def _installing_snapshot(self, _store: TxnSnapLog, zxid: int, _content: bytes) -> None:
+        self._received_snapshots.add((kernel.current.id, zxid))
+
+    def _truncating(self, _log: TxnLog, zxid: int) -> None:
+        server = kernel.current
+        snapshot_zxid = server.disk.newest_snapshot_zxid()
+        if 0 < zxid < snapshot_zxid and (server.id, snapshot_zxid) in self._received_snapshots:
+            kernel.fail(
+                f"{server.name} truncates its log to {zxid:#x}, below a leader's snapshot of {snapshot_zxid:#x}"
+            )
 
     def _copying_znodes(self, snapshot: SnapshotWriter, *_count: int) -> None:
         if snapshot.zxid:  # the snapshot of an empty tree precedes the server loop

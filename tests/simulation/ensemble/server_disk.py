@@ -3,8 +3,10 @@
 import os
 from pathlib import Path
 
+from coordination.storage.snapshot import snapshot_files
 from coordination.storage.txn_log import VERSION_DIRECTORY
 from tests.simulation.system.disk import Disk
+from tests.simulation.system.file_seams import unobserved
 from tests.simulation.system.kernel import kernel
 
 DATA = "data"
@@ -50,6 +52,11 @@ class ServerDisk(Disk):
             content and int(name.split(".")[1], 16) >= zxid if name.startswith("snapshot.") else payload in content
             for name, content in reversed((*self._lost_files.items(), *self._durable_files().items()))
         )
+
+    def newest_snapshot_zxid(self) -> int:
+        """Return the zxid of the newest snapshot that a restarted server would find, or 0."""
+        with unobserved():
+            return max((zxid for zxid, _ in snapshot_files(self.path / DATA / VERSION_DIRECTORY)), default=0)
 
     def synced_logs(self) -> bytes:
         """Return the durable content of all log files."""
