@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from enum import Enum
-from typing import Generic, Self, TypeVar, cast
+from typing import Generic, NamedTuple, Self, TypeVar, cast
 
 import trio
 
@@ -117,30 +117,64 @@ class StateChanges(Changes[ConnectionState]):
     """
 
 
+class _Limit(NamedTuple):
+    """What ends a scope: a state, or a margin before the session may expire."""
+
+    ends_on: ConnectionState
+    margin_s: float
+    connected_margin_s: float
+
+
 class ConnectionStateManager:
-    """Holds the current connection state, and notifies the iterators and cancel scopes that depend on it."""
+    """Holds the current connection state, and notifies the iterators and cancel scopes that depend on it.
 
-    def __init__(self) -> None:
+    `lifetime_s` returns the seconds for which the server certainly keeps the session. The scopes end with that time in
+    any state, because the connection thread may be blocked in a read or a write and notice nothing. While connected,
+    a timer checks the time instead of a deadline: a program that blocks trio's thread would miss a deadline, although
+    the connection thread keeps the session alive.
+    """
+
+    def __init__(self, lifetime_s: Callable[[], float] = lambda: math.inf) -> None:
         self.state = ConnectionState.SUSPENDED
-        # The time on trio's clock after which a suspended session is assumed to have expired.
-        self._over_at_s = math.inf
+        self._lifetime_s = lifetime_s
         self._changes = Publisher[ConnectionState]()
-        self._scopes: dict[trio.CancelScope, tuple[ConnectionState, float]] = {}
+        self._scopes: dict[trio.CancelScope, _Limit] = {}
+        self._timer: trio.CancelScope | None = None
 
-    def publish(self, state: ConnectionState, *, over_at_s: float = math.inf) -> None:
-        """Change the connection state. Must be called in the trio thread.
+    def publish(self, state: ConnectionState) -> None:
+        """Change the connection state. Must be called in the trio thread."""
+        if state is not self.state:
+            self.state = state
+            self._changes.publish(state)
+            for scope, limit in self._scopes.items():
+                scope.deadline = self._deadline_s(limit.margin_s)
+        self.check_scopes()  # a reconnect may change the session timeout without changing the state
 
-        For SUSPENDED, `over_at_s` is the earliest time at which the server may expire the session.
-        """
-        if state is self.state:
-            return
-        self.state = state
-        self._over_at_s = over_at_s
-        self._changes.publish(state)
-        for scope, (ends_on, margin_s) in list(self._scopes.items()):
-            if state is ends_on or state is ConnectionState.LOST:
-                scope.cancel()
-            scope.deadline = over_at_s - margin_s
+    def _deadline_s(self, margin_s: float) -> float:
+        is_suspended = self.state is ConnectionState.SUSPENDED
+        return trio.current_time() + self._lifetime_s() - margin_s if is_suspended else math.inf
+
+    def check_scopes(self) -> None:
+        """Cancel the scopes whose state or time has come."""
+        for scope, limit in self._scopes.items():
+            self._check(scope, limit)
+
+    def _check(self, scope: trio.CancelScope, limit: _Limit) -> None:
+        """Cancel a scope, or make sure that it is checked again when its time may have come."""
+        remaining_s = self._lifetime_s() - limit.connected_margin_s
+        if self.state in (limit.ends_on, ConnectionState.LOST) or remaining_s <= 0:
+            scope.cancel()
+        elif self._timer is None:
+            self._timer = trio.move_on_at(trio.current_time() + remaining_s)
+            trio.lowlevel.spawn_system_task(self._run_timer, self._timer)
+        else:
+            self._timer.deadline = min(self._timer.deadline, trio.current_time() + remaining_s)
+
+    async def _run_timer(self, timer: trio.CancelScope) -> None:
+        with timer:
+            await trio.sleep_forever()
+        self._timer = None
+        self.check_scopes()
 
     def follow(self) -> StateChanges:
         return cast("StateChanges", self._changes.follow([self.state], StateChanges))
@@ -155,15 +189,17 @@ class ConnectionStateManager:
                 return state
 
     @contextmanager
-    def scope_until(self, ends_on: ConnectionState, margin_s: float = 0) -> Iterator[trio.CancelScope]:
+    def scope_until(
+        self, ends_on: ConnectionState, margin_s: float = 0, connected_margin_s: float = 0
+    ) -> Iterator[trio.CancelScope]:
         """Open a cancel scope that is cancelled when the state becomes `ends_on` or LOST.
 
-        It is also cancelled `margin_s` before a suspended session may expire.
+        It is also cancelled before the session may expire: by `margin_s` while SUSPENDED, and otherwise by
+        `connected_margin_s`.
         """
-        with trio.CancelScope(deadline=self._over_at_s - margin_s) as scope:
-            self._scopes[scope] = ends_on, margin_s
-            if self.state is ends_on or self.state is ConnectionState.LOST:
-                scope.cancel()
+        with trio.CancelScope(deadline=self._deadline_s(margin_s)) as scope:
+            self._scopes[scope] = _Limit(ends_on, margin_s, connected_margin_s)
+            self._check(scope, self._scopes[scope])
             try:
                 yield scope
             finally:

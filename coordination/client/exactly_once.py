@@ -14,8 +14,11 @@ protected creates search for the znode instead, which cannot distinguish "consum
 For idempotent operations, use `RetryPolicy` instead.
 """
 
+import math
 import random
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import NamedTuple, TypeVar
 from uuid import uuid4
@@ -42,8 +45,7 @@ from coordination.errors import (
 T = TypeVar("T")
 
 COUNTERS = "/exactly_once"
-# How long, in total, a client's cancelled tasks wait for writes that they started. The writes continue afterwards.
-CANCELLED_WAIT_S = 1.0
+WITHDRAWN = b"withdrawn"  # the value of a counter that was advanced without the operations
 
 
 class Executed(NamedTuple):
@@ -74,6 +76,7 @@ class _Counter:
 
 _unused: WeakKeyDictionary[Client, list[_Counter]] = WeakKeyDictionary()
 _waiting_since_s: WeakKeyDictionary[Client, float] = WeakKeyDictionary()
+_wait_limits: ContextVar[tuple[Callable[[], float], ...]] = ContextVar("wait_limits", default=())
 
 
 async def exactly_once(
@@ -156,11 +159,17 @@ async def _create(zk: Client, counter: _Counter) -> _Counter:
 async def _execute(
     zk: Client, counter: _Counter, operations: Sequence[Operation], caller_is_cancelled: Callable[[], bool]
 ) -> Executed | None:
-    """Send the multi until its outcome is known. Return None if it was not applied and the caller was cancelled."""
+    """Send the multi until its outcome is known. Return None if it was not applied and the caller was cancelled.
+
+    An attempt that has not been applied yet may still be waiting for the server's disk. So giving up takes a write too,
+    which advances the counter without the operations.
+    """
     too_large: RequestTooLargeError | None = None
+    withdraws = False
     while zk.session_id == counter.session_id:
+        advance = Set(counter.path, WITHDRAWN if withdraws else b"", counter.version)
         try:
-            results = await zk.multi([Set(counter.path, b"", counter.version), *operations])
+            results = await zk.multi([advance] if withdraws else [advance, *operations])
         except MultiError as rejection:
             if rejection.index > 0:
                 raise rejection.error from None
@@ -175,21 +184,24 @@ async def _execute(
             too_large = error  # raised below, unless the counter shows that the write was applied
             await zk.sync(counter.path)
         else:
-            counter.version += 1
-            assert isinstance(results[0], Stat)
-            created = next((result for result in results if isinstance(result, str)), "")
-            return Executed(results[0].mzxid, results[0].mtime_ms, counter.session_id, created)
+            if not withdraws:
+                counter.version += 1
+                assert isinstance(results[0], Stat)
+                created = next((result for result in results if isinstance(result, str)), "")
+                return Executed(results[0].mzxid, results[0].mtime_ms, counter.session_id, created)
         stat = await zk.exists(counter.path)
         if stat is None:
             break
-        if stat.version > counter.version:
-            counter.version = stat.version
+        if stat.version == counter.version:
+            withdraws = too_large is not None or caller_is_cancelled()
+            continue
+        counter.version = stat.version
+        if stat.data_length != len(WITHDRAWN):
             created = await _find_created(zk, operations, stat.mzxid)
             return Executed(stat.mzxid, stat.mtime_ms, counter.session_id, created)
         if too_large is not None:
             raise too_large
-        if caller_is_cancelled():
-            return None
+        return None
     raise SessionExpiredError(counter.path)
 
 
@@ -216,8 +228,8 @@ async def uninterrupted(
     """Run `work` to completion even if the caller is cancelled, and return its result.
 
     A write that was sent may be applied whether or not its sender is cancelled. So a cancelled caller still gets the
-    result if it arrives within a second, and sees the cancellation at its next checkpoint. If it takes longer, for
-    example during an outage, the caller is cancelled and `undo(result)` runs once the result arrives.
+    result, and sees the cancellation at its next checkpoint. Only if `until_outage` gives up is the caller cancelled
+    first, and `undo(result)` then runs once the result arrives.
 
     `work` runs in a trio system task. Other clients use a background thread for this (Curator's guaranteed deletes).
     """
@@ -238,16 +250,44 @@ async def uninterrupted(
     except trio.Cancelled:
         # A program that exits during an outage releases many znodes. They share one deadline, so that it exits fast.
         began_s = _waiting_since_s.setdefault(zk, trio.current_time())
-        with trio.CancelScope(deadline=began_s + CANCELLED_WAIT_S, shield=True):
-            await finished.wait()
+        with trio.CancelScope(shield=True):
+            await until_outage(zk, began_s, finished)
         if not results:
             abandoned = True
             raise
     return results[0].unwrap()
 
 
+async def until_outage(zk: Client, began_s: float, finished: trio.Event) -> None:
+    """Wait for `finished`, or until the server has been silent since `began_s` for a second plus two round trips.
+
+    The wait also ends with the time of an enclosing `limiting_waits`.
+    """
+    while not finished.is_set():
+        limits_s = [remaining_s() for remaining_s in _wait_limits.get()]
+        if (patience_s := min([zk._session.patience_s(trio.current_time() - began_s), *limits_s])) <= 0:
+            return
+        with trio.move_on_after(patience_s):
+            await finished.wait()
+
+
+@contextmanager
+def limiting_waits(remaining_s: Callable[[], float]) -> Iterator[None]:
+    """Keep `uninterrupted` from delaying a cancellation of the block beyond the seconds that `remaining_s` returns.
+
+    A block that holds a lock or a lease must end in time, even while it waits for the result of a write.
+    """
+    is_open = True  # a task that the block starts inherits the limit, and may outlive the block
+    token = _wait_limits.set((*_wait_limits.get(), lambda: remaining_s() if is_open else math.inf))
+    try:
+        yield
+    finally:
+        is_open = False
+        _wait_limits.reset(token)
+
+
 async def to_its_end(zk: Client, work: Callable[[], Awaitable[object]]) -> None:
-    """Run cleanup `work` even in a cancelled scope. Wait for it for up to a second, then leave it in the background."""
+    """Run cleanup `work` even in a cancelled scope. During an outage, leave it in the background."""
     with trio.CancelScope() as scope:
         scope.cancel()
         await uninterrupted(zk, work)
