@@ -42,6 +42,7 @@ from brokerdemo.broker.coordinators.transaction_coordinator_service import (
 )
 from brokerdemo.broker.coordinators.transaction_verifier import TransactionVerifier
 from brokerdemo.broker.event_channel import Channel
+from brokerdemo.broker.membership.controlled_shutdown import hand_over
 from brokerdemo.broker.membership.data_directory import DataDirectory, OtherClusterError
 from brokerdemo.broker.membership.fence import Fence, watch_clock
 from brokerdemo.broker.membership.registration import (
@@ -92,12 +93,6 @@ GC_THRESHOLD = 10_000
 
 OWNER_FILE = "owner"
 LOCK_FILE = ".lock"
-
-# How long a stopping broker waits for the controller to elect other leaders.
-HAND_OVER_S = 2.0
-HAND_OVER_LOOK_S = 0.1
-# How long it then keeps running to redirect producers to the new leaders.
-TELL_CLIENTS_S = 0.3
 
 
 def run(start: StartSettings, log_level: str | None = None) -> int:
@@ -268,7 +263,7 @@ class Broker:
     async def _end_on_stop(self, everything: trio.CancelScope) -> None:
         await self._stop.wait()
         self._channel.emit("broker_stopping")
-        await self._hand_over()
+        await hand_over(self._apis.session, self.replicas)
         if self._controller_loop is not None:
             self._controller_loop.reason_to_end = "stopping"
         self._fence.detach()
@@ -387,36 +382,6 @@ class Broker:
         finally:
             self._controller_loop = None
             self._apis.session = self._topics.session = self.replicas.cleaner.session = None
-
-    async def _hand_over(self) -> None:
-        """Hand over this broker's leaderships before it stops. Kafka counterpart: ControlledShutdown.
-
-        The request to the controller is an ephemeral znode, which disappears with the session. The broker keeps the
-        partitions that no other broker can lead.
-        """
-        zk, led = self._apis.session, self.replicas.leads
-        if zk is None or not led:
-            return
-        # New requests are held from now on. Accepted ones are still acknowledged while the controller plans.
-        self.replicas.stopping = True
-        with trio.move_on_after(HAND_OVER_S):
-            try:
-                await zk.create(znodes.stopping_path(self._id), b"", ephemeral=True)
-                handed_over = False
-                while not handed_over:
-                    # Brokers that are also stopping cannot take over.
-                    stopping = {znodes.parse_id(name) for name in await zk.children(znodes.STOPPING)}
-                    handed_over = await self.metadata.until(partial(self._leads_alone, stopping), HAND_OVER_LOOK_S)
-                if self.replicas.leads != led:
-                    # A client that only sees its connection close may take a second to look for the new leader.
-                    await trio.sleep(TELL_CLIENTS_S)
-            except coordination.CoordinationError as error:
-                self._channel.log("info", "hand_over_given_up", reason=str(error))
-
-    def _leads_alone(self, stopping: set[int | None]) -> bool:
-        """Return True if no remaining leadership can be handed over: all other ISR members are stopping too."""
-        led = [self.replicas.replicas[where].partition for where in self.replicas.leads]
-        return not any(member != self._id and member not in stopping for p in led for member in p.isr)
 
     async def _apply_settings(self, zk: "coordination.Client", old: Settings, new: Settings) -> None:
         if new.get(LOG_LEVEL) != old.get(LOG_LEVEL):

@@ -20,6 +20,7 @@ from brokerdemo.coordinator.group.consumer_state import GroupTiming
 from brokerdemo.coordinator.group.group import Write
 from brokerdemo.coordinator.group.group_metadata_manager import AnyGroup, GroupMetadataManager
 from brokerdemo.coordinator.group.mixed_group import MixedGroup
+from brokerdemo.coordinator.group.offset_expiry import keys_of_expired_groups, keys_of_offsets
 from brokerdemo.coordinator.group.records import Changes, GroupKey, GroupValue, Key, OffsetValue, read, records_of
 from brokerdemo.coordinator.transaction import NO_PRODUCER, Producer
 from brokerdemo.durations import NEVER_MS
@@ -232,15 +233,15 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
             before_ms = wall_ms() - self._live.present.get(OFFSETS_RETENTION_MINUTES) * 60_000
             for shard in self.shards:
                 if shard.loaded:
-                    self._forget(shard, shard.dead_since(before_ms))
+                    self._forget(shard, keys_of_expired_groups(shard, before_ms))
                     # Offsets can outlive a topic that was deleted during a transaction or without a coordinator.
-                    lost = {key.topic for key in shard.keys_of_offsets(self.is_lost)}
+                    lost = {key.topic for key in keys_of_offsets(shard, self.is_lost)}
                     if lost and await self.topics.learn(lost):
-                        self._forget(shard, [key for key in shard.keys_of_offsets(self.is_lost) if key.topic in lost])
+                        self._forget(shard, [key for key in keys_of_offsets(shard, self.is_lost) if key.topic in lost])
 
     def _topic_removed(self, topic: str, topic_id: bytes) -> None:
         for shard in [log.state for log in self._logs.values()]:
-            self._forget(shard, shard.keys_of_offsets(lambda name, one: name == topic and one.topic_id == topic_id))
+            self._forget(shard, keys_of_offsets(shard, lambda name, one: name == topic and one.topic_id == topic_id))
 
     def _forget(self, shard: GroupMetadataManager, keys: Sequence[Key]) -> None:
         if keys:

@@ -3,7 +3,7 @@
 Kafka counterpart: GroupMetadataManager, OffsetMetadataManager.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import chain
@@ -145,7 +145,7 @@ class GroupMetadataManager(StoredState):
         written = chain(*self.undecided.values(), *self.decided.values())
         return [key for key, _ in map(read, written) if isinstance(key, OffsetKey)]
 
-    def _pending(self) -> dict[str, set[tuple[str, int]]]:
+    def pending_offsets(self) -> dict[str, set[tuple[str, int]]]:
         """Return, by group, the partitions with an offset that is in the log but has not taken effect yet.
 
         A tombstone that is appended now overrides such an offset.
@@ -169,39 +169,15 @@ class GroupMetadataManager(StoredState):
             if not isinstance(key, OffsetKey) and not offsets and self._is_unused(key.group):
                 self.groups.pop(key.group, None)
 
-    def keys_of_group(self, group_id: str) -> list[Key]:
-        """Return the keys of all of a group's records, including its committed and pending offsets."""
-        return self._keys_of_group(group_id, self._pending())
+    def keys_of_group(self, group_id: str, pending: Mapping[str, set[tuple[str, int]]] | None = None) -> list[Key]:
+        """Return the keys of all of a group's records, including its committed and pending offsets.
 
-    def _keys_of_group(self, group_id: str, pending: Mapping[str, set[tuple[str, int]]]) -> list[Key]:
+        A caller that asks about many groups passes the result of `pending_offsets`, which is then computed only once.
+        """
+        pending = self.pending_offsets() if pending is None else pending
         offsets = sorted(self.offsets.get(group_id, {}).keys() | pending.get(group_id, set()))
         return [*(OffsetKey(group=group_id, topic=t, partition=p) for t, p in offsets), *self.group(group_id).keys()]
-
-    def dead_since(self, before_ms: int) -> list[Key]:
-        """Return the record keys of all groups that have been empty and without commits since `before_ms`
-        (wall clock). A group with a pending offset is not dead.
-        """
-        keys: list[Key] = []
-        pending = self._pending()
-        for group_id, group in self.groups.items():
-            commits = (committed.commit_timestamp_ms for committed in self.offsets.get(group_id, {}).values())
-            if group.is_idle and group_id not in pending and max([group.changed_ms, *commits]) < before_ms:
-                keys += self._keys_of_group(group_id, pending)
-        return keys
 
     def _is_unused(self, group_id: str) -> bool:
         group = self.known_group(group_id)
         return group.is_idle and self.latest.keys().isdisjoint(map(encode_key, group.keys()))
-
-    def keys_of_offsets(self, which: Callable[[str, OffsetValue], bool]) -> list[OffsetKey]:
-        """Return the keys of the committed offsets for which `which(topic, offset)` is true.
-
-        An offset that a pending one is about to replace is left out.
-        """
-        pending = self._pending()
-        return [
-            OffsetKey(group=group_id, topic=topic, partition=partition)
-            for group_id, offsets in self.offsets.items()
-            for (topic, partition), committed in offsets.items()
-            if which(topic, committed) and (topic, partition) not in pending.get(group_id, ())
-        ]

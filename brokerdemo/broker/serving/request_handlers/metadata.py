@@ -1,6 +1,6 @@
 """Handlers that describe the cluster: its brokers, partition leaders and log directories.
 
-Kafka counterpart: KafkaApis.handleTopicMetadataRequest, AutoTopicCreationManager.
+Kafka counterpart: KafkaApis.handleTopicMetadataRequest.
 """
 
 import os
@@ -8,12 +8,11 @@ import re
 import shutil
 from collections.abc import Awaitable, Iterator
 
-import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.metadata.metadata_cache import PartitionMetadata, TopicMetadata
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import ELECTION_WAIT_S, KafkaApis
-from brokerdemo.broker.serving.request_handlers.topics import check_topic, create_topic
+from brokerdemo.broker.serving.request_handlers.auto_topic_creation import create_missing_topics, missing_topics
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.kafka.api.metadata import (
     ALTER_REPLICA_LOG_DIRS,
@@ -43,10 +42,9 @@ from brokerdemo.kafka.api.metadata import (
     MetadataResponsePartition,
     MetadataResponseTopic,
 )
-from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.schema import NO_UUID
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.settings.definitions import AUTO_CREATE_TOPICS
 from brokerdemo.znodes import NO_LEADER
 
 LIBRDKAFKA = re.compile("rdkafka|confluent-kafka")
@@ -56,21 +54,13 @@ LISTENER_NOT_FOUND_SINCE = 6  # version of Metadata
 @handles(METADATA)
 def metadata(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awaitable[None] | None:
     """Respond from the metadata cache. Wait first if it is stale, or for a pending election or topic creation."""
-    if apis.knows_cluster() and not _missing(apis, request.body):
+    if apis.knows_cluster() and not missing_topics(apis, request.body):
         # Clients often ask because their leader just died, before this broker's fetcher has noticed the death.
         apis.replica_manager.notice_deaths()
         if not _awaits_election(apis, request.body):
             pending.answer(_response(apis, request, pending, {}))
             return None
     return _answer_later(apis, request, pending)
-
-
-def _missing(apis: KafkaApis, body: MetadataRequest) -> list[str]:
-    """Return the requested topics that should be auto-created, if the client and the settings allow that."""
-    if not (body.allow_auto_topic_creation and apis.live.present.get(AUTO_CREATE_TOPICS)):
-        return []
-    names = [topic.name for topic in body.topics or () if topic.name is not None and topic.topic_id == NO_UUID]
-    return [name for name in names if name not in apis.metadata.topics]
 
 
 def _awaits_election(apis: KafkaApis, body: MetadataRequest) -> bool:
@@ -82,28 +72,10 @@ def _awaits_election(apis: KafkaApis, body: MetadataRequest) -> bool:
 async def _answer_later(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
     if await apis.disconnect_if_fenced(pending):
         return
-    errors: dict[str, ErrorCode] = {}
-    for name in _missing(apis, request.body):
-        try:
-            if await _is_reserved(apis, name):
-                raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"topic {name} is about to be created")
-            await create_topic(apis, name, check_topic(apis, name))
-        except KafkaError as error:
-            # The client should retry if the topic has no leaders yet, or another broker has just created it.
-            exists = error.code in (ErrorCode.TOPIC_ALREADY_EXISTS, ErrorCode.REQUEST_TIMED_OUT)
-            errors[name] = ErrorCode.LEADER_NOT_AVAILABLE if exists else error.code
+    errors = await create_missing_topics(apis, request.body)
     # A response that names a dead leader would cost the client another 100 ms.
     await apis.metadata.until(lambda: not _awaits_election(apis, request.body), ELECTION_WAIT_S)
     pending.answer(_response(apis, request, pending, errors))
-
-
-async def _is_reserved(apis: KafkaApis, name: str) -> bool:
-    """Return True if `brokerdemo up` is about to create this topic with its own number of partitions."""
-    try:
-        znodes.check_topic_name(name)
-        return await apis.session_for_writes().exists(znodes.reserved_topic_path(name)) is not None
-    except (ValueError, coordination.CoordinationError):
-        return False  # the attempt to create the topic reports the error
 
 
 def _response(

@@ -6,7 +6,7 @@ import pytest
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker import main
+from brokerdemo.broker.membership import controlled_shutdown
 from brokerdemo.broker.reassignment import controller_loop
 from brokerdemo.znodes import Config, MasterEpoch, ReassignRequest, ReplicaAssignment, Topic, TopicRequest
 
@@ -165,7 +165,7 @@ async def test_a_restart_of_the_coordination_server_moves_nothing(own_cluster: A
 async def test_a_blocked_deletion_does_not_block_elections(cluster: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """A foreign znode under a partition makes the topic's deletion fail until it is removed. Elections continue."""
     monkeypatch.setattr(controller_loop, "PAUSE_MAX_S", 0.2)
-    monkeypatch.setattr(main, "HAND_OVER_S", 0.2)  # a topic that is being deleted is never handed over
+    monkeypatch.setattr(controlled_shutdown, "HAND_OVER_S", 0.2)  # a topic that is being deleted is never handed over
     await cluster.up(1, 2, 3)
     await cluster.topic("t", (1, 2), (2, 1))
     await cluster.topic("u", (1, 2, 3))

@@ -4,6 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from brokerdemo.coordinator.group.group_metadata_manager import GroupMetadataManager
+from brokerdemo.coordinator.group.offset_expiry import keys_of_expired_groups, keys_of_offsets
 from brokerdemo.coordinator.group.records import GroupKey, OffsetKey, OffsetValue, read, records_of
 from brokerdemo.coordinator.records import StoredState
 from brokerdemo.internal_topics import partition_of
@@ -46,11 +47,11 @@ def test_a_group_is_dead_long_after_its_last_commit_and_its_last_member() -> Non
     shard = GroupMetadataManager(0, context=Cluster())
     shard.commit([offset("g", "t", 0, 1), offset("g", "t", 1, 1)])
     shard.group("h").changed_ms = 70
-    assert shard.dead_since(5) == []
-    assert shard.dead_since(6) == shard.keys_of_group("g")
-    assert shard.dead_since(71) == [*shard.keys_of_group("g"), *shard.keys_of_group("h")]
+    assert keys_of_expired_groups(shard, 5) == []
+    assert keys_of_expired_groups(shard, 6) == shard.keys_of_group("g")
+    assert keys_of_expired_groups(shard, 71) == [*shard.keys_of_group("g"), *shard.keys_of_group("h")]
     shard.group("g").pending["a consumer that is about to join"] = 1
-    assert shard.dead_since(6) == []
+    assert keys_of_expired_groups(shard, 6) == []
 
 
 keys = st.tuples(st.sampled_from("gh"), st.sampled_from("tu"), st.integers(0, 1))
@@ -87,7 +88,7 @@ def test_what_is_deleted_with_a_group_and_with_a_topic() -> None:
     shard = GroupMetadataManager(0, context=Cluster())
     shard.note(records_of([offset("g", "t", 0, 1), offset("g", "u", 0, 2), offset("h", "t", 1, 3)], 5))
     shard.load(0)
-    found = shard.keys_of_offsets(lambda topic, committed: topic == "t" and committed.topic_id == TOPIC_ID)
+    found = keys_of_offsets(shard, lambda topic, committed: topic == "t" and committed.topic_id == TOPIC_ID)
     assert {(key.group, key.partition) for key in found} == {("g", 0), ("h", 1)}
     shard.removed(shard.keys_of_group("g"))
     assert (list(shard.groups), list(shard.offsets)) == (["h"], ["h"])

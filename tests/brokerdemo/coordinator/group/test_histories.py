@@ -13,6 +13,7 @@ import pytest
 
 from brokerdemo.coordinator.group.group import Join
 from brokerdemo.coordinator.group.group_metadata_manager import AnyGroup, GroupMetadataManager
+from brokerdemo.coordinator.group.offset_expiry import keys_of_expired_groups
 from brokerdemo.coordinator.group.records import Changes, GroupValue, OffsetKey, OffsetValue, records_of
 from brokerdemo.kafka.api.group_membership import (
     LEAVE,
@@ -255,7 +256,7 @@ class History:
         reloaded.note(coordinator.log)
         assert reloaded.load(coordinator.now_ms) == 0
         assert reloaded.offsets == shard.offsets
-        assert not reloaded.dead_since(group.changed_ms), "the offsets expire sooner"
+        assert not keys_of_expired_groups(reloaded, group.changed_ms), "the offsets expire sooner"
 
 
 @pytest.mark.parametrize("first_seed", seeds(SEEDS_PER_TEST)[::SEEDS_PER_TEST])

@@ -1,0 +1,49 @@
+"""The controlled shutdown: a broker hands over its leaderships before it leaves the cluster.
+
+The request to the controller is the ephemeral znode /admin/stopping/<id>, which disappears with the session. The
+broker keeps the partitions that no other broker can lead.
+
+Kafka counterpart: KafkaServer.controlledShutdown.
+"""
+
+from functools import partial
+
+import trio
+
+import coordination
+from brokerdemo import znodes
+from brokerdemo.broker.replicas.replica_manager import ReplicaManager
+
+# How long a stopping broker waits for the controller to elect other leaders.
+HAND_OVER_S = 2.0
+HAND_OVER_LOOK_S = 0.1
+# How long it then keeps running to redirect producers to the new leaders.
+TELL_CLIENTS_S = 0.3
+
+
+async def hand_over(zk: "coordination.Client | None", replicas: ReplicaManager) -> None:
+    """Ask the controller to elect other leaders, and wait until it has. `zk` is None if the broker is unregistered."""
+    led = replicas.leads
+    if zk is None or not led:
+        return
+    # New requests are held from now on. Accepted ones are still acknowledged while the controller plans.
+    replicas.stopping = True
+    with trio.move_on_after(HAND_OVER_S):
+        try:
+            await zk.create(znodes.stopping_path(replicas.broker_id), b"", ephemeral=True)
+            handed_over = False
+            while not handed_over:
+                # Brokers that are also stopping cannot take over.
+                stopping = {znodes.parse_id(name) for name in await zk.children(znodes.STOPPING)}
+                handed_over = await replicas.metadata.until(partial(_leads_alone, replicas, stopping), HAND_OVER_LOOK_S)
+            if replicas.leads != led:
+                # A client that only sees its connection close may take a second to look for the new leader.
+                await trio.sleep(TELL_CLIENTS_S)
+        except coordination.CoordinationError as error:
+            replicas.channel.log("info", "hand_over_given_up", reason=str(error))
+
+
+def _leads_alone(replicas: ReplicaManager, stopping: set[int | None]) -> bool:
+    """Return True if no remaining leadership can be handed over: all other ISR members are stopping too."""
+    led = [replicas.replicas[where].partition for where in replicas.leads]
+    return not any(member != replicas.broker_id and member not in stopping for p in led for member in p.isr)
