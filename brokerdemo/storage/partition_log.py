@@ -31,7 +31,6 @@ from typing import NamedTuple
 
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import (
-    HEADER_BYTES,
     NO_TIMESTAMP_MS,
     BatchHeader,
     CorruptBatchError,
@@ -47,11 +46,12 @@ from brokerdemo.replication.leader_epochs import NO_OFFSET, LeaderEpochs
 from brokerdemo.replication.producer_state_manager import AbortedTransaction, ProducerStateManager
 from brokerdemo.storage.log_directory import LogDirectory, read_offset, write_offset
 from brokerdemo.storage.log_loader import load, load_epochs
+from brokerdemo.storage.log_start import LogStart, PendingDeletion
 from brokerdemo.storage.log_validator import LogSettings, as_configured, check_produced
 from brokerdemo.storage.power_cuts import sync_files
 from brokerdemo.storage.producer_snapshots import StoredProducers
 from brokerdemo.storage.segment import RELATIVE_OFFSET_MAX, LogSlice, Segment, UnfinishedWriteError
-from brokerdemo.storage.segments import Segments, TimestampOffset, delete_segment
+from brokerdemo.storage.segments import Segments, TimestampOffset
 
 # After a crash, everything appended since the indexes and producer snapshot were last saved must be replayed. With more
 # producers than this, the snapshot interval grows to one batch per producer, to keep the cost per append constant.
@@ -78,16 +78,14 @@ class Appended(NamedTuple):
 class Flush(NamedTuple):
     """A sync in progress: once `paths` are synced, the records before `end_offset` are on the disk.
 
-    So is the log start offset, after which the files of `deleted_segments` can be removed. The log start offset
-    then advances to `next_start_offset`; see `delete_after_sync`.
+    So is the log start offset, which `deletion` has waited for.
     """
 
     paths: list[str]
     end_offset: int
     last_segment: Segment
     truncations: int
-    deleted_segments: list[Segment]
-    next_start_offset: int
+    deletion: PendingDeletion
 
 
 class PartitionLog:
@@ -111,9 +109,7 @@ class PartitionLog:
         self.leader_epochs = LeaderEpochs()
         self._segments = Segments([Segment(self.directory, offset)])
         self._producers = StoredProducers(self.directory)
-        self._deleted_before = 0
-        self._start_after_sync = 0
-        self._deleted_segments: list[Segment] = []  # their files stay until the log start offset is synced
+        self._start = LogStart(self.files.start_path, self._segments)
         self.clean_offset = 0
         """The offset up to which the log has been compacted."""
         self.was_compacted = False
@@ -131,13 +127,13 @@ class PartitionLog:
 
     @property
     def first_offset(self) -> int:
-        """The first offset in the segment files. A follower that starts over replicates from here."""
+        """The first offset in the segment files. A follower that discards its log replicates from here."""
         return self._segments.start_offset
 
     @property
     def log_start_offset(self) -> int:
         """The first offset that consumers may read. After DeleteRecords it can be above `first_offset`."""
-        return max(self.first_offset, self._deleted_before)
+        return self._start.offset
 
     @property
     def log_end_offset(self) -> int:
@@ -147,6 +143,11 @@ class PartitionLog:
     @property
     def size_bytes(self) -> int:
         return self._segments.size_bytes
+
+    @property
+    def is_compacted(self) -> bool:
+        """True if compaction is enabled, or may have removed records while it was."""
+        return self.settings.compact or self.was_compacted
 
     # --- opening
 
@@ -163,7 +164,7 @@ class PartitionLog:
         with log.files.storage_errors():
             if (loaded := load(log.files)) is not None:
                 log._segments, log._producers = loaded.segments, loaded.producers
-                log._deleted_before, log._deleted_segments = loaded.start_offset, loaded.deleted
+                log._start = LogStart(log.files.start_path, loaded.segments, loaded.start_offset, loaded.deleted)
                 log.cut_bytes, log._unsaved_batches = loaded.cut_bytes, loaded.unsaved_batches
                 log.clean_offset = read_offset(log.files.clean_path)
                 log.was_compacted = os.path.exists(log.files.clean_path)
@@ -347,18 +348,17 @@ class PartitionLog:
     @property
     def has_deferred_deletion(self) -> bool:
         """True if a deletion waits for the next sync."""
-        return bool(self._deleted_segments) or self._start_after_sync > self.log_start_offset
+        return self._start.waits_for_sync
 
     def begin_flush(self) -> Flush:
         """Return the files that must be synced for all current records to survive a power cut."""
-        last = self._segments.last
+        last, deletion = self._segments.last, self._start.begin_sync()
         paths = [segment.path for segment, end_offset in self._segments if end_offset >= self.flushed_offset]
-        if self._deleted_segments:
+        if deletion.dropped_segments:
             paths.append(self.files.start_path)
-        if self._deleted_segments or last is not self._named_segment:
+        if deletion.dropped_segments or last is not self._named_segment:
             paths += [self.files.metadata_path, self.directory, os.path.dirname(self.directory)]
-        deleted = list(self._deleted_segments)
-        return Flush(paths, self.log_end_offset, last, self.truncations, deleted, self._start_after_sync)
+        return Flush(paths, self.log_end_offset, last, self.truncations, deletion)
 
     def finish_flush(self, flush: Flush) -> None:
         """Move the recovery point and finish the deletions that waited for the sync. May raise `OSError`.
@@ -373,12 +373,8 @@ class PartitionLog:
             self.flushed_offset = flush.end_offset
             # An empty segment may have no file yet.
             self._named_segment = flush.last_segment if flush.end_offset > flush.last_segment.base_offset else None
-        for segment in flush.deleted_segments:
-            delete_segment(segment)
-        removed = set(flush.deleted_segments)
-        self._deleted_segments = [segment for segment in self._deleted_segments if segment not in removed]
-        if self.log_start_offset < flush.next_start_offset <= self._start_after_sync:
-            self._advance_start(flush.next_start_offset)
+        if (offset := self._start.finish_sync(flush.deletion)) is not None:
+            self._advance_start(offset)
 
     def _lower_checkpoints(self, end_offset: int) -> None:
         """Durably lower the checkpoints that lie beyond `end_offset`. They must not apply to the next records there."""
@@ -386,13 +382,13 @@ class PartitionLog:
         offsets = {
             files.recovery_point_path: self.flushed_offset,
             files.clean_path: self.clean_offset,
-            files.start_path: self._deleted_before,
+            files.start_path: self._start.checkpoint,
         }
         if paths := [path for path, offset in offsets.items() if offset > end_offset]:
             for path in paths:
                 write_offset(path, end_offset)
             sync_files(paths)
-            self.flushed_offset, self.clean_offset, self._deleted_before = (
+            self.flushed_offset, self.clean_offset, self._start.checkpoint = (
                 min(offset, end_offset) for offset in offsets.values()
             )
 
@@ -413,20 +409,7 @@ class PartitionLog:
         if offset >= up_to_offset or offset == log_end_offset:
             return None
         try:
-            length = 0
-            while length <= 0 and offset < up_to_offset and offset < log_end_offset:
-                segment, segment_end = self._segments.holding(offset)
-                begin = segment.position_of(offset)
-                end = segment.size_bytes if up_to_offset >= segment_end else segment.position_of(up_to_offset)
-                length = end - begin
-                offset = segment_end  # compaction may have emptied the rest of this segment
-            file = segment.open()
-            if length > max_bytes:
-                # Kafka would also send part of the next batch, which clients discard.
-                length = segment.end_of_batches(begin, begin + max_bytes) - begin
-                if not length and at_least_one:
-                    length = read_header(file.read(HEADER_BYTES, begin)).size_bytes
-            return LogSlice(file, begin, length) if length > 0 else None
+            return self._segments.read(offset, max_bytes, up_to_offset, at_least_one)
         except OSError as error:
             raise self.files.failure(error) from error
 
@@ -484,7 +467,7 @@ class PartitionLog:
             self.restart_at(offset)
             return
         self.truncations += 1
-        self._start_after_sync = 0
+        self._start.cancel_deferred()
         with self.files.no_way_back():
             self._sync_first_name()
             self._lower_checkpoints(offset)
@@ -532,37 +515,25 @@ class PartitionLog:
         settings = self.settings
         self.producers.expire(now_ms - PRODUCER_ID_EXPIRATION_MS, now_ms)
         self.producers.first_unstable_offset(high_watermark)  # forgets transactions that have ended
-        excess_bytes = self.size_bytes - settings.retention_bytes if settings.retention_bytes >= 0 else -1
-        oldest_ms = now_ms - settings.retention_ms
-        old = start_offset = 0
         with self.files.storage_errors():
-            for segment, end_offset in self._segments:
-                if end_offset > high_watermark or (segment is self._segments.last and not segment.size_bytes):
-                    break
-                excess_bytes -= segment.size_bytes
-                is_empty = not segment.size_bytes  # after compaction
-                expired = settings.retention_ms >= 0 and (is_empty or segment.is_older_than(oldest_ms))
-                if not expired and excess_bytes < 0:
-                    break
-                old, start_offset = old + 1, end_offset
+            expired = self._segments.expired(high_watermark, now_ms, settings.retention_ms, settings.retention_bytes)
+            if expired:
+                segment, end_offset = expired[-1]
                 if segment is self._segments.last:
                     self._roll()
-                    break
-            if old:
-                self._advance_start(start_offset)
-        return old
+                self._advance_start(end_offset)
+        return len(expired)
 
     def delete_after_sync(self, offset: int) -> None:
         """Delete the segments that end by the committed `offset`, once everything now in the log has been synced.
 
         This is for records that have been copied to the end of the log. A power cut must not lose both versions.
         """
-        if offset > self.first_offset:
-            self._start_after_sync = self._segments.holding(offset)[0].base_offset
+        self._start.defer(offset)
 
     def cancel_deferred_deletion(self) -> None:
         """Undo `delete_after_sync`, even if the sync has begun."""
-        self._start_after_sync = 0
+        self._start.cancel_deferred()
 
     def size_bytes_from(self, offset: int) -> int:
         """Return the size of the segments that end after `offset`."""
@@ -575,20 +546,11 @@ class PartitionLog:
                 self._advance_start(offset)
 
     def _advance_start(self, offset: int) -> None:
-        """Store a higher log start offset, and drop the segments before it.
-
-        Their files are removed only after the next sync. A power cut may bring back any subset of removed files, and
-        only the stored offset then keeps the log from starting again with a hole.
-        """
-        if not self._segments.last.size_bytes:
-            self._segments.last.create()  # its name may be all that preserves the log end offset
-        offset = max(offset, self._deleted_before)
-        write_offset(self.files.start_path, offset)
-        self._deleted_before = offset
-        self._deleted_segments += self._segments.remove_before(offset)
+        """Advance the log start offset, and forget the epochs and transactions of the records before it."""
+        self._start.advance(offset)
         self.leader_epochs.advance_start_to(self.first_offset)
         self._producers.aborted.advance_start_to(self.first_offset)
-        self.producers.forget_transactions_before(offset)
+        self.producers.forget_transactions_before(self._start.checkpoint)
 
     # --- compaction
 

@@ -1,4 +1,4 @@
-"""The ordered list of a log's segments, with lookups by offset and by timestamp.
+"""The ordered list of a log's segments, with lookups by offset, by timestamp and by age.
 
 Kafka counterpart: LogSegments, and the lookups of UnifiedLog.
 """
@@ -10,9 +10,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from brokerdemo.kafka.record_batch import BatchHeader, CorruptBatchError, TxnMarker, records
+from brokerdemo.kafka.record_batch import HEADER_BYTES, BatchHeader, CorruptBatchError, TxnMarker, read_header, records
 from brokerdemo.storage.log_directory import discard
-from brokerdemo.storage.segment import CLEANED, SWAP, Segment
+from brokerdemo.storage.segment import CLEANED, SWAP, LogSlice, Segment
 from coordination.durable_file import replace_file, sync_directory
 
 
@@ -63,12 +63,49 @@ class Segments:
                 return segments[:count]
         return segments
 
+    def expired(
+        self, up_to_offset: int, now_ms: int, retention_ms: int, retention_bytes: int
+    ) -> list[tuple[Segment, int]]:
+        """Return the leading segments that end by `up_to_offset` and exceed a retention limit, with their end offsets.
+
+        A limit of -1 does not apply.
+        """
+        excess_bytes = self.size_bytes - retention_bytes if retention_bytes >= 0 else -1
+        expired = []
+        for segment, end_offset in self:
+            if end_offset > up_to_offset or (segment is self.last and not segment.size_bytes):
+                break
+            excess_bytes -= segment.size_bytes
+            is_empty = not segment.size_bytes  # after compaction
+            is_old = retention_ms >= 0 and (is_empty or segment.is_older_than(now_ms - retention_ms))
+            if not is_old and excess_bytes < 0:
+                break
+            expired.append((segment, end_offset))
+        return expired
+
     def holding(self, offset: int) -> tuple[Segment, int]:
         """Return the segment that contains `offset`, and its end offset."""
         if offset >= self.last.base_offset:
             return self.last, self.end_offset
         place = bisect_right(self._segments, offset, key=lambda segment: segment.base_offset)
         return self._segments[place - 1], self._segments[place].base_offset
+
+    def read(self, offset: int, max_bytes: int, up_to_offset: int, at_least_one: bool) -> LogSlice | None:
+        """Do the work of `PartitionLog.read`, for an `offset` that lies before both `up_to_offset` and the log end."""
+        length = 0
+        while length <= 0 and offset < up_to_offset and offset < self.end_offset:
+            segment, segment_end = self.holding(offset)
+            begin = segment.position_of(offset)
+            end = segment.size_bytes if up_to_offset >= segment_end else segment.position_of(up_to_offset)
+            length = end - begin
+            offset = segment_end  # compaction may have emptied the rest of this segment
+        file = segment.open()
+        if length > max_bytes:
+            # Kafka would also send part of the next batch, which clients discard.
+            length = segment.end_of_batches(begin, begin + max_bytes) - begin
+            if not length and at_least_one:
+                length = read_header(file.read(HEADER_BYTES, begin)).size_bytes
+        return LogSlice(file, begin, length) if length > 0 else None
 
     def headers(self, begin_offset: int, end_offset: int) -> Iterator[tuple[BatchHeader, TxnMarker | None]]:
         """Yield the header and transaction marker (or None) of each batch from `begin_offset` to `end_offset`."""

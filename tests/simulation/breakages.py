@@ -85,16 +85,15 @@ BREAKAGES = {
             also=Breakage(
                 "brokerdemo.storage.partition_log",
                 {
-                    "files.start_path: self._deleted_before,": "files.start_path: 0,",
-                    ", self._deleted_before = (": ", _ = (",
-                    "t_offset, self._deleted_before)": "t_offset, min(self._deleted_before, self.log_end_offset))",
+                    "files.start_path: self._start.checkpoint,": "files.start_path: 0,",
+                    ", self._start.checkpoint = (": ", _ = (",
+                    "return self._start.offset": "return min(self._start.offset, self.log_end_offset)",
                 },
             ),
         ),
     ),
     "deletes-before-copies-are-synced": Breakage(
-        "brokerdemo.storage.partition_log",
-        {"self._start_after_sync = self._segments.holding(offset)[0].base_offset": "self.delete_records(offset)"},
+        "brokerdemo.storage.partition_log", {"self._start.defer(offset)": "self.delete_records(offset)"}
     ),
     "uses-snapshot-before-log-start": Breakage(
         "brokerdemo.storage.producer_snapshots",
@@ -118,12 +117,9 @@ BREAKAGES = {
         "brokerdemo.broker.replicas.replica_fetcher", {"replica.partition.fail_unacknowledged()": "pass"}
     ),
     "keeps-unverified-records": Breakage(
-        "brokerdemo.broker.replicas.replica_fetcher",
-        {"if _is_unverifiable(replica, data.log_start_offset):": "if False:"},
+        "brokerdemo.replication.log_discard", {"if is_end_deleted and": "if False and"}
     ),
-    "stays-inside-a-batch": Breakage(
-        "brokerdemo.broker.replicas.replica_fetcher", {"if not log.size_bytes:": "if False:"}
-    ),
+    "stays-inside-a-batch": Breakage("brokerdemo.replication.log_discard", {"and not log.size_bytes": "and False"}),
     "keeps-stray-logs": Breakage("brokerdemo.broker.replicas.stray_logs", {"    if is_stray:": "    if False:"}),
     "dates-epoch-from-gap": Breakage(
         "brokerdemo.broker.replicas.log_cleaner",
@@ -153,7 +149,7 @@ BREAKAGES = {
         "brokerdemo.broker.replicas.log_cleaner", {"-1) > record.offset:": "-1) >= record.offset:"}
     ),
     "keeps-gaps-of-lost-records": Breakage(
-        "brokerdemo.broker.replicas.replica_fetcher", {"if log.was_compacted and": "if False and"}
+        "brokerdemo.replication.log_discard", {"is_affected = log.was_compacted": "is_affected = False"}
     ),
     "forgets-aborted-transactions": Breakage(
         "brokerdemo.storage.producer_snapshots", {"self.aborted.write(segments.ends)": "pass"}

@@ -16,12 +16,20 @@ import trio
 from brokerdemo.broker.metadata.metadata_cache import LiveBroker
 from brokerdemo.broker.replicas.replica import Replica, Replicas
 from brokerdemo.internal_topics import INTERNAL_TOPICS
-from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchResponse, PartitionData, ReplicaState
+from brokerdemo.kafka.api.fetch import (
+    FETCH,
+    EpochEndOffset,
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    PartitionData,
+    ReplicaState,
+)
 from brokerdemo.kafka.client_connection import ClientConnection
 from brokerdemo.kafka.errors import ErrorCode, KafkaError, ProtocolError
-from brokerdemo.kafka.record_batch import batches
 from brokerdemo.replication.fetch_session import NEW_SESSION, FetchSessionHandler, Key
 from brokerdemo.replication.leader_epochs import EpochEnd, truncation_offset
+from brokerdemo.replication.log_discard import Discard, must_discard, restart_offset
 from brokerdemo.replication.partition import Role
 from brokerdemo.znodes import Worker
 from coordination.exception_groups import first_leaf
@@ -70,17 +78,6 @@ def fits(replica: Replica, asked: FetchPartition) -> bool:
         and partition.leader_epoch == asked.current_leader_epoch
         and replica.log.log_end_offset == asked.fetch_offset
     )
-
-
-def _is_unverifiable(replica: Replica, leader_start_offset: int) -> bool:
-    """Return True if a follower ends with uncommitted records of an earlier leader, and the leader has deleted them.
-
-    The leader has then deleted their epochs too, and reports no divergence. If its records were different, the follower
-    has the wrong producer state, such as a transaction whose marker it will never get.
-    """
-    partition, log = replica.partition, replica.log
-    is_deleted = partition.high_watermark < log.log_end_offset <= leader_start_offset
-    return is_deleted and log.leader_epochs.latest < partition.leader_epoch
 
 
 def _may_lack_copies(replica: Replica, data: PartitionData) -> bool:
@@ -345,35 +342,18 @@ class ReplicaFetcher:
                 self._due.add(key)
 
     def _apply_partition(self, replica: Replica, data: PartitionData) -> ErrorCode:
-        """Apply one partition of a fetch response by appending or truncating. Return the leader's error code."""
+        """Apply one partition of a fetch response: discard, truncate or append. Return the leader's error code."""
         partition, log = replica.partition, replica.log
-        if data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
-            self._start_over(replica, data.log_start_offset)
+        if data.diverging_epoch is not None:
+            self._truncate(replica, data, data.diverging_epoch)
             return ErrorCode.NONE
         if data.error_code:
-            return ErrorCode(data.error_code)  # type: ignore[call-arg]
-        if data.diverging_epoch is not None:
-            leader = EpochEnd(data.diverging_epoch.epoch, data.diverging_epoch.end_offset)
-            own = EpochEnd(*log.leader_epochs.end_offset_for(leader.epoch, log.log_end_offset))
-            offset = truncation_offset(leader, own, log.log_end_offset)
-            fields = {"topic": replica.topic, "partition": replica.number, "from_offset": offset}
-            if offset < partition.high_watermark:
-                # Only after an unclean election, or when every in-sync replica has lost these records.
-                self._manager.channel.log("error", "committed_records_lost", **fields, leader=self.leader)
-            else:
-                self._manager.channel.log("info", "log_truncated", **fields, to_offset=log.log_end_offset)
-            if log.was_compacted and partition.predates_loss(partition.broker_id):
-                # Compaction may have removed earlier records because of ones that are now lost. The leader has them.
-                self._start_over(replica, 0)
-            else:
-                log.truncate_to(offset)
-                self._manager.copied(replica, partition.high_watermark)
-            return ErrorCode.NONE
-        if _is_unverifiable(replica, data.log_start_offset):
-            self._start_over(replica, log.log_end_offset)
+            return ErrorCode.NONE if self._discard_if_necessary(replica, data) else ErrorCode(data.error_code)  # type: ignore[call-arg]
+        if self._discard_if_necessary(replica, data):
+            self._discard_if_necessary(replica, data)  # the emptied log may start inside the first batch
         try:
             if data.records:
-                self._append(replica, data.records)  # type: ignore[arg-type]
+                log.append_as_follower(data.records)  # type: ignore[arg-type]
         finally:
             # The batches before a corrupt one may have been appended, and this replica may lead next.
             self._manager.copied(replica, data.high_watermark)
@@ -382,20 +362,29 @@ class ReplicaFetcher:
             self._manager.delete_records(replica, min(data.log_start_offset, partition.high_watermark))
         return ErrorCode.NONE
 
-    def _append(self, replica: Replica, fetched: memoryview) -> None:
-        """Append fetched batches to a follower's log.
+    def _truncate(self, replica: Replica, data: PartitionData, diverging_epoch: EpochEndOffset) -> None:
+        """Remove the records that the leader does not have."""
+        partition, log = replica.partition, replica.log
+        leader = EpochEnd(diverging_epoch.epoch, diverging_epoch.end_offset)
+        own = EpochEnd(*log.leader_epochs.end_offset_for(leader.epoch, log.log_end_offset))
+        offset = truncation_offset(leader, own, log.log_end_offset)
+        fields = {"topic": replica.topic, "partition": replica.number, "from_offset": offset}
+        if offset < partition.high_watermark:
+            # Only after an unclean election, or when every in-sync replica has lost these records.
+            self._manager.channel.log("error", "committed_records_lost", **fields, leader=self.leader)
+        else:
+            self._manager.channel.log("info", "log_truncated", **fields, to_offset=log.log_end_offset)
+        if not self._discard_if_necessary(replica, data):
+            log.truncate_to(offset)
+            self._manager.copied(replica, partition.high_watermark)
 
-        After DeleteRecords and a power cut, an empty log can start inside a batch. It then restarts at that batch.
-        """
-        log = replica.log
-        if not log.size_bytes:
-            for header, _ in islice(batches(fetched), 1):
-                if header.base_offset < log.log_end_offset <= header.last_offset:
-                    self._start_over(replica, header.base_offset)
-        log.append_as_follower(fetched)
-
-    def _start_over(self, replica: Replica, offset: int) -> None:
-        """Discard the replica's records, and continue at `offset`, before which everything is committed and deleted."""
+    def _discard_if_necessary(self, replica: Replica, data: PartitionData) -> bool:
+        """Discard the replica's records if the response calls for that, and return True if it does."""
+        reason = must_discard(replica.partition, replica.log, data)
+        if not isinstance(reason, Discard):
+            return False
+        offset = restart_offset(reason, replica.log, data)  # everything before it is committed and deleted
         replica.partition.fail_unacknowledged()  # nothing shows that the leader ever had these records
         replica.log.restart_at(offset)
         self._manager.copied(replica, offset)
+        return True

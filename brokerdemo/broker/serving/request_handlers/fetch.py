@@ -40,12 +40,18 @@ from brokerdemo.kafka.schema import NO_UUID
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.replication.fetch_session import FetchSession, Key, session_of
 from brokerdemo.replication.leader_epochs import EpochEnd, diverging
+from brokerdemo.replication.log_discard import Discard, FollowerFetch, Wait, must_discard
 from brokerdemo.storage.segment import LogSlice
 
 # The magic byte for each Fetch version that needs legacy message sets. Conversion blocks the event loop, so it is
 # capped.
 MESSAGE_SETS = {0: 0, 1: 0, 2: 1, 3: 1}
 CONVERTED_BYTES_MAX = 100_000
+RETRIABLE_ERRORS = {
+    Wait.FOR_ASSIGNMENT: ErrorCode.REPLICA_NOT_AVAILABLE,
+    Wait.FOR_REGISTRATION: ErrorCode.BROKER_NOT_AVAILABLE,
+    Wait.FOR_SYNC: ErrorCode.REPLICA_NOT_AVAILABLE,
+}
 HINTED = (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH)
 
 
@@ -68,16 +74,6 @@ def _message_set(found: LogSlice, magic: int, offset: int, read: Callable[[int],
         if next_offset <= offset or (following := read(next_offset)) is None:
             return b""
         found, offset = following, next_offset
-
-
-def _may_have_lost_copies(replica: Replica, follower: int, asked: FetchPartition) -> bool:
-    """Return True if a follower of a coordinator's log may lack records that only this leader still has.
-
-    A follower deletes old records once it has their copies at the end of its log. An unclean election can discard those
-    copies. If the follower kept its higher log start offset, the records would be lost as soon as it became leader.
-    """
-    has_deleted_more = asked.log_start_offset > replica.log.log_start_offset
-    return replica.topic in INTERNAL_TOPICS and has_deleted_more and replica.partition.predates_loss(follower)
 
 
 class _Fetch:
@@ -167,8 +163,7 @@ class _Fetch:
                 if asked.log_start_offset != replica.follower_starts.get(self._follower):
                     replica.follower_starts[self._follower] = asked.log_start_offset
                     self._apis.metadata.notify()
-                is_prefix = self._diverging(replica, asked) is None and not self._follower_error(replica, asked)
-                if is_prefix and asked.fetch_offset <= replica.log.log_end_offset:
+                if self._is_prefix(replica, asked):
                     self._apis.replica_manager.follower_fetched(
                         replica, self._follower, epoch, asked.fetch_offset, asked.topic_version
                     )
@@ -178,61 +173,22 @@ class _Fetch:
         own = EpochEnd(*log.leader_epochs.end_offset_for(asked.last_fetched_epoch, log.log_end_offset))
         return diverging(asked.last_fetched_epoch, asked.fetch_offset, own)
 
-    def _follower_error(self, replica: Replica, asked: FetchPartition) -> ErrorCode:
-        """Return OFFSET_OUT_OF_RANGE if a follower must start over, because epochs cannot prove that its log matches.
-
-        An empty log has no epoch to compare, and this log may have been rewritten below its end. A log that is left
-        over from an earlier assignment, or that has lost its end, may have a key whose tombstone has been compacted
-        away. A follower of a coordinator's log may have deleted records whose copies have since been lost.
-        """
-        partition, log, broker_epoch = replica.partition, replica.log, self._body.replica.replica_epoch
-        if asked.fetch_offset <= log.log_start_offset:
-            return ErrorCode.NONE
-        is_compacted = log.settings.compact or log.was_compacted
-        is_unproven = asked.last_fetched_epoch < 0 or (is_compacted and partition.is_new_follower(self._follower))
-        if is_unproven and self._follower not in partition.maximal_isr:
-            return ErrorCode.OFFSET_OUT_OF_RANGE
-        if _may_have_lost_copies(replica, self._follower, asked) and self._follower not in partition.maximal_isr:
-            return self._sync_error(replica) or ErrorCode.OFFSET_OUT_OF_RANGE
-        if is_compacted and self._follower not in partition.assignment.replicas:
-            return ErrorCode.REPLICA_NOT_AVAILABLE  # compaction has not kept any tombstone for it
-        if is_compacted and partition.is_first_fetch(self._follower, broker_epoch):
-            return self._lost_tombstone_error(replica, asked.fetch_offset)
-        return ErrorCode.NONE
-
-    def _lost_tombstone_error(self, replica: Replica, fetch_offset: int) -> ErrorCode:
-        """Return OFFSET_OUT_OF_RANGE if the follower may have lost a tombstone that this log no longer has.
-
-        This log was either compacted here, which syncs it, or copied from a compacted one. The follower retries any
-        other error. Whether it may have lost its end is known once its broker's registration has been read.
-        """
-        partition, log = replica.partition, replica.log
-        broker = self._apis.metadata.brokers.get(self._follower)
-        if broker is not None and broker.epoch != self._body.replica.replica_epoch:
-            broker = None
-        if broker is not None and broker.intact_since <= partition.last_in_sync_epoch(self._follower):
-            return ErrorCode.NONE
-        is_cleaned_here = fetch_offset < log.clean_offset
+    def _is_prefix(self, replica: Replica, asked: FetchPartition) -> bool:
+        """Return True if the follower's log is known to be a prefix of this one, so that its fetch offset counts."""
+        if self._diverging(replica, asked) is not None:
+            return False
         try:
-            if not is_cleaned_here and log.has_every_offset(fetch_offset, partition.epoch_start_offset):
-                return ErrorCode.NONE
-        except KafkaError as failure:
-            return failure.code
-        if broker is None:
-            return ErrorCode.BROKER_NOT_AVAILABLE
-        if not is_cleaned_here and (error := self._sync_error(replica)):
-            return error
-        return ErrorCode.OFFSET_OUT_OF_RANGE
+            return self._must_discard(replica, asked, is_diverging=False) in (None, Discard.BEHIND_LOG_START)
+        except KafkaError:
+            return False  # the disk has failed, and the response says so
 
-    def _sync_error(self, replica: Replica) -> ErrorCode:
-        """Start a sync and return a retriable error, unless this log is synced up to the current leader epoch.
-
-        Call it before a response that makes a follower start over, because its records may be the only synced ones.
-        """
-        if replica.log.flushed_offset < replica.partition.epoch_start_offset:
-            self._apis.replica_manager.flush(replica)
-            return ErrorCode.REPLICA_NOT_AVAILABLE
-        return ErrorCode.NONE
+    def _must_discard(self, replica: Replica, asked: FetchPartition, *, is_diverging: bool) -> Discard | Wait | None:
+        """Decide whether the follower must discard its log. Raise `KafkaError` if this log cannot be read."""
+        broker, broker_epoch = self._apis.metadata.brokers.get(self._follower), self._body.replica.replica_epoch
+        intact_since = broker.intact_since if broker is not None and broker.epoch == broker_epoch else None
+        is_internal = replica.topic in INTERNAL_TOPICS
+        request = FollowerFetch(self._follower, broker_epoch, asked, is_diverging, is_internal, intact_since)
+        return must_discard(replica.partition, replica.log, request)
 
     def _read(self) -> FetchResponse:
         self._found_bytes = 0
@@ -265,28 +221,32 @@ class _Fetch:
             aborted_transactions=[] if self._read_committed else None,
             records=b"",
         )
-        if (parted := self._diverging(replica, asked)) is not None:
-            if self._follower >= 0 and partition.predates_loss(self._follower):
-                data.error_code = self._sync_error(replica)  # the follower starts over if its log was compacted
-            if not data.error_code:
-                data.diverging_epoch = EpochEndOffset(epoch=parted.epoch, end_offset=parted.end_offset)
-            self._urgent = True
-            return data
+        parted = self._diverging(replica, asked)
         try:
-            self._read_records(replica, asked, data)
+            if self._follower >= 0 and (decision := self._must_discard(replica, asked, is_diverging=bool(parted))):
+                self._tell_follower(replica, decision, data)
+            elif parted is not None:
+                data.diverging_epoch = EpochEndOffset(epoch=parted.epoch, end_offset=parted.end_offset)
+            else:
+                self._read_records(replica, asked, data)
+                return data
         except KafkaError as failure:
             data.error_code = failure.code
-            if self._follower >= 0:
-                data.log_start_offset = log.first_offset
-            self._urgent = True
+        if self._follower >= 0 and parted is None:
+            data.log_start_offset = log.first_offset
+        self._urgent = True
         return data
+
+    def _tell_follower(self, replica: Replica, decision: Discard | Wait, data: PartitionData) -> None:
+        """Make the follower discard its log, or retry. Start the sync that it has to wait for, if any."""
+        if decision is Wait.FOR_SYNC:
+            self._apis.replica_manager.flush(replica)
+        data.error_code = RETRIABLE_ERRORS[decision] if isinstance(decision, Wait) else ErrorCode.OFFSET_OUT_OF_RANGE
 
     def _read_records(self, replica: Replica, asked: FetchPartition, data: PartitionData) -> None:
         """Add to `data` the records that the sender may read from its fetch offset on. May raise `KafkaError`."""
         log, at_least_one = replica.log, not self._found_bytes
         if self._follower >= 0:
-            if error := self._follower_error(replica, asked):
-                raise KafkaError(error)
             end = log.log_end_offset
             # Report a new log start offset promptly, so that the follower deletes the same records.
             self._urgent |= asked.log_start_offset < log.log_start_offset <= asked.fetch_offset
