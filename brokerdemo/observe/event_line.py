@@ -176,6 +176,8 @@ def _about_partitions(e: "Event") -> str | None:
             return f"broker {e['broker']} leads {partition_of(e)} at leader epoch {e['leader_epoch']}"
         case "follower_started":
             return f"broker {e['broker']} follows {partition_of(e)} at leader epoch {e['leader_epoch']}"
+        case "log_discarded":
+            return f"broker {e['broker']} copies {partition_of(e)} again: {e['reason']}"
         case "isr_changed":
             return f"{partition_of(e)} isr {','.join(map(str, e['isr']))}"
         case "partition_offline":

@@ -602,6 +602,17 @@ class FollowerStarted(Attributable):
     leader: NotRequired[int]
 
 
+class LogDiscarded(Attributable):
+    """A follower has discarded its log, and copies the leader's again."""
+
+    event: Literal["log_discarded"]
+    broker: int
+    topic: str
+    partition: int
+    reason: str
+    """One of the reasons in docs/storage.md, such as `behind_log_start`."""
+
+
 class IsrChanged(Attributable):
     """The ISR of a partition has changed. The controller removes lost brokers; the leader adds those that caught up."""
 
@@ -931,6 +942,7 @@ ElectionEvent: TypeAlias = (
 BrokerEvent: TypeAlias = (
     BrokerRegistered | SessionTimeoutChanged | BrokerFenced | BrokerUnfenced | SessionExpired | DiskFailed
     | BrokerStopping | ControllerElected | ControllerResigned | LeaderStarted | FollowerStarted | IsrChanged
+    | LogDiscarded
     | GroupResumed | GroupStoodStill | ConfigApplied | ConfigRejected | RequestFaultStruck
 )  # fmt: skip
 ControllerEvent: TypeAlias = (
