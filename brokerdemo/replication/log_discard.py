@@ -23,7 +23,7 @@ from brokerdemo.replication.partition import Partition
 class Discard(enum.StrEnum):
     """Why a follower must discard its log."""
 
-    # The leader finds these reasons.
+    # The leader finds these reasons, and names them in its response.
     BEHIND_LOG_START = "behind_log_start"
     """The leader has deleted the records that the follower needs next."""
     BEYOND_LOG_END = "beyond_log_end"
@@ -36,10 +36,10 @@ class Discard(enum.StrEnum):
     """The follower may have lost the end of its log, and with it a tombstone that has been compacted away since."""
     LOST_COPIES = "lost_copies"
     """The follower of a coordinator's log has deleted old records, and an election may have lost their copies."""
+    UNKNOWN = "unknown"
+    """The leader runs another release, and has named no reason that this release knows."""
 
     # The follower finds these reasons.
-    REJECTED_OFFSET = "rejected_offset"
-    """The leader has rejected the fetch offset without naming a reason."""
     COMPACTED_BY_LOST_RECORDS = "compacted_by_lost_records"
     """Compaction may have removed records because of newer ones that an election has lost."""
     UNVERIFIABLE = "unverifiable"
@@ -50,6 +50,9 @@ class Discard(enum.StrEnum):
     """
     INSIDE_BATCH = "inside_batch"
     """The follower's log is empty and starts inside a batch, as it can after DeleteRecords and a power cut."""
+
+
+_BY_NAME = {reason.value: reason for reason in Discard}
 
 
 class Wait(enum.Enum):
@@ -157,8 +160,10 @@ def _wait_for_sync(partition: Partition, log: Log) -> Wait | None:
 
 
 def _at_follower(partition: Partition, log: Log, data: PartitionData) -> Discard | None:
+    if data.discard_reason is not None:
+        return _BY_NAME.get(data.discard_reason, Discard.UNKNOWN)
     if data.error_code:
-        return Discard.REJECTED_OFFSET if data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE else None
+        return Discard.UNKNOWN if data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE else None
     if data.diverging_epoch is not None:
         is_affected = log.was_compacted and partition.predates_loss(partition.broker_id)
         return Discard.COMPACTED_BY_LOST_RECORDS if is_affected else None

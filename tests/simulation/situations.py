@@ -6,6 +6,7 @@ from typing import Any
 from brokerdemo.broker.replicas.log_cleaner import Cleaner
 from brokerdemo.coordinator import transaction
 from brokerdemo.kafka.transaction_versions import V2
+from brokerdemo.replication.log_discard import Discard
 from brokerdemo.storage import log_loader, power_cuts, segments
 from brokerdemo.storage.log_directory import read_offset
 from brokerdemo.storage.partition_log import PartitionLog
@@ -37,9 +38,6 @@ CALLS: dict[str, tuple[Any, str, Callable[..., object]]] = {
     "a truncation with an open transaction": (
         PartitionLog, "truncate_to", lambda log, _: log.producers.with_open_transaction()
     ),
-    "a follower is behind the log start": (PartitionLog, "restart_at", lambda log, at: at > log.log_end_offset),
-    "a follower's records cannot be verified": (PartitionLog, "restart_at", lambda log, at: at == log.log_end_offset),
-    "a follower's log is left over": (PartitionLog, "restart_at", lambda log, at: at < log.log_end_offset),
     "a deletion within an open transaction": (PartitionLog, "_advance_start", _begins_before),
     "a coordinator's log is compacted": (PartitionLog, "delete_after_sync", lambda log, at: at > log.first_offset),
     "a compaction merges segments": (segments.Segments, "replace", lambda _, old, _new: len(old) > 1),
@@ -72,6 +70,13 @@ LOG_EVENTS = {
 }
 """The situations that an entry of a broker's log reveals."""
 
+DISCARDS = {
+    reason: f"a follower discards its log: {reason}"
+    for reason in Discard
+    if reason not in (Discard.UNKNOWN, Discard.BEYOND_LOG_END, Discard.INSIDE_BATCH)
+}
+"""The situations that `log_discarded` reveals. The other reasons need another release, or a log model's history."""
+
 DELAYED = "a request arrives during a later transaction"
 LATE_MARKER = "a marker arrives after a later transaction has ended"
 CONTINUES = "a producer aborts after an error and continues"
@@ -82,7 +87,13 @@ class Situations(Observer):
 
     def __init__(self) -> None:
         count_calls(CALLS)
-        kernel.situations.update(dict.fromkeys((*LOG_EVENTS.values(), DELAYED, LATE_MARKER, CONTINUES), 0))
+        kernel.situations.update(
+            dict.fromkeys((*LOG_EVENTS.values(), *DISCARDS.values(), DELAYED, LATE_MARKER, CONTINUES), 0)
+        )
+
+    def emitted(self, _broker: BrokerProcess, event: dict[str, Any]) -> None:
+        if event["event"] == "log_discarded" and event["reason"] in DISCARDS:
+            kernel.situations[DISCARDS[event["reason"]]] += 1
 
     def logged(self, _broker: BrokerProcess, event: str, _fields: dict[str, Any]) -> None:
         if event in LOG_EVENTS:

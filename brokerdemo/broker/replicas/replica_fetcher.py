@@ -344,11 +344,14 @@ class ReplicaFetcher:
     def _apply_partition(self, replica: Replica, data: PartitionData) -> ErrorCode:
         """Apply one partition of a fetch response: discard, truncate or append. Return the leader's error code."""
         partition, log = replica.partition, replica.log
+        if data.discard_reason is not None or data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
+            self._discard_if_necessary(replica, data)
+            return ErrorCode.NONE
+        if data.error_code:
+            return ErrorCode(data.error_code)  # type: ignore[call-arg]
         if data.diverging_epoch is not None:
             self._truncate(replica, data, data.diverging_epoch)
             return ErrorCode.NONE
-        if data.error_code:
-            return ErrorCode.NONE if self._discard_if_necessary(replica, data) else ErrorCode(data.error_code)  # type: ignore[call-arg]
         if self._discard_if_necessary(replica, data):
             self._discard_if_necessary(replica, data)  # the emptied log may start inside the first batch
         try:
@@ -384,6 +387,10 @@ class ReplicaFetcher:
         if not isinstance(reason, Discard):
             return False
         offset = restart_offset(reason, replica.log, data)  # everything before it is committed and deleted
+        if replica.log.log_end_offset:  # a new replica has nothing to discard
+            self._manager.channel.emit(
+                "log_discarded", topic=replica.topic, partition=replica.number, reason=reason.value
+            )
         replica.partition.fail_unacknowledged()  # nothing shows that the leader ever had these records
         replica.log.restart_at(offset)
         self._manager.copied(replica, offset)

@@ -107,6 +107,7 @@ class PartitionData:
     aborted_transactions: list[AbortedTransaction] | None = since(4, None)
     preferred_read_replica: Int32 = since(11, -1)
     records: RecordsOrSlice | None = None
+    discard_reason: str | None = tagged(10_000, 12, None)  # not in Kafka: why a follower must discard its log
 
 
 @message

@@ -23,7 +23,7 @@ HEALTHY = {
     "fetch_offset": 30, "last_fetched_epoch": 3, "follower_start": 10,
     "is_diverging": False, "is_internal": False, "intact_since": 20,
     # The leader's response.
-    "error": ErrorCode.NONE, "leader_start": 10, "batch_offset": None,
+    "error": ErrorCode.NONE, "leader_start": 10, "batch_offset": None, "named": None,
 }  # fmt: skip
 COMPACTED = {"is_compacted": True, "was_compacted": True}
 AFTER_LOSS = {"loss_epoch": 4}
@@ -82,7 +82,9 @@ AT_LEADER = [
 AT_FOLLOWER = [
     ({}, None, None),
     ({"error": ErrorCode.REPLICA_NOT_AVAILABLE}, None, None),
-    ({"error": ErrorCode.OFFSET_OUT_OF_RANGE, "leader_start": 70}, Discard.REJECTED_OFFSET, 70),
+    ({"error": ErrorCode.OFFSET_OUT_OF_RANGE, "leader_start": 70}, Discard.UNKNOWN, 70),
+    ({"named": "left_over", "is_diverging": True}, Discard.LEFT_OVER, 10),
+    ({"named": "of_a_later_release", "is_diverging": True}, Discard.UNKNOWN, 10),
     (COMPACTED | {"is_diverging": True}, None, None),
     (AFTER_LOSS | {"is_diverging": True}, None, None),
     (COMPACTED | AFTER_LOSS, None, None),
@@ -115,7 +117,7 @@ def test_the_decision_of_a_leader(changes, expected) -> None:
 def test_the_decision_of_a_follower(changes, expected, offset) -> None:
     case = SimpleNamespace(**HEALTHY | changes)
     data = PartitionData(partition_index=0, error_code=case.error, high_watermark=99)
-    data.log_start_offset = case.leader_start
+    data.log_start_offset, data.discard_reason = case.leader_start, case.named
     if case.is_diverging:
         data.diverging_epoch = EpochEndOffset(epoch=3, end_offset=40)
     if case.batch_offset is not None:

@@ -39,7 +39,7 @@ from brokerdemo.kafka.record_batch import batches
 from brokerdemo.kafka.schema import NO_UUID
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.replication.fetch_session import FetchSession, Key, session_of
-from brokerdemo.replication.leader_epochs import EpochEnd, diverging
+from brokerdemo.replication.leader_epochs import NO_EPOCH, EpochEnd, diverging
 from brokerdemo.replication.log_discard import Discard, FollowerFetch, Wait, must_discard
 from brokerdemo.storage.segment import LogSlice
 
@@ -47,6 +47,7 @@ from brokerdemo.storage.segment import LogSlice
 # capped.
 MESSAGE_SETS = {0: 0, 1: 0, 2: 1, 3: 1}
 CONVERTED_BYTES_MAX = 100_000
+OUT_OF_RANGE = (Discard.BEHIND_LOG_START, Discard.BEYOND_LOG_END, Discard.NO_EPOCH)
 RETRIABLE_ERRORS = {
     Wait.FOR_ASSIGNMENT: ErrorCode.REPLICA_NOT_AVAILABLE,
     Wait.FOR_REGISTRATION: ErrorCode.BROKER_NOT_AVAILABLE,
@@ -241,7 +242,15 @@ class _Fetch:
         """Make the follower discard its log, or retry. Start the sync that it has to wait for, if any."""
         if decision is Wait.FOR_SYNC:
             self._apis.replica_manager.flush(replica)
-        data.error_code = RETRIABLE_ERRORS[decision] if isinstance(decision, Wait) else ErrorCode.OFFSET_OUT_OF_RANGE
+        if isinstance(decision, Wait):
+            data.error_code = RETRIABLE_ERRORS[decision]
+            return
+        data.discard_reason = decision
+        if decision in OUT_OF_RANGE:
+            data.error_code = ErrorCode.OFFSET_OUT_OF_RANGE
+        else:
+            # For followers of earlier releases, which do not read the reason. Series 0.2 would ignore the error.
+            data.diverging_epoch = EpochEndOffset(epoch=NO_EPOCH, end_offset=0)
 
     def _read_records(self, replica: Replica, asked: FetchPartition, data: PartitionData) -> None:
         """Add to `data` the records that the sender may read from its fetch offset on. May raise `KafkaError`."""

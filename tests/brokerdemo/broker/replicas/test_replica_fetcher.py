@@ -24,6 +24,7 @@ from brokerdemo.kafka.api.fetch import (
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.kafka.server_connection import ServedApis, ServerConnection
+from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.znodes import PartitionState, ReplicaAssignment, Worker
 from tests.brokerdemo.storage.test_partition_log import append
@@ -152,6 +153,25 @@ async def test_a_follower_counts_what_came_before_a_damaged_batch(follow) -> Non
         await asked_again.wait()
     partition = replicas.replicas["t", 0].partition
     assert (partition.log_end_offset, partition.high_watermark) == (1, 1)
+
+
+async def test_a_follower_reports_why_it_discards_its_log(follow, tmp_path: Path) -> None:
+    append(PartitionLog.open(tmp_path, "t", 0, TOPIC_ID, LogSettings()))
+    discard = PartitionData(partition_index=0, high_watermark=9, log_start_offset=7, discard_reason="left_over")
+    discard.diverging_epoch = EpochEndOffset(epoch=-1, end_offset=0)
+    events, has_restarted = [], trio.Event()
+
+    async def leader(request: FetchRequest) -> FetchResponse | None:
+        if request.topics and request.topics[0].partitions[0].fetch_offset == 7:
+            has_restarted.set()
+            return None
+        topics = [FetchableTopicResponse(topic_id=TOPIC_ID, partitions=[discard]) for _ in request.topics]
+        return FetchResponse(responses=topics)
+
+    (await follow(leader, 1, [])).channel.listeners.append(events.append)
+    with trio.fail_after(20):
+        await has_restarted.wait()
+    assert [(each["event"], each["topic"], each["reason"]) for each in events] == [("log_discarded", "t", "left_over")]
 
 
 async def test_a_follower_lists_only_changed_partitions(follow) -> None:

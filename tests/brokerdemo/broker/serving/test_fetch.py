@@ -27,6 +27,7 @@ from brokerdemo.kafka.message_set import from_batches
 from brokerdemo.kafka.record_batch import Record, TxnMarker, build
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.replication.fetch_session import NEW_SESSION, FetchSessionHandler
+from brokerdemo.replication.log_discard import Discard
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.znodes import PartitionState, ReplicaAssignment, Worker
@@ -109,6 +110,14 @@ def apis(tmp_path: Path, nursery: trio.Nursery) -> Any:
 
 def state(isr: tuple[int, ...] = (1, 2), leader_epoch: int = 3) -> PartitionState:
     return PartitionState(1, leader_epoch, isr, 1, {1: 10, 2: FOLLOWER_EPOCH})
+
+
+def decision_in(reply: Any) -> Discard | int:
+    """Return why the follower must discard its log, or else the error code of the response's only partition."""
+    (data,) = reply.answers[0].responses[0].partitions
+    if data.discard_reason not in (None, Discard.NO_EPOCH):
+        assert (data.error_code, data.diverging_epoch.end_offset) == (0, 0), "series 0.2 would not understand it"
+    return data.discard_reason or data.error_code
 
 
 def append(apis: Any, number: int) -> None:
@@ -275,7 +284,7 @@ async def test_an_idle_fetch_is_no_lag_when_the_allowed_lag_is_lowered(
 
 @pytest.mark.parametrize(
     ("is_compacted", "last_fetched_epoch", "error"),
-    [(False, 3, ErrorCode.NONE), (True, 3, ErrorCode.OFFSET_OUT_OF_RANGE), (False, -1, ErrorCode.OFFSET_OUT_OF_RANGE)],
+    [(False, 3, ErrorCode.NONE), (True, 3, Discard.LEFT_OVER), (False, -1, Discard.NO_EPOCH)],
 )
 async def test_a_new_follower_starts_over_unless_its_epochs_prove_that_its_log_matches(
     apis: Any, is_compacted: bool, last_fetched_epoch: int, error: ErrorCode
@@ -287,7 +296,7 @@ async def test_a_new_follower_starts_over_unless_its_epochs_prove_that_its_log_m
     follower = Follower(apis)
 
     def error_at(offset: int, epoch: int) -> int:
-        return follower.asks({0: offset}, last_fetched_epoch=epoch).answers[0].responses[0].partitions[0].error_code
+        return decision_in(follower.asks({0: offset}, last_fetched_epoch=epoch))
 
     assert error_at(1, last_fetched_epoch) == error
     assert (error_at(0, -1), error_at(1, 3)) == (ErrorCode.NONE, ErrorCode.NONE)
@@ -308,7 +317,7 @@ async def test_a_removed_replica_cannot_fetch_past_the_tombstones_that_it_has_mi
     [
         (5, 2, ErrorCode.NONE),
         (FOLLOWER_EPOCH, 1, ErrorCode.NONE),
-        (FOLLOWER_EPOCH, 2, ErrorCode.OFFSET_OUT_OF_RANGE),
+        (FOLLOWER_EPOCH, 2, Discard.LOST_TOMBSTONE),
         (None, 2, ErrorCode.BROKER_NOT_AVAILABLE),
     ],
 )
@@ -325,7 +334,7 @@ async def test_a_follower_starts_over_if_it_may_have_lost_a_tombstone_that_is_co
     follower = Follower(apis)
 
     def error_at(offset: int, epoch: int) -> int:
-        return follower.asks({0: offset}, last_fetched_epoch=epoch).answers[0].responses[0].partitions[0].error_code
+        return decision_in(follower.asks({0: offset}, last_fetched_epoch=epoch))
 
     assert error_at(1, 3) == error
     assert (error_at(0, -1), error_at(1, 3)) == (ErrorCode.NONE, ErrorCode.NONE)
@@ -360,20 +369,20 @@ async def test_a_follower_starts_over_if_the_leader_has_copied_a_log_without_the
 
     def error() -> int:
         reply = follower.asks({0: 1}, leader_epoch=5, last_fetched_epoch=3)
-        return reply.answers[0].responses[0].partitions[0].error_code
+        return decision_in(reply)
 
     with trio.fail_after(20):
         while (code := error()) == ErrorCode.REPLICA_NOT_AVAILABLE:
             await wait_all_tasks_blocked(0.01)
     # The follower may hold the only synced copy, so it discards its log only after the leader has synced.
-    expected = (ErrorCode.OFFSET_OUT_OF_RANGE, log.log_end_offset) if is_tombstone_removed else (ErrorCode.NONE, 0)
+    expected = (Discard.LOST_TOMBSTONE, log.log_end_offset) if is_tombstone_removed else (ErrorCode.NONE, 0)
     assert (code, log.flushed_offset) == expected
 
 
 @pytest.mark.parametrize(
     ("topic", "loss_epoch", "start_offset", "isr", "error"),
     [
-        (OFFSETS_TOPIC, 4, 1, (1,), ErrorCode.OFFSET_OUT_OF_RANGE),
+        (OFFSETS_TOPIC, 4, 1, (1,), Discard.LOST_COPIES),
         (OFFSETS_TOPIC, 4, 0, (1,), ErrorCode.NONE),
         (OFFSETS_TOPIC, 3, 1, (1,), ErrorCode.NONE),
         (OFFSETS_TOPIC, 4, 1, (1, 2), ErrorCode.NONE),
@@ -397,7 +406,7 @@ async def test_a_follower_starts_over_if_an_election_may_have_lost_the_copies_of
 
     def fetch_error() -> int:
         reply = follower.asks({0: 2}, leader_epoch=4, start_offset=start_offset, last_fetched_epoch=3)
-        return reply.answers[0].responses[0].partitions[0].error_code
+        return decision_in(reply)
 
     with trio.fail_after(20):
         while (code := fetch_error()) == ErrorCode.REPLICA_NOT_AVAILABLE:
