@@ -204,12 +204,15 @@ class Transaction:
             self._answer(respond, ErrorCode.PRODUCER_FENCED)
         elif stored.state is State.ONGOING:
             fenced = stored.producer.successor
+            deadline_ms = now_ms + WAIT_MS
             if asked != NO_PRODUCER and version != V2:
+                # The abort fences `asked`, so a retry would fail. This request waits however long the markers take.
                 again = partial(self.init_producer, fenced, timeout_ms, unused_id, respond, loss=loss)
+                deadline_ms = NEVER_MS
 
             def aborted(error: ErrorCode) -> None:
                 if error is ErrorCode.NONE:
-                    self._wait(again, respond, now_ms)
+                    self._waiting.append(Wait(deadline_ms, respond, again))
                 else:
                     self._answer(respond, error)
 

@@ -32,8 +32,9 @@ from brokerdemo.kafka.record_batch import HEADER_BYTES, NO_PRODUCER_EPOCH, Corru
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.kafka.transaction_versions import ABORTABLE_SINCE, V2, V2_SINCE, transaction_version
 
-# How long a request waits for a coordinator that fails over.
-WAIT_S = 2.0
+# How long a request waits for a coordinator that fails over. An attempt that has begun is not cut short, because on a
+# slow link every attempt would be.
+RETRY_FOR_S = 2.0
 RETRY_S = 0.01
 # The final results of AddPartitionsToTxn, each with the error that a write gets for it. Any other result is retried.
 _RESULT_OF_ADDING: dict[int, ErrorCode] = {
@@ -91,17 +92,17 @@ class TransactionVerifier:
         rejects a write while a hanging transaction of an earlier epoch is open, because the new transaction would
         commit its records.
         """
-        with trio.move_on_after(WAIT_S):
-            while True:
-                before = self._last_markers(producer, partitions)
-                error = await self._ask(request, producer, partitions)
-                if error is None:
-                    await trio.sleep(RETRY_S)
-                elif error is not ErrorCode.NONE:
-                    return error
-                elif self._last_markers(producer, partitions) == before:
-                    is_hanging = any(0 <= self.open_epoch(producer.id, where) < producer.epoch for where in partitions)
-                    return ErrorCode.NOT_ENOUGH_REPLICAS if is_hanging else ErrorCode.NONE
+        retry_until_s = trio.current_time() + RETRY_FOR_S
+        while trio.current_time() < retry_until_s:
+            before = self._last_markers(producer, partitions)
+            error = await self._ask(request, producer, partitions)
+            if error is None:
+                await trio.sleep(RETRY_S)
+            elif error is not ErrorCode.NONE:
+                return error
+            elif self._last_markers(producer, partitions) == before:
+                is_hanging = any(0 <= self.open_epoch(producer.id, where) < producer.epoch for where in partitions)
+                return ErrorCode.NOT_ENOUGH_REPLICAS if is_hanging else ErrorCode.NONE
         return ErrorCode.NOT_ENOUGH_REPLICAS
 
     async def time_out(self, write: Request) -> None:

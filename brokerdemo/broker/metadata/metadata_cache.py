@@ -4,16 +4,17 @@
 """
 
 import uuid
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import lru_cache
+from functools import lru_cache, partial
+from typing import TypeVar
 
 import trio
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.metadata.controller_context import read_draining
+from brokerdemo.broker.metadata.controller_context import read_draining, side_by_side
 from brokerdemo.broker.timers import wall_ms
 from brokerdemo.controller.model import Draining
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
@@ -28,11 +29,14 @@ from brokerdemo.znodes import (
     ZnodeValueError,
 )
 
+T = TypeVar("T")
 DELETED_KEPT = 1000
 # How long Metadata responses still list a broker that left.
 DEPARTED_LISTED_S = 5.0
-# The timeout of a lookup in the coordination service. The request then fails with a retriable error.
-ANSWER_WITHIN_S = 0.5
+# How long a lookup waits for the cache. It cannot wait longer, because the topic may have changed again since it was
+# read. The request then fails with a retriable error, and the cache keeps catching up meanwhile.
+CATCH_UP_S = 0.5
+NO_REPLY = (coordination.CoordinationError, trio.TooSlowError)
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,8 +261,7 @@ class _Lookup:
     """One batched topic lookup, shared by all waiting requests."""
 
     names: set[str] = field(default_factory=set)
-    answered: bool = False
-    unreadable: set[str] = field(default_factory=set)  # the znode is malformed, and the topic is not in the cache
+    current: set[str] = field(default_factory=set)  # the names whose cache entries are confirmed
 
 
 class CurrentTopics:
@@ -279,7 +282,8 @@ class CurrentTopics:
     async def learn(self, names: Collection[str]) -> bool:
         """Wait until the cache entries for these topics are at least as recent as this call.
 
-        Return False if the coordination service does not respond in time, or if a topic exists but cannot be read.
+        Return False if the coordination service does not respond, if the cache is still behind, or if a topic exists
+        but cannot be read.
         """
         if not names:
             return True
@@ -288,27 +292,31 @@ class CurrentTopics:
         async with self._one_at_a_time:
             if lookup is self._next:
                 self._next = _Lookup()
-                lookup.answered = await self._ask(lookup)
-        return lookup.answered and lookup.unreadable.isdisjoint(names)
+                lookup.current = await self._confirm(lookup.names)
+        return lookup.current.issuperset(names)
 
-    async def _ask(self, lookup: _Lookup) -> bool:
+    async def _confirm(self, names: set[str]) -> set[str]:
+        """Read the topics' znodes concurrently, and return the names whose cache entries are at least as recent."""
         zk = self.session
         if zk is None:
-            return False
-        found: dict[str, tuple[bytes, int] | None] = {}
-        with trio.move_on_after(ANSWER_WITHIN_S):
+            return set()
+        stored: dict[str, tuple[bytes, int] | None] = {}
+        malformed: set[str] = set()
+
+        async def read(name: str) -> None:
             try:
-                await zk.sync(znodes.TOPICS)
-                for name in lookup.names:
-                    try:
-                        found[name] = await _read(zk, name)
-                    except ZnodeValueError:  # keep using the cached entry, if there is one
-                        if name not in self._metadata.topics:
-                            lookup.unreadable.add(name)
-            except coordination.CoordinationError:
-                return False
-            return await self._metadata.until(lambda: all(self._knows(*one) for one in found.items()), float("inf"))
-        return False
+                stored[name] = await _read(zk, name)
+            except ZnodeValueError:
+                malformed.add(name)
+
+        try:
+            await _reply(zk, zk.sync(znodes.TOPICS))
+            await side_by_side([partial(read, name) for name in names])
+        except* NO_REPLY:
+            pass  # the topics that were not read stay unconfirmed
+        await self._metadata.until(lambda: all(self._knows(*topic) for topic in stored.items()), CATCH_UP_S)
+        # A topic whose znode is malformed keeps its cache entry, if it has one.
+        return {name for name in stored if self._knows(name, stored[name])} | (malformed & self._metadata.topics.keys())
 
     def _knows(self, name: str, topic: tuple[bytes, int] | None) -> bool:
         known = self._metadata.topics.get(name)
@@ -316,6 +324,12 @@ class CurrentTopics:
             return topic is None and known is None
         topic_id, version = topic
         return known.topic_id == topic_id and known.version >= version
+
+
+async def _reply(zk: "coordination.Client", request: Awaitable[T]) -> T:
+    """Return the reply to one request. Raise `TooSlowError` after a session timeout, by when the broker is fenced."""
+    with trio.fail_after(zk.session_timeout_ms / 1000):
+        return await request
 
 
 async def _read(zk: "coordination.Client", name: str) -> tuple[bytes, int] | None:
@@ -326,7 +340,7 @@ async def _read(zk: "coordination.Client", name: str) -> tuple[bytes, int] | Non
     except ValueError:
         return None
     try:
-        value, stat = await zk.get(path)
+        value, stat = await _reply(zk, zk.get(path))
     except coordination.NoNodeError:
         return None
     return topic_id_bytes(Topic.decode(value, path).topic_id), stat.version
@@ -336,9 +350,9 @@ async def read_state(zk: "coordination.Client | None", topic: str, number: int) 
     """Return a partition's state as of this call or later, or None if the coordination service does not provide it."""
     path = znodes.state_path(topic, number)
     if zk is not None:
-        with trio.move_on_after(ANSWER_WITHIN_S), suppress(coordination.CoordinationError, ZnodeValueError):
-            await zk.sync(path)
-            return PartitionState.decode((await zk.get(path))[0], path)
+        with suppress(*NO_REPLY, ZnodeValueError):
+            await _reply(zk, zk.sync(path))
+            return PartitionState.decode((await _reply(zk, zk.get(path)))[0], path)
     return None
 
 

@@ -43,7 +43,7 @@ IDLE_WAIT_SHARE = 1 / 5
 PARTITION_BYTES_MAX = 1 << 20  # replica.fetch.max.bytes
 RESPONSE_BYTES_MAX = 10 << 20  # replica.fetch.response.max.bytes
 NAMED_MAX = 1000  # partitions in one request
-CONNECT_TIMEOUT_S = 2.0
+CONNECT_TIMEOUT_S = 2.0  # doubles after each timeout, up to RESPONSE_TIMEOUT_S, so that a slow link can connect
 RESPONSE_TIMEOUT_S = 30.0  # replica.socket.timeout.ms
 # A new leader rejects fetches for a few milliseconds, until it has seen its own election.
 RETRY_FIRST_S = 0.005
@@ -160,23 +160,25 @@ class ReplicaFetcher:
     async def run(self) -> None:
         """Fetch and reconnect until cancelled. Stay connected even with no partitions, to detect the peer's death."""
         metadata = self._manager.metadata
-        pause_s = RETRY_FIRST_S
+        pause_s, timeout_s = RETRY_FIRST_S, CONNECT_TIMEOUT_S
         while True:
             await metadata.until(lambda: self.leader in metadata.brokers, float("inf"))
             broker = metadata.brokers[self.leader]
             try:
-                with trio.fail_after(CONNECT_TIMEOUT_S):
+                with trio.fail_after(timeout_s):
                     connected, session = await self._connect(broker.worker)
-            except (OSError, trio.BrokenResourceError, trio.TooSlowError):
+            except (OSError, trio.BrokenResourceError, trio.TooSlowError) as error:
+                if isinstance(error, trio.TooSlowError):
+                    timeout_s = min(2 * timeout_s, RESPONSE_TIMEOUT_S)
                 metadata.set_reachable(self.leader, False)
                 # A new registration ends the backoff early.
                 if await metadata.until(partial(self._registered_again, broker), pause_s):
-                    pause_s = RETRY_FIRST_S
+                    pause_s, timeout_s = RETRY_FIRST_S, CONNECT_TIMEOUT_S
                 else:
                     pause_s = min(2 * pause_s, RETRY_MAX_S)
                 continue
             metadata.set_reachable(self.leader, True)
-            pause_s = RETRY_FIRST_S
+            pause_s, timeout_s = RETRY_FIRST_S, CONNECT_TIMEOUT_S
             try:
                 await self._copy(connected, session, broker.worker)
             except* (OSError, ProtocolError) as group:

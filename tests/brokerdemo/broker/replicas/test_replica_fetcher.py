@@ -133,6 +133,22 @@ async def test_the_fetcher_replaces_a_silent_connection(follow, monkeypatch: pyt
         await asked_again.wait()
 
 
+async def test_the_fetcher_connects_over_a_link_that_is_slower_than_its_first_timeout(follow, monkeypatch) -> None:
+    monkeypatch.setattr("brokerdemo.broker.replicas.replica_fetcher.CONNECT_TIMEOUT_S", 0.02)
+    is_fetching = trio.Event()
+
+    async def leader(request: FetchRequest) -> FetchResponse | None:
+        if request.topics:
+            is_fetching.set()
+            return None
+        await trio.sleep(0.05)
+        return rejection(request)
+
+    await follow(leader, 1, [])
+    with trio.fail_after(20):
+        await is_fetching.wait()
+
+
 async def test_a_follower_counts_what_came_before_a_damaged_batch(follow) -> None:
     sent = bytearray()
     for offset, epoch in enumerate([0, 1, 1]):

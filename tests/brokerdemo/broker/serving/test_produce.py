@@ -39,6 +39,8 @@ from brokerdemo.kafka.server_connection import Request
 from brokerdemo.replication.producer_state_manager import KEPT_MS, ProducerStateManager, RejectedBatches
 from brokerdemo.znodes import PartitionState, ReplicaAssignment, Worker
 
+SLOW_LINK_S = 3
+
 
 def apis_of(manager: ReplicaManager, nursery: trio.Nursery) -> Any:
     """Return a stand-in for `KafkaApis` with the parts that the Produce handler uses."""
@@ -202,14 +204,13 @@ async def test_only_a_confirmed_leader_reports_a_sequence_gap(
     error: ErrorCode,
 ) -> None:
     async def sync(_path: str) -> None:
-        if stored_epoch is None:
-            await trio.sleep_forever()
+        await trio.sleep(SLOW_LINK_S if stored_epoch is not None else float("inf"))
 
     async def get(_path: str) -> tuple[bytes, None]:
         return PartitionState(1, stored_epoch, (1,), 1).encode(), None
 
     leader = Leader(tmp_path, nursery)
-    leader.apis.session = SimpleNamespace(sync=sync, get=get)
+    leader.apis.session = SimpleNamespace(sync=sync, get=get, session_timeout_ms=6000)
     assert [await leader.send(0), await leader.send(2)] == [ErrorCode.NONE, error]
 
 
@@ -226,14 +227,21 @@ async def test_only_a_confirmed_coordinator_denies_a_transaction(
     tmp_path, nursery, autojump_clock, stored_epoch, version, error
 ) -> None:
     ended = TransactionState(transactional_id="id", transaction_state="CompleteCommit", producer_id=7, producer_epoch=0)
-    brokers = SimpleNamespace(ask_leader=AsyncMock(return_value=SimpleNamespace(transaction_states=[ended])))
+
+    async def ask_leader(*_request: object) -> SimpleNamespace:
+        await trio.sleep(SLOW_LINK_S)
+        return SimpleNamespace(transaction_states=[ended])
+
+    brokers = SimpleNamespace(ask_leader=ask_leader)
     manager = Leader(tmp_path, nursery).manager
     manager.metadata.put_broker(1, LiveBroker(10, Worker("127.0.0.1", 9092, "", "owner", "first")))
     manager.metadata.put_topic(TRANSACTIONS_TOPIC, b"y" * 16, {0: ReplicaAssignment((1,))})
     manager.metadata.put_state(TRANSACTIONS_TOPIC, 0, PartitionState(1, 0, (1,), 1))
     topics = CurrentTopics(manager.metadata)
     stored = PartitionState(1, stored_epoch, (1,), 1).encode()
-    topics.session = SimpleNamespace(sync=AsyncMock(), get=AsyncMock(return_value=(stored, None)))
+    topics.session = SimpleNamespace(
+        sync=AsyncMock(), get=AsyncMock(return_value=(stored, None)), session_timeout_ms=6000
+    )
     transactions = TransactionCoordinatorService(manager, Timers(), nursery, brokers, topics, LiveSettings({}, 1))
     write = Request(PRODUCE, version, 0, "", SimpleNamespace(transactional_id="id"))
     assert await TransactionVerifier(manager, transactions, brokers).verify(write, Producer(7, 0), {("t", 0)}) == error

@@ -228,3 +228,13 @@ def test_a_producer_gets_a_new_id_if_its_later_epochs_may_have_been_lost(
     coordinator.transaction.init_producer(NO_PRODUCER, TIMEOUT_MS, 8, "init", 0, DataLoss(loss_epoch, 9))
     coordinator.process_outputs()
     assert (coordinator.stored.producer, coordinator.stored.issued_in) == (expected, 9)
+
+
+def test_a_producer_that_bumps_its_epoch_is_not_fenced_by_slow_markers() -> None:
+    coordinator = Coordinator()
+    producer = coordinator.init()
+    coordinator.add(producer, P0)
+    coordinator.init("bump", asked=producer)
+    coordinator.pass_ms(10 * WAIT_MS)
+    coordinator.mark()
+    assert coordinator.answers["bump"] == (ErrorCode.NONE, Producer(producer.id, 2))

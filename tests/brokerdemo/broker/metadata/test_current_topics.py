@@ -1,0 +1,60 @@
+"""The lookup that confirms a broker's cached topics, behind a slow link to the coordination service."""
+
+import math
+
+import pytest
+import trio
+
+from brokerdemo.broker.metadata.metadata_cache import CurrentTopics, MetadataCache, topic_id_bytes
+from brokerdemo.znodes import Topic
+
+
+class SlowSession:
+    """A session in which every topic exists with the id "current", and each request takes `round_trip_s`."""
+
+    session_timeout_ms = 6000
+
+    def __init__(self, round_trip_s: float) -> None:
+        self._round_trip_s = round_trip_s
+        self.version = 0
+
+    async def sync(self, _path: str) -> None:
+        await trio.sleep(self._round_trip_s)
+
+    async def get(self, _path: str) -> tuple[bytes, "SlowSession"]:
+        await trio.sleep(self._round_trip_s)
+        return Topic("current").encode(), self
+
+
+def topics_behind(round_trip_s: float, topic_ids: dict[str, str]) -> CurrentTopics:
+    metadata = MetadataCache()
+    for name, topic_id in topic_ids.items():
+        metadata.put_topic(name, topic_id_bytes(topic_id), {})
+    topics = CurrentTopics(metadata)
+    topics.session = SlowSession(round_trip_s)
+    return topics
+
+
+@pytest.mark.parametrize(
+    ("count", "round_trip_s", "is_confirmed", "duration_s"),
+    [(100, 1, True, 2), (1000, 1, True, 9), (6, math.inf, False, 6)],
+)
+async def test_a_lookup_fails_only_if_the_service_stops_responding(
+    autojump_clock, count, round_trip_s, is_confirmed, duration_s
+) -> None:
+    names = {f"orders-{number}": "current" for number in range(count)}
+    assert await topics_behind(round_trip_s, names).learn(names) == is_confirmed
+    assert trio.current_time() == duration_s
+
+
+async def test_an_outdated_topic_does_not_fail_the_requests_that_share_its_lookup(autojump_clock) -> None:
+    topics, results = topics_behind(1, {"first": "current", "orders": "current", "recreated": "deleted"}), {}
+
+    async def learn(name: str) -> None:
+        results[name] = await topics.learn([name])
+
+    async with trio.open_nursery() as nursery:
+        for name in ("first", "orders", "recreated"):
+            nursery.start_soon(learn, name)
+            await trio.sleep(0.1)
+    assert results == {"first": True, "orders": True, "recreated": False}
