@@ -121,7 +121,9 @@ async def test_an_expired_tombstone_stays_while_a_replica_is_out_of_sync(
     log.settings = replace(SETTINGS, delete_retention_ms=0)
     log.append_as_leader(memoryview(build([Record(None, b"closed")])), 0)
     cleaner = LogCleaner({accounts.where: accounts}, Channel(1))
-    cleaner.session = AsyncMock(get=AsyncMock(return_value=(PartitionState(1, 0, isr, 1, {}).encode(), None)))
+    cleaner.session = AsyncMock(
+        session_timeout_ms=6000, get=AsyncMock(return_value=(PartitionState(1, 0, isr, 1, {}).encode(), None))
+    )
     nursery.start_soon(cleaner.run)
     for _ in range(2):
         for _ in range(20):
