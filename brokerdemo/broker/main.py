@@ -9,6 +9,7 @@ Three lifetimes are nested:
 * The ports are bound before the broker registers, so that no client is sent to a closed port.
 * On SIGTERM, SIGINT or `stop` on the channel, the broker hands over its leaderships, closes the session and exits.
 * When its session expires, the broker emits `broker_fenced` and registers again under a new broker epoch.
+* A broker that its disk has blocked for a session timeout ends its session itself, so that others take over its roles.
 * A broker whose disk fails shuts down as on a signal, so that others take over its partitions.
 * No log is opened before the data directory is checked and claimed. A clean shutdown syncs all logs.
 
@@ -166,6 +167,10 @@ def _give_up(channel: Channel, code: int, message: str) -> int:
     return code
 
 
+class _BlockedError(Exception):
+    """The broker ends its session, because blocking calls keep it from acting."""
+
+
 class Broker:
     """One broker process. `channel` carries its events to the supervisor."""
 
@@ -291,6 +296,8 @@ class Broker:
             except* coordination.SessionExpiredError:
                 self._fence.fence("the session expired")
                 self._channel.emit("session_expired")
+            except* _BlockedError as group:
+                self._channel.log("warning", "session_given_up", reason=str(first_leaf(group)))
             except* (IdTakenError, OtherClusterError) as group:
                 code = _give_up(self._channel, Code.CONFLICT, str(first_leaf(group)))
             except* (coordination.AuthFailedError, coordination.NoAuthError, coordination.RemoteProtocolError) as group:
@@ -302,6 +309,7 @@ class Broker:
                 )
             finally:
                 self._fence.detach()
+                self.replicas.pause_fetchers(False)
         return code
 
     async def _session(self, zk: "coordination.Client") -> None:
@@ -376,12 +384,22 @@ class Broker:
                 nursery.start_soon(self.replicas.isr_writer.run, zk)
                 nursery.start_soon(delete_stray_logs, zk, self.replicas)
                 nursery.start_soon(config.run)
+                nursery.start_soon(self._give_way_if_blocked, controller_loop)
                 await watch_registration(zk, self._fence, path, epoch, self._owner, unfenced)
                 self._controller_loop.reason_to_end = "its registration is gone"
                 nursery.cancel_scope.cancel()
         finally:
             self._controller_loop = None
             self._apis.session = self._topics.session = self.replicas.cleaner.session = None
+
+    async def _give_way_if_blocked(self, controller_loop: ControllerLoop) -> None:
+        """Raise `_BlockedError` once the disk has blocked this broker for a session timeout."""
+        blocked_s = await self._fence.until_blocked()
+        while self.metadata.brokers.keys() <= {self._id}:  # no other broker could take over
+            blocked_s = await self._fence.until_blocked()
+        self.replicas.pause_fetchers(True)  # each of their writes would delay the end of the session
+        controller_loop.reason_to_end = f"it was blocked for {blocked_s:.1f} s (slow disk?)"
+        raise _BlockedError(controller_loop.reason_to_end)
 
     async def _apply_settings(self, zk: "coordination.Client", old: Settings, new: Settings) -> None:
         if new.get(LOG_LEVEL) != old.get(LOG_LEVEL):

@@ -3,6 +3,8 @@
 * A broker fences itself when it has not heard from the coordination service for 2/3 of its session timeout, or when
   its clock shows that the process was paused for that long. A fenced broker serves no records.
 * The fence is lifted only by a new registration, or by a read, sent after fencing, that finds the registration intact.
+* A slow disk blocks the event loop, but not the thread that keeps the session alive. Such a broker could stay fenced
+  for ever without being replaced. `until_blocked` detects this, so that the broker can end its session.
 
 No acknowledgement with acks=all depends on the fence; the conditional ISR writes protect those. The fence bounds the
 time for which a replaced leader accepts acks=1 writes and serves stale reads.
@@ -12,6 +14,7 @@ Kafka counterpart: BrokerLifecycleManager.
 
 import time
 from collections.abc import Callable
+from time import thread_time
 
 import trio
 
@@ -23,6 +26,8 @@ SILENCE = 2 / 3
 # The clock is checked this many times per allowed silence, and at least every TICK_MAX_S.
 TICKS_PER_SILENCE = 4
 TICK_MAX_S = 0.25
+# A stall in which the event loop has used more than this share of a CPU was work. Another broker would be no faster.
+BLOCKED_CPU_SHARE = 0.1
 
 
 class Fence:
@@ -46,10 +51,14 @@ class Fence:
         self.fenced = False
         self._lifted = trio.Event()
         self._became_fenced = trio.Event()
+        self._cpu_s = thread_time()  # at the last tick
+        self._blocked_s = 0.0  # the total of the current series of stalls in a blocking call
+        self._blocked_until_s = 0.0
+        self._became_blocked = trio.Event()
 
     def attach(self, zk: "coordination.Client") -> None:
         """Start tracking the session of a new registration, and lift the fence."""
-        self._zk = zk
+        self._zk, self._blocked_s = zk, 0.0
         self.lift()
         self.until_tick.cancel()
 
@@ -75,17 +84,31 @@ class Fence:
 
         This does no I/O, so a process that was paused finds out as soon as it resumes.
         """
-        if self.fenced or self._zk is None or self._is_off:
+        if self._zk is None or self._is_off:
             return
         now_s, limit_s = self.now_s(), self.limit_s
         paused_s, silent_s = now_s - self._checked_s, now_s - self._zk.last_heard()
         self._checked_s, timeout_ms = now_s, self._zk.session_timeout_ms
+        if paused_s > limit_s >= silent_s:  # the client's thread was running, so the process was not paused
+            self._note_stall(paused_s, timeout_ms / 1000)
+        if self.fenced:
+            return
         if paused_s > limit_s:
             self._fence(f"stalled for {paused_s * 1000:.0f} ms (paused?), session timeout {timeout_ms} ms")
         elif self._zk.state is coordination.ConnectionState.LOST:
             self._fence("the session expired")
         elif silent_s > limit_s:
             self._fence(f"coordination service not heard for {silent_s * 1000:.0f} ms, session timeout {timeout_ms} ms")
+
+    def _note_stall(self, stall_s: float, timeout_s: float) -> None:
+        """Add up the stalls in blocking calls, until the event loop has run for a session timeout without one."""
+        if thread_time() - self._cpu_s > BLOCKED_CPU_SHARE * stall_s:
+            return
+        is_new_series = self._checked_s - stall_s - self._blocked_until_s > timeout_s
+        self._blocked_s = stall_s + (0.0 if is_new_series else self._blocked_s)
+        self._blocked_until_s = self._checked_s
+        if self._blocked_s >= timeout_s:
+            self._became_blocked.set()
 
     def fence(self, reason: str) -> None:
         """Fence the broker for `reason`. Only the first reason is reported."""
@@ -111,7 +134,7 @@ class Fence:
     def tick(self) -> float:
         """Check the fence, and return the seconds until the next tick."""
         self.check()
-        self._checked_s = self.now_s()
+        self._checked_s, self._cpu_s = self.now_s(), thread_time()
         tick_s = min(min(self.limit_s, self._expected_limit_s) / TICKS_PER_SILENCE, TICK_MAX_S)
         if self._zk is None or self.fenced or self._is_off:
             return tick_s
@@ -126,6 +149,12 @@ class Fence:
         """Wait until the broker is fenced."""
         while not self.fenced:
             await self._became_fenced.wait()
+
+    async def until_blocked(self) -> float:
+        """Wait until a series of blocking calls has stalled the broker for a session timeout, and return how long."""
+        self._became_blocked = trio.Event()
+        await self._became_blocked.wait()
+        return self._blocked_s
 
 
 async def watch_clock(fence: Fence) -> None:

@@ -305,6 +305,34 @@ def test_conditions_that_fence_a_broker(
     assert reason is None or said[0].startswith(reason)
 
 
+@pytest.mark.parametrize(
+    ("steps", "is_blocked"),
+    [
+        ([("blocked", 1.0)], True),
+        ([("blocked", 0.7)], False),
+        ([("blocked", 0.7), ("running", 0.5), ("blocked", 0.7)], True),
+        ([("blocked", 0.7), ("running", 0.5), ("running", 0.5), ("blocked", 0.7)], False),
+        ([("blocked", 0.5)] * 4, False),
+        ([("paused", 1.0)] * 2, False),
+        ([("computing", 1.0)] * 2, False),
+    ],
+)
+async def test_stalls_that_count_as_blocked(steps, is_blocked: bool, nursery: trio.Nursery, monkeypatch) -> None:
+    clock, cpu, session = [0.0], [0.0], Session()
+    monkeypatch.setattr("brokerdemo.broker.membership.fence.thread_time", lambda: cpu[0])
+    fence = Fence(lambda _: None, now_s=lambda: clock[0])
+    fence.attach(session)  # type: ignore[arg-type]
+    nursery.start_soon(fence.until_blocked)
+    await trio.testing.wait_all_tasks_blocked()
+    for state, duration_s in steps:
+        clock[0] += duration_s
+        cpu[0] += duration_s if state == "computing" else 0
+        session.heard_s = session.heard_s if state == "paused" else clock[0]
+        fence.tick()
+    await trio.testing.wait_all_tasks_blocked()
+    assert bool(nursery.child_tasks) != is_blocked
+
+
 def test_a_broker_that_gives_up_its_session_serves_nothing_more() -> None:
     reasons: list[str] = []
     fence = Fence(reasons.append, now_s=lambda: 0.0)
