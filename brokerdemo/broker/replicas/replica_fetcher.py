@@ -382,6 +382,7 @@ class ReplicaFetcher:
         else:
             self._manager.channel.log("info", "log_truncated", **fields, to_offset=log.log_end_offset)
         if not self._discard_if_necessary(replica, data):
+            self._manager.before_shortening(*replica.where, replica.topic_id, offset)
             log.truncate_to(offset)
             self._manager.copied(replica, partition.high_watermark)
 
@@ -396,6 +397,7 @@ class ReplicaFetcher:
                 "log_discarded", topic=replica.topic, partition=replica.number, reason=reason.value
             )
         replica.partition.fail_unacknowledged()  # nothing shows that the leader ever had these records
+        self._manager.before_shortening(*replica.where, replica.topic_id, offset)
         replica.log.restart_at(offset)
         self._manager.copied(replica, offset)
         return True

@@ -31,7 +31,15 @@ from brokerdemo.settings.definitions import (
     log_settings,
     replication_settings,
 )
-from brokerdemo.storage.log_directory import HIGH_WATERMARKS, discard, read_offsets, remove_discarded, write_offsets
+from brokerdemo.storage.log_directory import (
+    HIGH_WATERMARKS,
+    LogDirectory,
+    discard,
+    read_offsets,
+    read_topic_id,
+    remove_discarded,
+    write_offsets,
+)
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import Appended, PartitionLog
 from brokerdemo.znodes import PartitionState, ReplicaAssignment
@@ -164,7 +172,9 @@ class ReplicaManager:
                 if error.code is not ErrorCode.INCONSISTENT_TOPIC_ID or self._is_shared(topic, number):
                     raise
                 self.channel.log("info", "earlier_topic_discarded", topic=topic, partition=number)
-                discard(f"{self.data_dir}/{topic}-{number}")
+                path = f"{self.data_dir}/{topic}-{number}"
+                self.before_shortening(topic, number, read_topic_id(LogDirectory(path, b"").metadata_path) or b"")
+                discard(path)
                 log = PartitionLog.open(self.data_dir, topic, number, topic_id, settings)
         except (KafkaError, OSError) as error:
             self.channel.log("error", "log_unusable", topic=topic, partition=number, reason=str(error))
@@ -274,6 +284,7 @@ class ReplicaManager:
         self._checkpoint_is_due.set()
         self._notify_role(replica)
         self._acknowledge_and_notify(replica)
+        self.before_shortening(topic, number, replica.topic_id)
         try:
             replica.log.delete()
         except KafkaError as error:
@@ -451,6 +462,19 @@ class ReplicaManager:
         offsets = {(r.topic, r.number, r.topic_id): r.partition.high_watermark for r in self.replicas.values()}
         if not self.metadata.complete:
             offsets = self._checkpointed | offsets  # some logs are not open yet
+        self._store_checkpoint(offsets)
+
+    def before_shortening(self, topic: str, number: int, topic_id: bytes, end_offset: int = 0) -> None:
+        """Make sure that the checkpoint has no high watermark beyond `end_offset` for a log that is about to end there.
+
+        The next start would take it for a loss of data (`data_directory.py`). The whole topic is left out until the
+        next checkpoint, so that deleting thousands of its partitions costs one write.
+        """
+        if any(self._checkpointed.get((topic, number, of), 0) > end_offset for of in (topic_id, b"")):
+            self._store_checkpoint({key: offset for key, offset in self._checkpointed.items() if key[0] != topic})
+            self._checkpoint_is_due.set()
+
+    def _store_checkpoint(self, offsets: dict[tuple[str, int, bytes], int]) -> None:
         if offsets == self._checkpointed:
             return
         try:

@@ -54,6 +54,7 @@ async def _delete_if_stray(zk: "coordination.Client", replicas: ReplicaManager, 
     else:
         is_stray = replicas.broker_id not in partition.replicas and _is_fully_replicated(partition, metadata)
     if is_stray:
+        replicas.before_shortening(topic, number, topic_id or b"")
         LogDirectory(str(path), b"").discard()
         replicas.channel.log("info", "stray_log_deleted", topic=topic, partition=number)
 

@@ -8,12 +8,13 @@ import trio
 
 from brokerdemo import znodes
 from brokerdemo.broker.replicas.stray_logs import delete_stray_logs
+from brokerdemo.storage.log_directory import HIGH_WATERMARKS, read_offsets, write_offsets
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.storage.power_cuts import log_directories
 from brokerdemo.znodes import PartitionState, ReplicaAssignment
 from tests.brokerdemo.broker.replicas.test_log_cleaner import sync_without_thread  # noqa: F401 - a fixture
-from tests.brokerdemo.broker.replicas.test_replica_manager import Broker
+from tests.brokerdemo.broker.replicas.test_replica_manager import OTHER_ID, TOPIC_ID, Broker
 from tests.brokerdemo.storage.test_partition_log import append
 
 
@@ -44,3 +45,22 @@ async def test_only_logs_that_no_election_can_need_are_deleted(
     metadata.put_state("degraded", 0, PartitionState(2, 0, (2, 3), 1, isrs["moved"]))
     await trio.sleep(10)
     assert {path.name for path in log_directories(tmp_path)} == kept - {"degraded-0"}
+
+
+@pytest.mark.parametrize("how", ["stray", "removed", "recreated"])
+async def test_a_deleted_log_leaves_the_checkpoint_at_once(how, tmp_path: Path, nursery, autojump_clock) -> None:
+    """After a kill, a high watermark without its log would look like lost data."""
+    append(PartitionLog.open(tmp_path, "t", 0, TOPIC_ID, LogSettings()))
+    kept = {("other", 0, TOPIC_ID): 5}
+    write_offsets(str(tmp_path / HIGH_WATERMARKS), {("t", 0, TOPIC_ID): 1} | kept)
+    broker = Broker(tmp_path, nursery)
+    if how == "stray":
+        broker.replicas.metadata.complete = True
+        broker.replicas.metadata.put_topic("t", OTHER_ID, {})
+        await delete_stray_logs(None, broker.replicas)
+    elif how == "removed":
+        broker.reads(1, 0)
+        broker.replicas.remove("t", 0)
+    else:
+        broker.reads(1, 0, topic_id=OTHER_ID)
+    assert (log_directories(tmp_path), read_offsets(str(tmp_path / HIGH_WATERMARKS))) == ([], kept)
