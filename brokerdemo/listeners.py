@@ -54,6 +54,10 @@ def format_endpoints(endpoints: Endpoints) -> str:
     )
 
 
+def is_loopback(host: str) -> bool:
+    return host.startswith("127.") or host in ("::1", "localhost")
+
+
 def secure_listener(*, tls: bool, sasl: bool) -> str:
     """Return the name of the listener that has these security features, or "" if it has neither."""
     return ("SASL_" if sasl else "") + ("SSL" if tls else PLAINTEXT) if tls or sasl else ""

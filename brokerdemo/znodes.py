@@ -33,7 +33,15 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import NamedTuple, TypeVar
 from urllib.parse import quote, unquote
 
-from brokerdemo.listeners import PLAINTEXT, SECURE_LISTENERS, Address, Endpoints, format_endpoints, parse_endpoints
+from brokerdemo.listeners import (
+    PLAINTEXT,
+    SECURE_LISTENERS,
+    Address,
+    Endpoints,
+    format_endpoints,
+    is_loopback,
+    parse_endpoints,
+)
 from brokerdemo.znode_value import VALUE_VERSION as VALUE_VERSION
 from brokerdemo.znode_value import Reader, cached_by_value, to_json
 from brokerdemo.znode_value import ZnodeValueError as ZnodeValueError
@@ -248,6 +256,7 @@ class Worker:
         intact_since: The broker epoch since which the broker has provably lost no records. It is `THIS_REGISTRATION`
             after a possible loss, and 0 for a broker of an earlier release.
         endpoints: The advertised addresses that `host`, `port` and `secure_port` do not imply, by listener name.
+        is_bound_to_loopback: The broker listens on loopback only, whatever it advertises.
     """
 
     host: str
@@ -259,6 +268,13 @@ class Worker:
     extra: Mapping[str, object] = field(default_factory=dict)
     intact_since: int = 0
     endpoints: Endpoints = field(default_factory=dict)
+    is_bound_to_loopback: bool = False
+
+    @property
+    def is_on_loopback(self) -> bool:
+        """True if the broker listens on loopback only, or advertises nothing else."""
+        hosts = [self.host, *(host for host, _ in self.endpoints.values())]
+        return self.is_bound_to_loopback or all(map(is_loopback, hosts))
 
     def address(self, listener: str) -> Address | None:
         """Return the address for the clients of a listener, or None if the broker has no such listener."""
@@ -276,6 +292,7 @@ class Worker:
     def encode(self) -> bytes:
         endpoints = format_endpoints(self.endpoints)
         optional = {"secure_port": self.secure_port, "intact_since": self.intact_since, "endpoints": endpoints}
+        optional["loopback"] = int(self.is_bound_to_loopback)
         optional = {key: value for key, value in optional.items() if value}
         fields = {"host": self.host, "port": self.port, "rack": self.rack}
         return to_json(self.extra, **fields, owner=self.owner, incarnation=self.incarnation, **optional)
@@ -284,6 +301,7 @@ class Worker:
     def decode(cls, value: bytes, znode: str = WORKERS) -> "Worker":
         read = Reader(znode, value)
         intact_since = read.whole("intact_since", THIS_REGISTRATION, 0)
+        is_bound_to_loopback = bool(read.whole("loopback", 0, 0))
         text = read.text("endpoints", "")
         try:
             endpoints = parse_endpoints(text)
@@ -292,6 +310,7 @@ class Worker:
         return cls(
             read.text("host"), read.whole("port", 0), read.text("rack", ""), read.text("owner", ""),
             read.text("incarnation", ""), read.whole("secure_port", 0, 0), read.rest(), intact_since, endpoints,
+            is_bound_to_loopback,
         )  # fmt: skip
 
 

@@ -65,7 +65,7 @@ from brokerdemo.broker.serving.request_log import RequestLog
 from brokerdemo.broker.serving.sasl_tls_connection import Security
 from brokerdemo.broker.timers import Timers
 from brokerdemo.errors import Code
-from brokerdemo.listeners import PLAINTEXT
+from brokerdemo.listeners import PLAINTEXT, is_loopback
 from brokerdemo.migrations import migrate
 from brokerdemo.observe import logs
 from brokerdemo.settings.definitions import (
@@ -217,6 +217,7 @@ class Broker:
         start = self._start = replace(start, port=port, secure_port=secure_port, listener_ports=ports)
         self._live = LiveSettings(start_values(start), self._id)
         self._worker = Worker(*start.advertised()[PLAINTEXT], start.rack, self._owner, self._incarnation, secure_port)
+        self._worker = replace(self._worker, is_bound_to_loopback=is_loopback(start.host))
         self._directory = DataDirectory(Path(data_dir), self._id, self._incarnation)
         code: int = Code.OK
         async with trio.open_nursery() as nursery:

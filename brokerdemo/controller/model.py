@@ -139,9 +139,7 @@ class ControllerView:
     @property
     def is_on_loopback(self) -> bool:
         """True if all brokers listen on loopback addresses. Unsafe settings take effect only on such a cluster."""
-        workers = [broker.worker for broker in self.brokers.values()]
-        hosts = [one.host for one in workers] + [host for one in workers for host, _ in one.endpoints.values()]
-        return all(host.startswith("127.") or host == "::1" for host in hosts)
+        return all(broker.worker.is_on_loopback for broker in self.brokers.values())
 
     @property
     def live(self) -> dict[int, int]:

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 import trio
 
 from brokerdemo import znodes
@@ -112,3 +113,13 @@ async def test_a_stored_address_for_an_unknown_listener_is_reported(cluster: Clu
     await cluster.zk.create(znodes.broker_config_path(1), stored, makepath=True)
     await cluster.up(1)
     assert "no listener OTHER" in (await cluster.events.first(event="config_rejected"))["reason"]
+
+
+@pytest.mark.parametrize(("host", "is_on_loopback"), [("127.0.0.1", True), ("0.0.0.0", False)])
+async def test_the_bound_address_decides_whether_unsafe_settings_apply(
+    cluster, host: str, is_on_loopback: bool
+) -> None:
+    broker = cluster.start(1, host=host, advertise="127.0.0.1,DOCKER://host.docker.internal")
+    await broker.events.first(event="broker_registered")
+    value, _ = await cluster.zk.get(znodes.worker_path(1))
+    assert znodes.Worker.decode(value).is_on_loopback == is_on_loopback
