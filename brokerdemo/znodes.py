@@ -394,6 +394,9 @@ class Topic:
     `placed_without` lists the brokers that were down when the topic was placed or moved automatically, and are
     therefore due a share of it. A reassignment by an operator empties the list.
 
+    `grows_to` is the default replication factor of a topic that got fewer replicas, because brokers were down when it
+    was created. The controller adds replicas as brokers return, and then resets it. So does an operator's reassignment.
+
     `hashed_partitions` is set when partitions are added to an internal topic. Groups and transactional ids keep hashing
     to that original count, so that each keeps its coordinator and its state.
     """
@@ -405,6 +408,7 @@ class Topic:
     extra: Mapping[str, object] = field(default_factory=dict)
     hashed_partitions: int = 0
     placed_without: tuple[int, ...] = ()
+    grows_to: int = 0
 
     def leaving_out(self, brokers: Iterable[int]) -> "Topic":
         """Return the topic with `brokers` added to `placed_without`."""
@@ -429,6 +433,8 @@ class Topic:
             extra["hashed_partitions"] = self.hashed_partitions
         if self.placed_without:
             extra["placed_without"] = list(self.placed_without)
+        if self.grows_to:
+            extra["grows_to"] = self.grows_to
         return to_json(extra, topic_id=self.topic_id, partitions=partitions)
 
     @classmethod
@@ -452,8 +458,11 @@ class Topic:
         first_leader_epoch = read.whole("first_leader_epoch", 0, 0)
         hashed_partitions = read.whole("hashed_partitions", 0, 0)
         placed_without = read.ids("placed_without", ())
+        grows_to = read.whole("grows_to", 0, 0)
         partitions = dict(sorted(partitions.items()))
-        return cls(topic_id, partitions, request, first_leader_epoch, read.rest(), hashed_partitions, placed_without)
+        return cls(
+            topic_id, partitions, request, first_leader_epoch, read.rest(), hashed_partitions, placed_without, grows_to
+        )
 
 
 def _assignment(znode: str, value: object, prefix: str) -> ReplicaAssignment:

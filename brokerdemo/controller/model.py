@@ -98,6 +98,11 @@ class ControllerSettings:
     unclean_elections: bool = False
     topic_unclean_elections: Mapping[str, bool] = field(default_factory=dict)
     replication_factor: int = 3
+    min_insync_replicas: int = 2
+    topic_min_insync_replicas: Mapping[str, int] = field(default_factory=dict)
+
+    def min_insync_replicas_of(self, topic: str) -> int:
+        return self.topic_min_insync_replicas.get(topic, self.min_insync_replicas)
 
     def reassign_delay_of(self, topic: str) -> int:
         return self.topic_reassign_delay_ms.get(topic, self.reassign_delay_ms)

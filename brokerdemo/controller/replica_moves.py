@@ -5,8 +5,10 @@ Replicas move for five reasons. Only the first one that applies is planned:
     requested         an operator wrote /admin/reassign_partitions
     broker_lost       a broker has been down for `reassign.delay.ms`
     requested         a broker is listed in /admin/draining
-    too_few_replicas  an internal topic was created while brokers were down, and can now be fully replicated
+    too_few_replicas  a topic got fewer replicas than the default while brokers were down, and can now have more
     broker_joined     a broker is due a share of some topics (`balanced_brokers.py`), and the load is uneven
+
+A broker that joins first replaces dead replicas of the partitions that reject writes. Balance comes second.
 
 A move adds the new replicas, waits until they are in sync, and removes the old ones. Each step is derived from the
 persisted assignment, so a new controller continues where the old one stopped:
@@ -179,7 +181,7 @@ class ReplicaMoves:
         if not moves.moves and holders & view.draining.brokers:
             moves = _of_draining_brokers(view, topics)
         if not moves.moves:
-            moves = _of_internal_topics(view, topics)
+            moves = _of_growing_topics(view, topics)
         if moves.moves:
             return Decision(moves, facts, lost.deadline_ms, balanced)
 
@@ -234,7 +236,8 @@ class ReplicaMoves:
         if not view.settings.auto_replica_rebalance:
             shared = set()
         uneven = _uneven(targets_of(topics), racks, shared) if shared else {}
-        if uneven:
+        unwritable = _unwritable(view, {name: topics[name] for name in sorted(shared)}, joined)
+        if uneven or unwritable:
             news, self._joined = sorted(joined - self._joined), joined
             if news:
                 self._rebalance_ms, self._is_rebalance_pending = now_ms + JOIN_DELAY_MS, True
@@ -242,7 +245,10 @@ class ReplicaMoves:
                 fields = {"in_ms": JOIN_DELAY_MS, "reason": "broker_joined"}
                 facts = tuple(Fact("replica_moves_scheduled", {"broker": broker, **fields}) for broker in news)
                 return Decision(facts=facts, deadline_ms=self._rebalance_ms, balanced=balanced)
-            plan = spread_evenly(uneven, racks, pinned=topics.keys() - shared)
+            if unwritable:
+                plan = _fill_vacancies(unwritable, {broker: racks[broker] for broker in joined})
+            else:
+                plan = spread_evenly(uneven, racks, pinned=topics.keys() - shared)
             if plan.moves:
                 self._is_rebalance_pending = False
                 moves = Moves(plan.assignments, plan.moves, plan.lower_bound, "broker_joined", tuple(sorted(joined)))
@@ -321,19 +327,40 @@ def _movable(targets: Targets, view: ControllerView) -> set[int]:
     return {broker for replicas in set(targets.values()) if live - set(replicas) for broker in replicas}
 
 
-def _of_internal_topics(view: ControllerView, topics: Mapping[str, TopicView]) -> Moves:
-    """Plan additional replicas for internal topics that have fewer than `default.replication.factor`."""
+def _of_growing_topics(view: ControllerView, topics: Mapping[str, TopicView]) -> Moves:
+    """Plan additional replicas for the internal topics, and for those with `grows_to`, that have too few."""
     racks = {broker: rack for broker, rack in view.racks.items() if broker not in view.stopping}
     short: dict[tuple[str, int], tuple[int, ...]] = {}
-    for where, replicas in targets_of({name: topics[name] for name in INTERNAL_TOPICS if name in topics}).items():
-        lacking = min(view.settings.replication_factor - len(replicas), len(racks.keys() - set(replicas)))
-        if lacking > 0:
-            # Model each missing replica as one on a gone broker with a negative id, so that `plan_moves` replaces it.
-            short[where] = (*replicas, *range(-lacking, 0))
-    if not short:
-        return Moves()
-    plan = placement.plan_moves(short, racks, gone=frozenset(range(-view.settings.replication_factor, 0)))
+    for name, topic in topics.items():
+        wanted = view.settings.replication_factor if name in INTERNAL_TOPICS else topic.topic.grows_to
+        for where, replicas in targets_of({name: topic}).items() if wanted else ():
+            lacking = min(wanted - len(replicas), len(racks.keys() - set(replicas)))
+            if lacking > 0:
+                short[where] = (*replicas, *range(-lacking, 0))
+    plan = _fill_vacancies(short, racks)
     return Moves(plan.assignments, plan.moves, plan.lower_bound, "too_few_replicas")
+
+
+def _fill_vacancies(targets: Targets, racks: Mapping[int, str]) -> placement.MovePlan:
+    """Plan replicas on the brokers in `racks` for the vacancies, which `targets` has as negative broker ids."""
+    vacancies = frozenset(broker for replicas in targets.values() for broker in replicas if broker < 0)
+    return placement.plan_moves(targets, racks, gone=vacancies) if vacancies else placement.MovePlan({}, 0, 0)
+
+
+def _unwritable(view: ControllerView, topics: Mapping[str, TopicView], joined: AbstractSet[int]) -> Targets:
+    """Return the partitions with too few live replicas, with a vacancy for each dead one that `joined` can replace.
+
+    A partition needs `min.insync.replicas`, and at least two, so that its only live replica is not moved for balance.
+    The preferred leader is replaced last.
+    """
+    unwritable: dict[tuple[str, int], tuple[int, ...]] = {}
+    for (name, partition), replicas in targets_of(topics).items():
+        dead = [broker for broker in reversed(replicas) if broker not in view.brokers]
+        lacking = max(2, view.settings.min_insync_replicas_of(name)) - (len(replicas) - len(dead))
+        replaced = dead[: max(0, min(lacking, len(joined - set(replicas))))]
+        if replaced and len(dead) < len(replicas):
+            unwritable[name, partition] = tuple(-1 - replaced.index(b) if b in replaced else b for b in replicas)
+    return unwritable
 
 
 def _requested(view: ControllerView, topics: Mapping[str, TopicView]) -> Moves | ZnodeValueError:
@@ -407,10 +434,16 @@ def steps(
                     checks.append(Check(znodes.state_path(name, partition), topic.states[partition][1]))
         value = replace(topic.topic, partitions={**topic.topic.partitions, **changed}) if changed else topic.topic
         if name in moves.by_hand:
-            value = replace(value, placed_without=())
+            value = replace(value, placed_without=(), grows_to=0)
         elif any(assignment.adding for assignment in changed.values()):
             value = value.leaving_out(view.absent)
-        if changed or value.placed_without != topic.topic.placed_without:
+        if (
+            value.grows_to
+            and value.partitions
+            and all(len(a.target) >= value.grows_to for a in value.partitions.values())
+        ):
+            value = replace(value, grows_to=0)
+        if changed or value != topic.topic:
             facts = (Fact("replica_moves_finished", {"partitions": names(finished)}),) if finished else ()
             write = Set(znodes.topic_path(name), value.encode(), topic.version)
             if len(finished) < len(changed):

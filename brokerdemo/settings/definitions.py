@@ -102,7 +102,7 @@ NUM_PARTITIONS = SETTINGS.define(
 )  # fmt: skip
 DEFAULT_REPLICATION_FACTOR = SETTINGS.define(
     "default.replication.factor", 3, integer(1, 100), (CLUSTER,),
-    "The default replication factor, capped at the number of live brokers. Internal topics grow to it later.",
+    "The default replication factor, capped at the number of live brokers. A topic grows to it as they return.",
 )  # fmt: skip
 OFFSETS_TOPIC_NUM_PARTITIONS = SETTINGS.define(
     "offsets.topic.num.partitions", 8, integer(1, 1000), (CLUSTER,),
@@ -449,6 +449,10 @@ def controller_settings(settings: Settings) -> ControllerSettings:
         unclean_elections=settings.get(UNCLEAN_LEADER_ELECTION),
         topic_unclean_elections={topic: settings.get(UNCLEAN_LEADER_ELECTION, topic) for topic in delays},
         replication_factor=min(replication_factor_of(settings, topic) for topic in INTERNAL_TOPICS),
+        min_insync_replicas=settings.get(MIN_INSYNC_REPLICAS),
+        topic_min_insync_replicas={
+            topic: replication_settings(settings, topic).min_insync_replicas for topic in delays
+        },
     )
 
 

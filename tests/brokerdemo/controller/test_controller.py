@@ -568,3 +568,44 @@ def test_partitions_without_a_leader_get_the_first_multi_and_equal_ones_one_deci
         (1, frozenset({1, 3})),
         (3, frozenset({1, 3})),
     }
+
+
+def settle(tree: ModelTree, controller: Controller, version: int, settings: ControllerSettings) -> None:
+    """Let the delay of a rebalance pass, and let every move finish."""
+    for now_ms in (0, replica_moves.JOIN_DELAY_MS):
+        run_until_idle(tree, controller, version, now_ms, settings)
+
+
+@pytest.mark.parametrize(("min_insync_replicas", "added", "live"), [(2, [5], 2), (1, [5], 2), (3, [5, 6], 3)])
+@pytest.mark.parametrize("partitions", [1, 8])
+def test_a_new_broker_makes_partitions_writable_before_it_balances(
+    partitions, min_insync_replicas, added, live
+) -> None:
+    tree, controller, version = cluster(4, Topic("id", request=TopicRequest(partitions, 3)))
+    settings = ControllerSettings(reassign_delay_ms=300_000, min_insync_replicas=min_insync_replicas)
+    for broker in (1, 2):
+        tree.stop(broker)
+    run_until_idle(tree, controller, version, settings=settings)
+    for broker in added:
+        tree.start(broker)
+    settle(tree, controller, version, settings)
+    assert min(len(state.isr) for state in tree.states("t").values()) == live
+    assert {len(assignment.replicas) for assignment in tree.topic("t").partitions.values()} == {3}
+
+
+@pytest.mark.parametrize(("is_reassigned", "factor"), [(False, 3), (True, 1)])
+def test_a_topic_that_was_created_during_an_outage_grows_as_brokers_return(is_reassigned: bool, factor: int) -> None:
+    tree, controller, version = cluster(3)
+    for broker in (2, 3):
+        tree.stop(broker)
+    tree.create_topic("t", Topic("id", request=TopicRequest(2, 1), grows_to=3))
+    settle(tree, controller, version, ControllerSettings())
+    assert [assignment.replicas for assignment in tree.topic("t").partitions.values()] == [(1,), (1,)]
+    if is_reassigned:
+        tree.put(znodes.REASSIGN_PARTITIONS, ReassignRequest({("t", 0): (1,)}).encode())
+    for broker in (2, 3):
+        settle(tree, controller, version, ControllerSettings())
+        tree.start(broker)
+    settle(tree, controller, version, ControllerSettings())
+    assert [len(state.isr) for state in tree.states("t").values()] == [factor, factor]
+    assert tree.topic("t").grows_to == 0

@@ -69,7 +69,7 @@ async def _alter(apis: KafkaApis, asked: ReassignableTopic) -> ReassignableTopic
                 moved = _moved(topic.partitions, one, known, apis.metadata.draining.brokers)
                 if moved != topic.partitions[one.partition_index]:
                     begun[one.partition_index] = moved
-        return replace(topic, partitions={**topic.partitions, **begun}, placed_without=())
+        return replace(topic, partitions={**topic.partitions, **begun}, placed_without=(), grows_to=0)
 
     try:
         before = (await change_topic(apis, asked.name, begin)).partitions

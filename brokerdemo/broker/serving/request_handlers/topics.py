@@ -119,12 +119,16 @@ def check_topic(
     present = apis.live.present
     if partitions == DEFAULT:
         partitions = present.get(INTERNAL_NUM_PARTITIONS.get(name, NUM_PARTITIONS))
+    grows_to = 0
     if replication_factor == DEFAULT:
-        # Cap the default at the cluster's size instead of rejecting the request.
-        replication_factor = min(replication_factor_of(present, name), max(1, len(live)))
+        # Cap the default at the cluster's size instead of rejecting the request. Replicas on the brokers that are down
+        # could leave too few in sync for a write, so the controller adds those later.
+        wanted = min(replication_factor_of(present, name), len(live) + len(absent))
+        replication_factor = max(1, min(wanted, len(live)))
+        grows_to = wanted if wanted > replication_factor and name not in INTERNAL_TOPICS else 0
     if 1 <= replication_factor <= len(live):
         _check_size(apis, name, partitions, replication_factor)
-        return Topic(str(uuid.uuid4()), request=TopicRequest(partitions, replication_factor))
+        return Topic(str(uuid.uuid4()), request=TopicRequest(partitions, replication_factor), grows_to=grows_to)
     _check_size(apis, name, partitions, min(replication_factor, len(live) + len(absent)))
     placed = _place(apis, partitions, replication_factor)  # rejects a replication factor that is too high
     topic = Topic(str(uuid.uuid4()), {p: ReplicaAssignment(replicas) for p, replicas in placed.items()})

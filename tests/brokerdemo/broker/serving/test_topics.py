@@ -8,7 +8,8 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from brokerdemo import znodes
-from brokerdemo.broker.metadata.metadata_cache import MetadataCache
+from brokerdemo.broker.config.live_settings import LiveSettings
+from brokerdemo.broker.metadata.metadata_cache import LiveBroker, MetadataCache
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.serving.request_handlers.configs import topic_exists
 from brokerdemo.broker.serving.request_handlers.topics import _delete, check_topic, request_deletion
@@ -94,3 +95,17 @@ async def test_a_deletion_is_not_confirmed_by_that_of_an_earlier_topic(cluster: 
     cache = SimpleNamespace(topics=metadata.topics, until=drop_earlier_topic)
     await _delete(SimpleNamespace(metadata=cache, session_for_writes=lambda: cluster.zk), "recreated", 1, result)
     assert result.error_code is ErrorCode.REQUEST_TIMED_OUT
+
+
+@pytest.mark.parametrize(
+    ("live", "absent", "asked", "factor", "grows_to"),
+    [(2, 1, -1, 2, 3), (1, 4, -1, 1, 3), (1, 1, -1, 1, 2), (2, 0, -1, 2, 0), (3, 1, -1, 3, 0), (2, 1, 2, 2, 0)],
+)
+def test_only_a_default_replication_factor_grows_after_an_outage(live, absent, asked, factor, grows_to) -> None:
+    metadata = MetadataCache()
+    metadata.joined = frozenset(range(live + absent))
+    for broker in range(live):
+        metadata.put_broker(broker, LiveBroker(1, znodes.Worker("h", 1, "", "o", "i")))
+    apis = SimpleNamespace(metadata=metadata, replica_manager=SimpleNamespace(data_dir=""), live=LiveSettings({}, 0))
+    topic = check_topic(cast("KafkaApis", apis), "refunds", replication_factor=asked)
+    assert (topic.request.replication_factor, topic.grows_to) == (factor, grows_to)
