@@ -137,9 +137,12 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """A state to append to the log. The broker then calls `done` with the error code and the current time."""
+    """A state to append to the log, or None for a tombstone.
 
-    value: Stored
+    The broker then calls `done` with the error code and the current time.
+    """
+
+    value: Stored | None
     done: Callable[[ErrorCode, int], None]
 
 
@@ -156,7 +159,7 @@ class Wait:
 class Transaction:
     """The coordinator's state for one transactional id. Times are wall clock.
 
-    `stored` is None until the first InitProducerId is persisted.
+    `stored` is None until the first InitProducerId is persisted, and again once the id has expired.
     """
 
     transactional_id: str
@@ -167,12 +170,13 @@ class Transaction:
     _storing: bool = False
     _marked: bool = False  # every partition has its marker
     _retry_ms: int = 0
+    _changed_ms: int = 0
     _waiting: list[Wait] = field(default_factory=list)
 
     @classmethod
     def load(cls, transactional_id: str, stored: Stored) -> "Transaction":
         """Restore a transaction from its committed record. If it was already decided, its markers are sent again."""
-        return cls(transactional_id, stored, decided=stored.state in ENDING)
+        return cls(transactional_id, stored, decided=stored.state in ENDING, _changed_ms=stored.changed_ms)
 
     # --- requests
 
@@ -367,20 +371,20 @@ class Transaction:
     def _is_busy(self) -> bool:
         return self._storing or (self.stored is not None and self.stored.state in ENDING)
 
-    def _store(self, value: Stored, now_ms: int, done: Callable[[ErrorCode], None]) -> None:
+    def _store(self, value: Stored | None, now_ms: int, done: Callable[[ErrorCode], None]) -> None:
         assert not self._storing
         self._storing = True
 
         def stored(error: ErrorCode, now_ms: int) -> None:
             self._storing = False
             if error is ErrorCode.NONE:
-                self.stored = value
+                self.stored, self._changed_ms = value, now_ms
             else:
                 self._retry_ms = now_ms + RETRY_MS
             done(error)
             self._go_on(now_ms)
 
-        self.writes.append(Write(value._replace(changed_ms=now_ms), stored))
+        self.writes.append(Write(value and value._replace(changed_ms=now_ms), stored))
 
     def _wait(self, again: Callable[[int], None], respond: Reply, now_ms: int) -> None:
         self._waiting.append(Wait(now_ms + WAIT_MS, respond, again))
@@ -412,9 +416,13 @@ class Transaction:
                 self.time_out(now_ms, version, loss)
 
     @property
+    def is_open(self) -> bool:
+        return self.stored is not None and self.stored.state is State.ONGOING
+
+    @property
     def can_time_out(self) -> bool:
         """True if a transaction is open and no write for it is in flight."""
-        return not self._storing and self.stored is not None and self.stored.state is State.ONGOING
+        return self.is_open and not self._storing
 
     def time_out(self, now_ms: int, version: int = V1, loss: DataLoss = NO_DATA_LOSS) -> None:
         """Abort the open transaction, as at the end of `transaction.timeout.ms`.
@@ -425,6 +433,25 @@ class Transaction:
         producer = self.stored.producer
         previous = producer if version == V2 else NO_PRODUCER
         self._decide(False, producer.successor, now_ms, lambda error: None, previous, loss)
+
+    def is_idle_since(self, time_ms: int) -> bool:
+        """Return True if no transaction is in progress, and the id has not been used after `time_ms`."""
+        return self.stored is not None and not self.is_open and not self._is_busy and self._changed_ms <= time_ms
+
+    def expire(self, respond: Reply, now_ms: int) -> None:
+        """Forget the transactional id, as after `transactional.id.expiration.ms`, unless a transaction is open.
+
+        `respond` then gets INVALID_PRODUCER_ID_MAPPING, as the producer's next request will.
+        """
+        forgotten = ErrorCode.INVALID_PRODUCER_ID_MAPPING
+        if self._is_busy:
+            self._wait(partial(self.expire, respond), respond, now_ms)
+        elif self.stored is None:
+            self._answer(respond, forgotten)
+        elif self.is_open:
+            self._answer(respond, ErrorCode.CONCURRENT_TRANSACTIONS)
+        else:
+            self._store(None, now_ms, lambda error: self._answer(respond, error or forgotten))
 
     def next_deadline_ms(self) -> int:
         """Return when `tick` must be called next, or `NEVER_MS`."""
@@ -459,6 +486,7 @@ class TransactionStateManager(StoredState):
             except ProtocolError:
                 unreadable += 1
                 continue
+            assert stored is not None, "a tombstone has removed its key"
             self.transactions[transactional_id] = Transaction.load(transactional_id, stored)
         return unreadable
 
@@ -512,8 +540,11 @@ def by_topic(partitions: Iterable[tuple[str, int]]) -> dict[str, list[int]]:
     return topics
 
 
-def transaction_record(transactional_id: str, stored: Stored) -> Record:
-    """Encode a transactional id's state as a record for __transaction_state."""
+def transaction_record(transactional_id: str, stored: Stored | None, now_ms: int = -1) -> Record:
+    """Encode a transactional id's state as a record for __transaction_state. None gives a tombstone, dated `now_ms`."""
+    key = _FORMAT.encode(_Key(transactional_id=transactional_id))
+    if stored is None:
+        return Record(None, key, now_ms)
     value = _Value(
         producer_id=stored.producer.id,
         producer_epoch=stored.producer.epoch,
@@ -528,14 +559,15 @@ def transaction_record(transactional_id: str, stored: Stored) -> Record:
         headers.append((_ISSUED, stored.issued_in.to_bytes(4)))
     if stored.needs_new_id:
         headers.append((_NEEDS_NEW_ID, b""))
-    key = _FORMAT.encode(_Key(transactional_id=transactional_id))
     return Record(_FORMAT.encode(value), key, stored.changed_ms, tuple(headers))
 
 
-def read(record: Record) -> tuple[str, Stored]:
-    """Decode a record into the transactional id and its state. Raise `ProtocolError` for an unknown format."""
+def read(record: Record) -> tuple[str, Stored | None]:
+    """Decode a record into the transactional id and its state or None. Raise `ProtocolError` for an unknown format."""
     key, value = _FORMAT.read(record)
-    if value is None or value.status not in set(State):
+    if value is None:
+        return key.transactional_id, None
+    if value.status not in set(State):
         raise ProtocolError(f"a record of {TRANSACTIONS_TOPIC} without a state that this broker knows")
     headers = dict(record.headers)
     previous = headers.get(_PREVIOUS)

@@ -143,6 +143,11 @@ TRANSACTION_MAX_TIMEOUT_MS = SETTINGS.define(
     "transaction.max.timeout.ms", 900_000, integer(1, INT32_MAX), (CLUSTER,),
     "The largest transaction.timeout.ms that a producer may use.",
 )  # fmt: skip
+# Kafka's default is seven days.
+TRANSACTIONAL_ID_EXPIRATION_MS = SETTINGS.define(
+    "transactional.id.expiration.ms", -1, integer(-1, INT32_MAX), (CLUSTER,),
+    "Forget a transactional id that has had no transaction for this long; -1 keeps it forever.",
+)  # fmt: skip
 TRANSACTION_VERSION = SETTINGS.define(
     "transaction.version", 1, integer(0, 2), (CLUSTER,),
     "With 2, clients that can do so use the transaction protocol of Kafka 4 (KIP-890). 0 is the same as 1.",
@@ -349,6 +354,7 @@ _TUNING = {
     "socket.receive.buffer.bytes": 102_400,
     "socket.send.buffer.bytes": 102_400,
     "transaction.abort.timed.out.transaction.cleanup.interval.ms": 10_000,
+    "transaction.remove.expired.transaction.cleanup.interval.ms": 3_600_000,
     "zookeeper.connection.timeout.ms": 18_000,
 }
 for _name, _number in _TUNING.items():

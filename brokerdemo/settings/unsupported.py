@@ -30,8 +30,7 @@ _NAMES = """
     replica.socket.receive.buffer.bytes request.timeout.ms reserved.broker.max.id security.providers
     server.max.startup.time.ms socket.connection.setup.timeout.max.ms socket.connection.setup.timeout.ms
     socket.listen.backlog.size telemetry.max.bytes transaction.partition.verification.enable
-    transaction.remove.expired.transaction.cleanup.interval.ms transaction.state.log.load.buffer.size
-    transaction.state.log.segment.bytes transaction.two.phase.commit.enable transactional.id.expiration.ms
+    transaction.state.log.load.buffer.size transaction.state.log.segment.bytes transaction.two.phase.commit.enable
     unclean.leader.election.interval.ms
 """
 

@@ -8,6 +8,7 @@ from .system.kernel import Load
 
 ORDERS, INVOICES, SCRATCH, IDLE = "orders", "invoices", "scratch", "idle"
 """The topics: the input and the output of the transactions, one that is recreated, and one without records."""
+ID_EXPIRATION = "transactional.id.expiration.ms"
 
 LIMITS = {
     "broker.coordinators.broker_requests.CONNECTIONS_MAX": (1,),
@@ -102,6 +103,8 @@ class Parameters:
             settings["log.flush.interval.messages"] = 1
         elif rng.random() < 0.3:
             settings["log.flush.interval.ms"] = 200
+        if rng.random() < 0.2:
+            settings[ID_EXPIRATION] = int(1000 * session_s)
         return cls(
             brokers=rng.choice((3, 3, 4, 4, 5)),
             session_s=session_s,

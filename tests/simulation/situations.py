@@ -57,6 +57,7 @@ CALLS: dict[str, tuple[Any, str, Callable[..., object]]] = {
     "a transaction of version 2 times out": (
         transaction.Transaction, "time_out", lambda _, _now_ms, version, _loss: version == V2
     ),
+    "a transactional id expires": (transaction.Transaction, "expire", lambda *_: True),
     "a disk is full": (Disk, "fail", lambda disk, *_: disk.is_full),
 }  # fmt: skip
 """The situations that a call reveals: its class or module, its name, and a condition on its arguments."""

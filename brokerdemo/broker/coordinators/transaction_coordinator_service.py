@@ -39,7 +39,7 @@ from brokerdemo.kafka.api.transactions import (
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.transaction_versions import V2, V2_SINCE
-from brokerdemo.settings.definitions import TRANSACTION_VERSION
+from brokerdemo.settings.definitions import TRANSACTION_VERSION, TRANSACTIONAL_ID_EXPIRATION_MS
 from brokerdemo.znodes import ProducerIdBlock
 
 TopicPartition = tuple[str, int]
@@ -49,6 +49,7 @@ RETRY_MAX_S = 0.2
 # INVALID_PRODUCER_EPOCH counts as success: a newer producer already writes there, so the transaction has ended.
 MARKED = (ErrorCode.NONE, ErrorCode.INVALID_PRODUCER_EPOCH)
 BLOCK_SIZE = 1000
+EXPIRY_INTERVAL_S = 1.0
 
 
 class ProducerIds:
@@ -108,6 +109,7 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
         self._brokers = brokers
         self._live = live
         self.topics = topics
+        nursery.start_soon(self._expire_idle_ids)
 
     @property
     def version(self) -> int:
@@ -140,7 +142,7 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
             answer.respond(answer.error, answer.producer)
         while transaction.writes:
             write = transaction.writes.pop(0)
-            record = transaction_record(transactional_id, write.value)
+            record = transaction_record(transactional_id, write.value, wall_ms())
             self._append(shard, [record], partial(self._written, shard, transaction, write))
         if transaction.decided:
             transaction.decided = False
@@ -155,6 +157,21 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
     ) -> None:
         write.done(error, wall_ms())
         self.process_outputs(shard, transaction)
+
+    async def _expire_idle_ids(self) -> None:
+        """Forget the transactional ids that have not been used for `transactional.id.expiration.ms`, if that is set."""
+        while True:
+            if (expiration_ms := self._live.present.get(TRANSACTIONAL_ID_EXPIRATION_MS)) < 0:
+                await self._live.changed.wait()
+                continue
+            now_ms = wall_ms()
+            for shard in self.shards:
+                for transaction in [
+                    one for one in shard.transactions.values() if one.is_idle_since(now_ms - expiration_ms)
+                ]:
+                    transaction.expire(lambda error, producer: None, now_ms)  # the next check retries a failed write
+                    self.process_outputs(shard, transaction)
+            await trio.sleep(EXPIRY_INTERVAL_S)
 
     def data_loss(self, transactional_id: str) -> DataLoss:
         """Return when the log of a transactional id may last have lost committed records."""

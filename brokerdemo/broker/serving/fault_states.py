@@ -4,7 +4,7 @@ An injected error that describes a state must be true, or the client's next requ
 cannot be in.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -17,12 +17,13 @@ from brokerdemo.broker.serving.request_handlers.reassignments import request_ele
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
 from brokerdemo.coordinator.group.classic_group import ClassicGroup, State
 from brokerdemo.coordinator.group.consumer_group import ConsumerGroup
+from brokerdemo.coordinator.transaction import TransactionStateManager
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.fetch import FetchPartition, FetchRequest
 from brokerdemo.kafka.api.group_membership import MemberIdentity
 from brokerdemo.kafka.api.group_offsets import OffsetFetchRequest
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.kafka.request_faults import IMPLICIT_ADDS, REBALANCE_ERRORS, STALE_EPOCH, Action, Point
+from brokerdemo.kafka.request_faults import EXPIRED_ID, IMPLICIT_ADDS, REBALANCE_ERRORS, STALE_EPOCH, Action, Point
 from brokerdemo.kafka.request_log_entry import TopicPartition
 from brokerdemo.znodes import ElectionRequest
 
@@ -51,6 +52,11 @@ def missing_state(apis: KafkaApis, point: Point, body: Any) -> str:
         transaction = None if isinstance(shard, ErrorCode) else shard.transactions.get(body.transactional_id)
         if transaction is None or not transaction.can_time_out:
             return "an open transaction"
+    if point.error == EXPIRED_ID:
+        shard = apis.transactions.now(body.transactional_id)
+        transaction = None if isinstance(shard, ErrorCode) else shard.transactions.get(body.transactional_id)
+        if transaction is None or transaction.is_open:
+            return "a producer without an open transaction"
     if point.error == "OFFSET_OUT_OF_RANGE" and not any(_unread(apis, point, body)):
         return "a record at its fetch offset"
     if point.error == "FENCED_LEADER_EPOCH" and not _transferable(apis, point, body):
@@ -107,6 +113,17 @@ def expire(apis: KafkaApis, transactional_id: str) -> None:
     transaction = shard.transactions[transactional_id]
     transaction.time_out(wall_ms(), apis.transactions.version, apis.transactions.data_loss(transactional_id))
     apis.transactions.process_outputs(shard, transaction)
+
+
+def expire_id(apis: KafkaApis, transactional_id: str, respond: Callable[[ErrorCode], None]) -> None:
+    """Forget a transactional id, as after a quiet week. Then call `respond` with the error that its producer gets."""
+
+    def forget(shard: TransactionStateManager) -> None:
+        transaction = shard.transaction(transactional_id)
+        transaction.expire(lambda error, _producer: respond(error), wall_ms())
+        apis.transactions.process_outputs(shard, transaction)
+
+    apis.transactions.when_ready(transactional_id, forget, respond)
 
 
 def delete_next_record(apis: KafkaApis, point: Point, body: FetchRequest) -> None:

@@ -274,8 +274,8 @@ class _Strike:
         """Bring about the state that the error describes, if any, and respond with the error."""
         point, body, error = self._point, self.request.body, ErrorCode[self._point.error]
 
-        def respond() -> None:
-            self.pending.answer(error_response(self.request, error))
+        def respond(code: ErrorCode = error) -> None:
+            self.pending.answer(error_response(self.request, code))
 
         if point.ms:
             self.armed.tally.note_first_strike(time.monotonic_ns(), "")
@@ -285,6 +285,8 @@ class _Strike:
         elif error is ErrorCode.STALE_MEMBER_EPOCH:
             fault_states.bump_group_epoch(self.apis, body)
             respond()
+        elif error is ErrorCode.INVALID_PRODUCER_ID_MAPPING:
+            fault_states.expire_id(self.apis, body.transactional_id, respond)
         elif error is ErrorCode.OFFSET_OUT_OF_RANGE:
             fault_states.delete_next_record(self.apis, point, body)
             self.serve()

@@ -78,7 +78,7 @@ class StorageInvariants(Observer):
     def _note_transactions(self, model: CommittedLog, batches: list[Batch]) -> None:
         if model.topic == TRANSACTIONS_TOPIC:
             states = (transaction.read(record)[1] for batch in batches for record in batch.records)
-            self._committed_states.update(state._replace(changed_ms=-1) for state in states)
+            self._committed_states.update(state._replace(changed_ms=-1) for state in states if state)
 
     def _check_coordinator(self, _service: object, _shard: object, current: transaction.Transaction) -> None:
         if current.stored is not None and current.stored._replace(changed_ms=-1) not in self._committed_states:

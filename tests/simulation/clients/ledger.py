@@ -14,6 +14,7 @@ from brokerdemo.kafka.record_batch import Record
 from tests.simulation.checks.committed_log import Batch, CommittedLog, name_of
 from tests.simulation.checks.replication_invariants import ReplicationInvariants
 from tests.simulation.cluster import Cluster
+from tests.simulation.hooks import before_each_call
 from tests.simulation.system.kernel import kernel
 
 from .client import Leader
@@ -83,6 +84,7 @@ class Ledger:
         commits: The offset commits of each group and partition.
         positions: The highest offset that a member knows to have been committed, for each group and partition.
         lost_coordinator_records_s: When records of each transactional id were last lost.
+        expired_s: When each transactional id last expired.
     """
 
     def __init__(self, cluster: Cluster, replication: ReplicationInvariants) -> None:
@@ -96,8 +98,13 @@ class Ledger:
         self.commits: dict[tuple[str, Leader], list[Commit]] = defaultdict(lambda: [Commit(-1, 0.0, 0.0)])
         self.positions: dict[tuple[str, Leader], int] = defaultdict(int)
         self.lost_coordinator_records_s: dict[str, float] = defaultdict(float)
+        self.expired_s: dict[str, float] = defaultdict(float)
         self._cluster = cluster
+        before_each_call(transaction_log.Transaction, "expire", self._note_expiry)
         replication.loss_listeners.append(self._excuse)
+
+    def _note_expiry(self, transaction: transaction_log.Transaction, _respond: object, _now_ms: int) -> None:
+        self.expired_s[transaction.transactional_id] = kernel.now
 
     def log_of(self, where: Leader) -> CommittedLog:
         return self.logs[self._cluster.stored.key_of(*where)]

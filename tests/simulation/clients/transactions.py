@@ -63,7 +63,10 @@ class BillingService:
                     await self._process(number)
             except KafkaError as error:
                 is_forgotten = member.ledger.lost_coordinator_records_s[self._client.name] > self._initialized_s
-                if error.code not in (*TIMED_OUT, *GROUP_ERRORS, *(FORGOTTEN if is_forgotten else ())):
+                expected = [*TIMED_OUT, *GROUP_ERRORS, *(FORGOTTEN if is_forgotten else ())]
+                if member.ledger.expired_s[self._client.name] > self._initialized_s:
+                    expected.append(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
+                if error.code not in expected:
                     raise
                 member.positions = {}
                 await self._recover()

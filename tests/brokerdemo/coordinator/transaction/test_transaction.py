@@ -238,3 +238,31 @@ def test_a_producer_that_bumps_its_epoch_is_not_fenced_by_slow_markers() -> None
     coordinator.pass_ms(10 * WAIT_MS)
     coordinator.mark()
     assert coordinator.answers["bump"] == (ErrorCode.NONE, Producer(producer.id, 2))
+
+
+def test_only_an_id_without_a_transaction_is_idle() -> None:
+    coordinator = Coordinator()
+    producer = coordinator.init()
+    assert (coordinator.transaction.is_idle_since(-1), coordinator.transaction.is_idle_since(0)) == (False, True)
+    coordinator.pass_ms(100)
+    coordinator.add(producer, P0)
+    assert not coordinator.transaction.is_idle_since(1000)
+    coordinator.end(producer, committed=True)
+    assert not coordinator.transaction.is_idle_since(1000), "its markers are not written yet"
+    coordinator.mark()
+    _, stored = read(transaction_record("id", coordinator.stored._replace(changed_ms=100)))
+    for transaction in (coordinator.transaction, Transaction.load("id", stored)):
+        assert (transaction.is_idle_since(99), transaction.is_idle_since(100)) == (False, True)
+
+
+def test_an_expired_id_rejects_its_producer_and_accepts_a_new_one() -> None:
+    coordinator = Coordinator()
+    producer = coordinator.init()
+    coordinator.add(producer, P0)
+    coordinator.end(producer, committed=True)
+    coordinator.transaction.expire("expire", coordinator.now_ms)
+    assert coordinator.transaction.writes == [], "it waits for the markers"
+    coordinator.mark()
+    assert coordinator.transaction.is_unused
+    assert coordinator.add(producer, P0) is coordinator.answers["expire"][0] is ErrorCode.INVALID_PRODUCER_ID_MAPPING
+    assert coordinator.init().id != producer.id
