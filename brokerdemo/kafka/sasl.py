@@ -33,8 +33,8 @@ Passwords = Callable[[str], bytes | None]
 class SaslHandshakeRequest:
     """SaslHandshake (key 17): choose a SASL mechanism.
 
-    The tokens then travel in SaslAuthenticate requests. Apache Kafka also has version 0, after which they travel in
-    bare frames.
+    The tokens then travel in SaslAuthenticate requests. Apache Kafka also serves version 0, after which they travel in
+    bare frames. That version is only listed here (`server_connection.LISTED_FROM_0`).
     """
 
     mechanism: str
@@ -84,7 +84,7 @@ class Exchange:
         self._nonce = nonce
         self._salt_key = salt_key
         self._first = ""  # the first SCRAM messages of both sides
-        self._claimed = ""
+        self._claimed = self._client_nonce = ""
         self._binding = b""
 
     def step(self, token: bytes) -> bytes:
@@ -112,7 +112,7 @@ class Exchange:
             raise AuthenticationError("malformed first SCRAM message, or channel binding was requested")
         self._claimed = found[3].replace("=2C", ",").replace("=3D", "=")
         self._binding = message[: found.start(2)].encode()
-        self._nonce = found[4] + self._nonce
+        self._client_nonce, self._nonce = found[4], found[4] + self._nonce
         answer = f"r={self._nonce},s={_text(self._salt)},i={ITERATIONS}"
         self._first = f"{found[2]},{answer}"
         return answer
@@ -124,8 +124,10 @@ class Exchange:
 
     def _scram_final(self, message: str) -> str:
         found = _CLIENT_FINAL.fullmatch(message)
-        # Compare the whole nonce, so that a captured proof cannot be replayed (CVE-2024-56128).
-        if found is None or _bytes(found[2]) != self._binding or found[3] != self._nonce:
+        # Compare the whole nonce, so that a captured proof cannot be replayed (CVE-2024-56128). librdkafka up to 2.6.0
+        # puts its own part in front of it once more.
+        nonces = (self._nonce, self._client_nonce + self._nonce)
+        if found is None or _bytes(found[2]) != self._binding or found[3] not in nonces:
             raise AuthenticationError("the final SCRAM message does not belong to the first one")
         password = self._passwords(self._claimed)
         digest = SCRAM[self.mechanism]

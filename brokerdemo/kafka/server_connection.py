@@ -77,6 +77,11 @@ OLDEST_IN_KAFKA_4 = {
     "RenewDelegationToken": 1, "ExpireDelegationToken": 1, "DescribeDelegationToken": 1,
 }  # fmt: skip
 """The oldest version of each API from which Kafka 4 has removed some (KIP-896)."""
+LISTED_FROM_0 = ("Produce", "SaslHandshake")
+"""The APIs whose version 0 is listed even where it is not served, because librdkafka looks for it.
+
+Without Produce 0 it does not compress. Without SaslHandshake 0, releases up to 2.6 do not authenticate.
+"""
 
 
 class Features(NamedTuple):
@@ -104,11 +109,11 @@ class ServedApis:
         self.by_key = {api.key: api for api in (*apis, API_VERSIONS)}
 
     def versions(self, features: Features) -> list[ApiVersion]:
-        """List the versions of each API. Like Kafka, always list Produce 0, without which librdkafka won't compress."""
+        """List the versions of each API."""
         return [
             ApiVersion(
                 api_key=key,
-                min_version=0 if api.name == "Produce" else features.oldest_version(api),
+                min_version=0 if api.name in LISTED_FROM_0 else features.oldest_version(api),
                 max_version=api.last_version,
             )
             for key, api in sorted(self.by_key.items())

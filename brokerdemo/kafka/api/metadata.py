@@ -25,8 +25,7 @@ class MetadataRequestTopic:
 class MetadataRequest:
     """Metadata (key 3): the brokers, and the leader, replicas and ISR of each partition.
 
-    To request all topics, send an empty list in version 0 and null from version 1 on. Apache Kafka also has version 13,
-    which adds a top-level error code.
+    To request all topics, send an empty list in version 0 and null from version 1 on.
     """
 
     topics: list[MetadataRequestTopic] | None = since(0, None, nullable=1)
@@ -72,9 +71,10 @@ class MetadataResponse:
     controller_id: Int32 = since(1, -1)
     topics: list[MetadataResponseTopic]
     cluster_authorized_operations: Int32 = since(8, NOT_ASKED, until=10)
+    error_code: Int16 = since(13, 0)
 
 
-METADATA = Api(3, MetadataRequest, MetadataResponse, versions=(0, 12), flexible_since=9)
+METADATA = Api(3, MetadataRequest, MetadataResponse, versions=(0, 13), flexible_since=9, sends=12)
 
 
 @message
