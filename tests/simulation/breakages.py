@@ -151,6 +151,22 @@ BREAKAGES = {
     "keeps-gaps-of-lost-records": Breakage(
         "brokerdemo.replication.log_discard", {"is_affected = log.was_compacted": "is_affected = False"}
     ),
+    "looks-up-topics-within-a-deadline": Breakage(
+        "brokerdemo.broker.metadata.metadata_cache",
+        {
+            "await side_by_side([partial(read, name) for name in names])": (
+                "with trio.fail_after(0.5): [await read(name) for name in names]"
+            ),
+            "pass  # the topics that were not read stay unconfirmed": "stored.clear()",
+        },
+    ),
+    "stays-controller-while-blocked": Breakage(
+        "brokerdemo.broker.membership.fence", {"self._became_blocked.set()": "pass"}
+    ),
+    "keeps-deleted-logs-in-checkpoint": Breakage(
+        "brokerdemo.broker.replicas.replica_manager",
+        {"if any(self._checkpointed.get(": "if False and any(self._checkpointed.get("},
+    ),
     "forgets-aborted-transactions": Breakage(
         "brokerdemo.storage.producer_snapshots", {"self.aborted.write(segments.ends)": "pass"}
     ),

@@ -65,6 +65,17 @@ class Observer:
         """Called after a dead broker has lost its disk, or its unsynced data."""
 
 
+class BrokerDisk(Disk):
+    """A disk that blocks the calling thread for `write_s` wherever `brokerdemo disk slow` does."""
+
+    write_s = 0.0
+
+    def before(self, call: str) -> None:
+        if call == "write" and self.write_s:
+            kernel.current.block(self.write_s)
+        super().before(call)
+
+
 class BrokerProcess(TrioProcess):
     """One incarnation of a broker. `data_losses` is how often its disk had lost data when it started."""
 
@@ -155,6 +166,8 @@ class _TracedChannel(Channel):
         is_expected = INJECTED in text or event in ("broker_gives_up", "committed_records_lost")
         if level == "error" and not is_expected:
             kernel.fail(f"{self._process.name} logged an error: {text}")
+        if event == "records_may_be_lost" and not self._process.data_losses:
+            kernel.fail(f"{self._process.name} has lost neither power nor its disk, but logged {text}")
 
     def _emitted(self, event: dict[str, Any]) -> None:
         fields = {name: value for name, value in event.items() if name not in UNREMARKABLE_FIELDS}
@@ -177,7 +190,7 @@ class Cluster:
         self.service = service
         self.stored = StoredState(service.commits)
         self.brokers: dict[int, BrokerProcess] = {}
-        self.disks: dict[int, Disk] = {}
+        self.disks: dict[int, BrokerDisk] = {}
         self.data_losses: dict[int, int] = {}
         self.unclean_elections: set[Key] = set()
         """The partitions for which the operator is requesting an unclean election."""
@@ -199,7 +212,7 @@ class Cluster:
 
     def add_broker(self) -> None:
         broker_id = len(self.disks) + 1
-        self.disks[broker_id] = Disk(Path(f"disk{broker_id}"))
+        self.disks[broker_id] = BrokerDisk(Path(f"disk{broker_id}"))
         network.hosts[port_of(broker_id)] = network.hosts[port_of(broker_id, OUTSIDE)] = host_of(broker_id)
         self.brokers[broker_id] = BrokerProcess(self, broker_id)
 

@@ -1,4 +1,4 @@
-"""One history: start a cluster and its clients, inject bursts of faults, and check that everything recovers."""
+"""One history: start a cluster and its clients, inject faults, and check that it progresses and recovers."""
 
 import random
 from collections.abc import Callable, Iterable, Iterator
@@ -20,11 +20,12 @@ from .checks.replication_invariants import ReplicationInvariants
 from .checks.response_invariants import ResponseInvariants
 from .checks.storage_invariants import StorageInvariants
 from .checks.znode_invariants import ZnodeInvariants
-from .clients.client import Client, Leader
+from .clients.client import Client
 from .clients.ledger import Ledger
 from .clients.offsets import fetch_and_check_offset
 from .clients.workload import Workload
 from .cluster import Cluster
+from .degradation import Degradation
 from .director import direct, expect
 from .faults import Faults
 from .moments import Moments
@@ -74,6 +75,9 @@ class History:
         for _ in range(self._random.randint(1, 3)):
             await self._inject_faults()
             await self._expect("the cluster recovers", self._problems_of_cluster)
+        if self._cluster.parameters.degradation is not None:
+            await Degradation(self._cluster, self._ledger, self._workload).run()
+            await self._expect("the cluster recovers", self._problems_of_cluster)
         if self._cluster.parameters.has_unclean_election:
             await elect_outdated_broker(self._cluster)
             await self._expect("the cluster recovers", self._problems_of_cluster)
@@ -115,7 +119,7 @@ class History:
         )
         with trio.move_on_after(RECOVER_WITHIN_S):
             await check_records(cluster, self._ledger, workload)
-            for group, where in self._subscriptions():
+            for group, where in self._workload.subscriptions():
                 await fetch_and_check_offset(Client(cluster, "history"), self._ledger, group, where)
             return
         kernel.fail(f"the records and the committed offsets cannot be fetched within {RECOVER_WITHIN_S} s")
@@ -140,17 +144,12 @@ class History:
         for producer in self._workload.producers:
             if producer.is_alive:
                 yield f"{producer.name} has not finished"
-        for group, where in self._subscriptions():
+        for group, where in self._workload.subscriptions():
             key = self._cluster.stored.key_of(*where)
             replicas = recovery.replicas_of(self._cluster, self._cluster.stored.partitions[key]).values()
             end = max(replica.log.log_end_offset for replica in replicas)
             if (position := self._ledger.positions[group, where]) < end:
                 yield f"group {group} has committed offset {position} of {end} in {where.topic}/{where.partition}"
-
-    def _subscriptions(self) -> Iterator[tuple[str, Leader]]:
-        for group, topic in self._workload.groups.items():
-            for number in range(self._cluster.parameters.partitions[topic]):
-                yield group, Leader(topic, number)
 
     async def _expect(self, goal: str, problems: Callable[[], Iterable[str]]) -> None:
         await expect(goal, problems, RECOVER_WITHIN_S)

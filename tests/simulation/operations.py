@@ -1,6 +1,6 @@
 """What an operator does during the faults. Each operation retries until it is done, so each must end eventually."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 
 import trio
@@ -20,6 +20,7 @@ from .system.kernel import kernel
 from .system.trio_process import until
 
 REPLICATION_FACTOR = 3
+DEFAULT = -1
 BROKERS_MAX = 6
 RETRY_S = 0.1
 
@@ -30,11 +31,11 @@ def _expect(cluster: Cluster, name: str, since: int, what: str, has_happened: Ca
         kernel.fail(f"a broker reported that {name} was {what}, but it was not")
 
 
-async def create_topic(cluster: Cluster, name: str, partitions: int) -> None:
-    settings, known = cluster.parameters.topic_settings[name], len(cluster.stored.topic_history)
+async def create_topic(cluster: Cluster, name: str, partitions: int, factor: int = REPLICATION_FACTOR) -> None:
+    settings, known = cluster.parameters.topic_settings.get(name, {}), len(cluster.stored.topic_history)
     configs = [topics.CreatableTopicConfig(name=key, value=value) for key, value in settings.items()]
     topic = topics.CreatableTopic(
-        name=name, num_partitions=partitions, replication_factor=REPLICATION_FACTOR, assignments=[], configs=configs
+        name=name, num_partitions=partitions, replication_factor=factor, assignments=[], configs=configs
     )
     request = topics.CreateTopicsRequest(topics=[topic], timeout_ms=1000)
     # A broker whose metadata is stale may claim that the topic exists, or that there are too few brokers.
@@ -45,6 +46,35 @@ async def create_topic(cluster: Cluster, name: str, partitions: int) -> None:
             _expect(cluster, name, known, "created", lambda topic: topic is not None)
             return
         await trio.sleep(RETRY_S)
+
+
+async def delete_topics(cluster: Cluster, names: Collection[str]) -> None:
+    request = topics.DeleteTopicsRequest(topics=[topics.DeleteTopicState(name=name) for name in names], timeout_ms=1000)
+    while not cluster.stored.topics.keys().isdisjoint(names):
+        await Client(cluster, "operator").attempt(ANY_BROKER, topics.DELETE_TOPICS, request)
+        await trio.sleep(RETRY_S)
+
+
+async def move(cluster: Cluster, name: str, replicas: dict[int, list[int] | None]) -> None:
+    """Start moving partitions of a topic, or cancel the moves of those whose replicas are None."""
+    partitions = [reassignments.ReassignablePartition(partition_index=n, replicas=r) for n, r in replicas.items()]
+    request = reassignments.AlterPartitionReassignmentsRequest(
+        topics=[reassignments.ReassignableTopic(name=name, partitions=partitions)]
+    )
+    accept = (
+        ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+        ErrorCode.NO_REASSIGNMENT_IN_PROGRESS,
+        ErrorCode.INVALID_REPLICA_ASSIGNMENT,  # a broker is being drained
+    )
+    known = len(cluster.stored.topic_history)
+    api = reassignments.ALTER_PARTITION_REASSIGNMENTS
+    if not error_of(await Client(cluster, "operator").call(ANY_BROKER, api, request, accept=accept)):
+        targets = {(number, tuple(target)) for number, target in replicas.items() if target is not None}
+
+        def has_targets(topic: Topic | None) -> bool:
+            return topic is not None and targets <= {(n, each.target) for n, each in topic.partitions.items()}
+
+        _expect(cluster, name, known, f"reassigned to {targets}", has_targets)
 
 
 async def write_znodes(write: Callable[[coordination.Client], Awaitable[object]]) -> None:
@@ -74,7 +104,9 @@ class Operations:
         known, accept = len(self._stored.topic_history), [ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
         if not error_of(await self._client().call(ANY_BROKER, topics.DELETE_TOPICS, request, accept=accept)):
             _expect(self._cluster, SCRATCH, known, "deleted", lambda topic: topic is None)
-        await create_topic(self._cluster, SCRATCH, self._random.randint(1, 3))
+        await create_topic(
+            self._cluster, SCRATCH, self._random.randint(1, 3), self._random.choice((REPLICATION_FACTOR, DEFAULT))
+        )
 
     async def recreate_topic_during_pause(self, broker_id: int) -> None:
         """Recreate the topic while a broker is paused, so that the broker never sees it missing."""
@@ -100,33 +132,15 @@ class Operations:
         name = self._random.choice([name for name, topic in self._stored.topics.items() if topic.partitions])
         numbers = list(self._stored.topics[name].partitions)
         numbers = self._random.sample(numbers, self._random.randint(1, min(3, len(numbers))))
-        await self._move(name, {number: self._some_replicas() for number in numbers})
+        await move(self._cluster, name, {number: self._some_replicas() for number in numbers})
         if self._random.random() < 0.4:
             await trio.sleep(self._random.choice((0, 0.005, 0.3)))
-            await self._move(name, {number: self._random.choice((None, self._some_replicas())) for number in numbers})
+            await move(
+                self._cluster, name, {number: self._random.choice((None, self._some_replicas())) for number in numbers}
+            )
 
     def _some_replicas(self) -> list[int]:
         return self._random.sample(list(self._cluster.brokers), self._random.choice((2, 3, 3, 3)))
-
-    async def _move(self, name: str, replicas: dict[int, list[int] | None]) -> None:
-        partitions = [reassignments.ReassignablePartition(partition_index=n, replicas=r) for n, r in replicas.items()]
-        request = reassignments.AlterPartitionReassignmentsRequest(
-            topics=[reassignments.ReassignableTopic(name=name, partitions=partitions)]
-        )
-        accept = (
-            ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
-            ErrorCode.NO_REASSIGNMENT_IN_PROGRESS,
-            ErrorCode.INVALID_REPLICA_ASSIGNMENT,  # a broker is being drained
-        )
-        known = len(self._stored.topic_history)
-        api = reassignments.ALTER_PARTITION_REASSIGNMENTS
-        if not error_of(await self._client().call(ANY_BROKER, api, request, accept=accept)):
-            targets = {(number, tuple(target)) for number, target in replicas.items() if target is not None}
-
-            def has_targets(topic: Topic | None) -> bool:
-                return topic is not None and targets <= {(n, each.target) for n, each in topic.partitions.items()}
-
-            _expect(self._cluster, name, known, f"reassigned to {targets}", has_targets)
 
     async def change_topic_settings(self, _broker_id: int) -> None:
         setting, values = self._random.choice(list(CHANGING_TOPIC_SETTINGS.items()))

@@ -58,6 +58,13 @@ FIXED_TOPIC_SETTINGS = {
     "min.cleanable.dirty.ratio": ("0.01", "0.3"),
 }
 
+DEGRADED_SHARE = 0.25
+DEGRADATIONS = (
+    *("slow_link_to_coordination", "slow_link_to_coordination", "slow_links_between_brokers"),
+    *("slow_disk", "crawling_disk", "dead_broker"),
+)
+"""The faults of `degradation.py`. On an ensemble, the death of a member replaces them in half of the histories."""
+
 LOADS = (Load(), Load(), Load(0.1, 0.002), Load(0.3, 0.005), Load(0.05, 0.05))
 
 
@@ -82,6 +89,8 @@ class Parameters:
     topic_settings: dict[str, dict[str, str]]
     limits: dict[str, float]
     has_unclean_election: bool
+    degradation: str | None
+    """The fault that lasts in the last phase, if the history has that phase."""
 
     @classmethod
     def draw(cls, rng: random.Random) -> "Parameters":
@@ -122,6 +131,7 @@ class Parameters:
             topic_settings={topic: draw_topic_settings(rng) for topic in (ORDERS, INVOICES, SCRATCH)} | {IDLE: {}},
             limits={name: rng.choice(values) for name, values in LIMITS.items() if rng.random() < 0.5},
             has_unclean_election=rng.random() < 0.1,
+            degradation=rng.choice(DEGRADATIONS) if rng.random() < DEGRADED_SHARE else None,
         )
 
     def syncs_every_record(self, topic: str) -> bool:

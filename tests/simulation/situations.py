@@ -66,6 +66,7 @@ LOG_EVENTS = {
     "committed_records_lost": "a follower truncates committed records",
     "earlier_topic_discarded": "a log of an earlier topic is found",
     "hanging_transaction_aborted": "a hanging transaction is aborted",
+    "session_given_up": "a blocked broker gives way",
     "stray_log_deleted": "a stray log is deleted",
     "torn_tail_removed": "a torn tail is removed",
 }

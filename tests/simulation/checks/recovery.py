@@ -31,6 +31,8 @@ def problems_of_znodes(cluster: Cluster) -> Iterator[str]:
     for name, topic in stored.topics.items():
         if not topic.partitions:
             yield f"topic {name} has no partitions"
+        if topic.grows_to:
+            yield f"topic {name} has not grown to {topic.grows_to} replicas"
     for partition in stored.partitions.values():
         state, assignment = partition.state, partition.assignment
         if state is None or state.leader == znodes.NO_LEADER:

@@ -1,6 +1,6 @@
 """The clients of one history, each in a process of its own."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 
 from brokerdemo.kafka.errors import KafkaError
@@ -56,6 +56,12 @@ class Workload:
         for group in self.groups:
             for number in range(kernel.random.randint(1, 2)):
                 self.start_member(f"{group} {number}")
+
+    def subscriptions(self) -> Iterator[tuple[str, Leader]]:
+        """Yield each group with each partition that it reads."""
+        for group, topic in self.groups.items():
+            for number in range(self._cluster.parameters.partitions[topic]):
+                yield group, Leader(topic, number)
 
     def start_member(self, name: str) -> None:
         """Start or restart a group member, with either protocol. A group with both has to migrate between them."""
