@@ -104,6 +104,9 @@ class LogEntry:
     commits: bool | None = None
     """Whether an EndTxn request commits or aborts."""
 
+    misspelled: tuple[tuple[str, str, str], ...] = ()
+    """The name, the value and Kafka's spelling of each setting in an admin request that only Kafka would reject."""
+
     @classmethod
     def parse(cls, fields: Mapping[str, Any]) -> Self:
         """Convert the JSON object of one line. Fields that a later version has added are ignored."""

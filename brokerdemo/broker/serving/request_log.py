@@ -20,6 +20,7 @@ from typing import Any
 
 from brokerdemo.broker.metadata.metadata_cache import MetadataCache
 from brokerdemo.kafka import record_batch
+from brokerdemo.kafka.api.configs import AlterConfigsRequest, IncrementalAlterConfigsRequest
 from brokerdemo.kafka.api.fetch import FETCH, FetchRequest, FetchResponse
 from brokerdemo.kafka.api.group_membership import (
     ConsumerGroupHeartbeatRequest,
@@ -38,6 +39,7 @@ from brokerdemo.kafka.api.group_offsets import (
 )
 from brokerdemo.kafka.api.list_offsets import LATEST, ListOffsetsRequest
 from brokerdemo.kafka.api.produce import PRODUCE, ProduceRequest
+from brokerdemo.kafka.api.topics import CreateTopicsRequest
 from brokerdemo.kafka.api.transactions import EndTxnRequest, InitProducerIdRequest
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.frames import Chunk
@@ -45,6 +47,7 @@ from brokerdemo.kafka.record_batch import BatchHeader, Record
 from brokerdemo.kafka.request_faults import Point
 from brokerdemo.kafka.schema import NO_UUID
 from brokerdemo.kafka.server_connection import Request
+from brokerdemo.settings.spelling import kafka_spelling
 from brokerdemo.storage.segment import LogSlice
 
 Fields = dict[str, Any]
@@ -184,7 +187,18 @@ def _response_fields(metadata: MetadataCache, body: Any, response: Any) -> Field
             return {"transaction_timeout_ms": body.transaction_timeout_ms}
         case EndTxnRequest():
             return {"producer": (body.producer_id, body.producer_epoch)}
+        case CreateTopicsRequest():
+            return _misspelled(body.topics)
+        case AlterConfigsRequest() | IncrementalAlterConfigsRequest():
+            return _misspelled(body.resources)
     return _membership(body, response)
+
+
+def _misspelled(resources: list[Any]) -> Fields:
+    """Describe the settings whose values Apache Kafka would reject, because of the way they are written."""
+    configs = [(one.name, one.value) for resource in resources for one in resource.configs if one.value is not None]
+    misspelled = [(name, text, spelling) for name, text in configs if (spelling := kafka_spelling(name, text))]
+    return {"misspelled": misspelled} if misspelled else {}
 
 
 def _membership(body: Any, response: Any) -> Fields:
