@@ -127,6 +127,8 @@ def portability_warnings(history: ProgramHistory) -> list[Advice]:
         if 0 < (timeout_ms := entry.session_timeout_ms) < KAFKA_SESSION_TIMEOUT_MS_MIN:
             why = f"the group {entry.group} uses {timeout_ms}; Apache Kafka rejects less than 6000 by default"
             warnings[entry.group] = Advice("session.timeout.ms", f"{why} (group.min.session.timeout.ms)")
+        for name, value, spelling in entry.misspelled:
+            warnings[name, value] = Advice(name, f"Apache Kafka rejects the value {value}; write {spelling}")
         for batch in entry.batches:
             now_ms = (entry.t_ns + history.wall_clock_ns) // NS_PER_MS
             if batch.max_timestamp_ms > now_ms + KAFKA_TIMESTAMP_AFTER_MS_MAX:
