@@ -4,12 +4,14 @@ import json
 import subprocess
 import sys
 import time
-from contextlib import closing
+from contextlib import ExitStack, closing
 from functools import partial
 
 import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic
 
+from brokerdemo.broker.coordinators.transaction_coordinator_service import EXPIRY_INTERVAL_S
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.observation.topic_reader import committed_offsets, committed_records
 from brokerdemo.scenario import NotStruck
@@ -291,6 +293,48 @@ def test_an_expired_transaction_is_aborted_and_its_producer_fenced(brokers):
     with brokers.on("EndTxn").expire(), pytest.raises(KafkaException, match="fenced"):
         client.commit_transaction(PATIENCE_S)
     assert stored(brokers, topic) == []
+
+
+@pytest.mark.parametrize("cause", ["fault", pytest.param("setting", marks=pytest.mark.long)])
+def test_a_producer_whose_transactional_id_has_expired_must_be_replaced(brokers, cause):
+    topic = brokers.topic("entries", partitions=1)
+
+    def start():
+        client = producer(brokers, **{"transactional.id": topic})
+        client.init_transactions(PATIENCE_S)
+        return client
+
+    def transact(client, value):
+        client.begin_transaction()
+        client.produce(topic, value)
+        client.commit_transaction(PATIENCE_S)
+
+    old = start()
+    transact(old, b"before")
+    with ExitStack() as stack:
+        if cause == "fault":
+            stack.enter_context(brokers.on("AddPartitionsToTxn").error("INVALID_PRODUCER_ID_MAPPING"))
+        else:
+            brokers.configure("cluster", {"transactional.id.expiration.ms": 1})
+            time.sleep(2.5 * EXPIRY_INTERVAL_S)  # the quiet time is the fault
+            brokers.configure("cluster", {"transactional.id.expiration.ms": -1})
+        with pytest.raises(KafkaException, match="INVALID_PRODUCER_ID_MAPPING"):
+            transact(old, b"rejected")
+    transact(start(), b"after")
+    assert stored(brokers, topic) == [b"before", b"after"]
+
+
+def test_values_that_only_kafka_rejects_are_accepted_with_a_warning(brokers):
+    admin = AdminClient({"bootstrap.servers": brokers.bootstrap})
+    config = {"compression.type": "ZSTD", "cleanup.policy": "delete, Compact", "retention.ms": "60_000"}
+    config |= {"preallocate": "FALSE", "message.timestamp.type": "LogAppendTime", "segment.ms": "+5000"}
+    with brokers.watch() as watched:
+        admin.create_topics([NewTopic("spelled", 1, config=config)])["spelled"].result()
+    assert [str(warning).rpartition("the value ")[2] for warning in watched.warnings] == [
+        "ZSTD; write zstd",
+        "delete, Compact; write delete,compact",
+        "60_000; write 60000",
+    ]
 
 
 def test_the_shell_arms_lists_shows_and_heals_a_fault(brokers, run_command):

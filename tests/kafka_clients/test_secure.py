@@ -2,7 +2,9 @@
 
 import asyncio
 import json
+import shutil
 import ssl
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -98,3 +100,13 @@ def test_a_wrong_password_is_rejected(brokers: Brokers, wrong: dict[str, str]) -
         consumer.get_watermark_offsets(TopicPartition("demo", 0), timeout=1)
     consumer.close()
     assert "wrong user or password" in str(errors)
+
+
+@pytest.mark.skipif(not shutil.which("kcat"), reason="needs kcat")
+@pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256"])
+def test_kcat_authenticates(brokers: Brokers, mechanism: str) -> None:
+    """kcat usually has a librdkafka before 2.6.1, which needs SaslHandshake 0 to be listed and repeats its nonce."""
+    settings = {**brokers.secure_settings, "sasl.mechanism": mechanism}
+    options = [word for name, value in settings.items() for word in ("-X", f"{name}={value}")]
+    listed = subprocess.run(["kcat", *options, "-L", "-m", str(PATIENCE_S)], capture_output=True, text=True)
+    assert (listed.returncode, "3 brokers" in listed.stdout) == (0, True), listed.stderr
