@@ -296,6 +296,10 @@ class CleanRuns:
         return not self.zookeeper.tree or any(run.kafka.history.requests for run in self._runs)
 
     @property
+    def uses_transactions(self) -> bool:
+        return any(entry.api == "EndTxn" for run in self._runs for entry in run.kafka.history.requests)
+
+    @property
     def would_use_transactions_v2(self) -> bool:
         """True if the program's transactions would take another path on Kafka 4."""
         clients = (client for run in self._runs for client in run.kafka.history.clients.values())

@@ -17,7 +17,7 @@ from brokerdemo.explore.outcomes import WARNINGS, Outcome, Status
 from brokerdemo.explore.plan import Kind
 from brokerdemo.explore.points import OUTAGE_MS
 from brokerdemo.judge.verdict import Verdict
-from brokerdemo.kafka.request_faults import INPUT
+from brokerdemo.kafka.request_faults import EXPIRED_ID, INPUT
 from brokerdemo.observe import sequence_diagram
 from brokerdemo.observe.events import some
 from brokerdemo.observe.junit import Case, junit_xml
@@ -141,6 +141,8 @@ def _not_tried(exploration: Exploration) -> list[str]:
         items.append(f"a second instance ({clean.baseline.runs_alone})")
     if clean.would_use_transactions_v2 and exploration.cluster.kafka_version < 4:
         items.append("Kafka 4's transaction protocol (--kafka-version 4)")
+    if clean.uses_transactions and not any(point.error == EXPIRED_ID for point in exploration.points):
+        items.append("an expired transactional id (transactional.id.expiration.ms)")
     return [*items, "pairs of faults"]
 
 
