@@ -25,6 +25,7 @@ from brokerdemo.settings.definitions import (
     LEGACY_CONFIGS,
     SESSION_TIMEOUT_MS,
     SETTINGS,
+    UNCLEAN_LEADER_ELECTION,
     check_listeners,
     start_values,
 )
@@ -99,6 +100,12 @@ async def config_set(context: ClusterContext, request: Request) -> ConfigSetRepl
         conflicts = {one.reason for one in await _timing_conflicts(context, scope, wanted)}
         for reason in conflicts - {one["reason"] for one in result["rejected"]}:
             result["warning"] = f"{reason}; the brokers use a shorter interval until you change one of the two"
+    if str(wanted.get(UNCLEAN_LEADER_ELECTION.name)).lower() == "true":
+        registrations = (await context.coordination.read_or_last_known())[0].workers.values()
+        if not all(registration.worker.is_on_loopback for registration in registrations):
+            result["warning"] = (
+                "this has no effect unless all brokers listen on loopback; use brokerdemo elect --unclean"
+            )
     return result
 
 
