@@ -40,7 +40,7 @@ async def change(context: ClusterContext, rate_per_s: int, topic: str = TOPIC) -
         if context.prober.child is None:
             context.nursery.start_soon(_spread_leaders, context)
         await context.prober.start(topic, partitions, rate_per_s, context.nursery)
-        context.prober.serve_brokers(len(context.brokers.by_id))
+        context.prober.serve_brokers(len({*context.brokers.by_id, *context.remote_brokers.seen}))
         context.write_cluster_json()
 
 
@@ -48,7 +48,8 @@ async def _ensure_topic(context: ClusterContext) -> int:
     brokers = len(context.brokers.by_id)
     since = context.log.last_seq
     try:
-        await topics.create(context, TOPIC, brokers, min(3, brokers), TOPIC_CONFIG)
+        grows_to = 0 if context.embedded else 3  # the brokers of other hosts may join later
+        await topics.create(context, TOPIC, brokers, min(3, brokers), TOPIC_CONFIG, grows_to)
     except ClusterError as error:
         if error.code != Code.CONFLICT:
             raise

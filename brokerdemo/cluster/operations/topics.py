@@ -35,7 +35,12 @@ REBALANCE_WITHIN_MS = 600_000
 
 
 async def create(
-    context: ClusterContext, name: str, partitions: int, rf: int, configs: dict[str, Any] | None = None
+    context: ClusterContext,
+    name: str,
+    partitions: int,
+    rf: int,
+    configs: dict[str, Any] | None = None,
+    grows_to: int = 0,
 ) -> None:
     """Place a new topic's replicas and create its znode.
 
@@ -64,7 +69,9 @@ async def create(
             f"brokerdemo topics create {name} -p {partitions} -r {max(1, min(rf, len(racks) + len(absent)))}",
         ) from None
     topic = znodes.Topic(
-        uuid.uuid4().hex, {number: znodes.ReplicaAssignment(replicas) for number, replicas in placed.items()}
+        uuid.uuid4().hex,
+        {number: znodes.ReplicaAssignment(replicas) for number, replicas in placed.items()},
+        grows_to=grows_to,
     ).leaving_out(absent)
     async with context.coordination.client("topics create") as zk:
         creations = [coordination.Create(znodes.topic_path(name), topic.encode())]
@@ -74,7 +81,7 @@ async def create(
             await zk.multi([*creations, *map(translate, state.draining.checks)])
         except coordination.MultiError as error:
             if error.index == len(creations):  # a drain has just begun
-                await create(context, name, partitions, rf, configs)
+                await create(context, name, partitions, rf, configs, grows_to)
                 return
             if not isinstance(error.error, coordination.NodeExistsError):
                 raise
