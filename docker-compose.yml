@@ -112,15 +112,16 @@ services:
       up -n 1 --broker-ids 4 --connect zoo1:2181,zoo2:2181,zoo3:2181 --session-timeout 3s
       --host 0.0.0.0 --base-port 9092 --advertise broker-4,HOST://127.0.0.1:29095
       --data /var/lib/brokerdemo/data --topic none --wait 120s
-  # The last one creates the topic, when there are brokers for its replicas.
+  # The last one creates the topic, once there are brokers for its replicas. It must not wait until the others are
+  # healthy: after a crash they are not, for as long as a partition needs this broker.
   broker-5:
     <<: *broker
     hostname: broker-5
     depends_on:
-      broker-1: {condition: service_healthy}
-      broker-2: {condition: service_healthy}
-      broker-3: {condition: service_healthy}
-      broker-4: {condition: service_healthy}
+      broker-1: {condition: service_started}
+      broker-2: {condition: service_started}
+      broker-3: {condition: service_started}
+      broker-4: {condition: service_started}
     volumes: ["broker-5:/var/lib/brokerdemo"]
     command: >-
       up -n 1 --broker-ids 5 --connect zoo1:2181,zoo2:2181,zoo3:2181 --session-timeout 3s

@@ -31,10 +31,16 @@ from brokerdemo.cluster.processes.coordination_server import CoordinationServer,
 from brokerdemo.cluster.replies import InitialTopic, UpReply
 from brokerdemo.cluster.stored_data import check_coordination_data
 from brokerdemo.cluster.targets import COORDINATION
-from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT, EXTERNAL
+from brokerdemo.cluster.up_options import (
+    DEFAULT_BASE_PORT,
+    DEFAULT_COORDINATION_PORT,
+    EXTERNAL,
+    SECURE_PORT_DISTANCE,
+    TopicSpec,
+)
 from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.listeners import PLAINTEXT, Address, added_listeners
+from brokerdemo.listeners import PLAINTEXT, SECURE_LISTENERS, Address, added_listeners
 from brokerdemo.observe.events import partition_name, some
 from brokerdemo.plurals import plural
 from coordination.connect_string import host_and_port
@@ -63,6 +69,8 @@ class Startup:
         self._awaited_topic = ""
         self._listener = EXTERNAL if context.options.is_published else PLAINTEXT
         """The listener on the brokers' usual ports."""
+        self._registered: dict[int, znodes.Worker] = {}
+        """The brokers' registrations. They are read only if a stored setting may have changed their addresses."""
         self._secure = context.options.tls or bool(context.options.sasl)
 
     def _ms(self, t_ns: int) -> float:
@@ -189,6 +197,7 @@ class Startup:
         await wait_registered(self._context, brokers, Timeout(math.inf))  # the supervisor limits the whole start
         registered = [broker.registered_ns for broker in brokers if broker.registered_ns is not None]
         self._marks |= {"first_registered": min(registered), "registered": max(registered)}
+        await self._check_addresses(brokers)
         await self._step(f"brokers {ids_text(options.ids)}", self._addresses())
         controller = await self._controller(since)
         await self._step("controller", f"broker {controller.broker}, epoch {controller.epoch}")
@@ -283,10 +292,38 @@ class Startup:
                     return Leadership(master.broker, master.controller_epoch)
         raise AssertionError("a watch has no end")
 
+    async def _check_addresses(self, brokers: list[LocalBroker]) -> None:
+        """Warn about each advertised address that is not the one asked for, or on whose port no broker listens."""
+        if self._context.data.is_reused or not self._context.embedded:
+            async with self._context.coordination.client("up") as zk:
+                for broker_id in self._options.ids:
+                    with suppress(coordination.NoNodeError):
+                        value, _ = await zk.get(znodes.worker_path(broker_id))
+                        self._registered[broker_id] = znodes.Worker.decode(value)
+        for listener, port in brokers[0].start_settings.ports.items():
+            for broker, address in zip(brokers, self._advertised(listener), strict=True):
+                if address != (asked := broker.start_settings.advertised()[listener]):
+                    self._warnings.append(
+                        f"broker {broker.broker_id} advertises {host_and_port(*address)} instead of "
+                        f"{host_and_port(*asked)}, because its stored setting advertised.listeners overrides the "
+                        f"options. To remove it: brokerdemo config unset broker:{broker.broker_id} advertised.listeners"
+                    )
+            host, advertised_port = brokers[0].start_settings.advertised()[listener]
+            if advertised_port != port:
+                base_port = advertised_port - (SECURE_PORT_DISTANCE if listener in SECURE_LISTENERS else 0)
+                self._warnings.append(
+                    f"{host_and_port(host, advertised_port)} works only through a port mapping, such as Docker's, "
+                    f"because broker {brokers[0].broker_id} listens on port {port}. To listen on port "
+                    f"{advertised_port} instead: --base-port {base_port}"
+                )
+
     def _advertised(self, listener: str) -> list[Address]:
-        """Return the address that each broker was started to advertise for a listener."""
-        brokers = self._context.brokers.by_id
-        return [brokers[broker_id].start_settings.advertised()[listener] for broker_id in self._options.ids]
+        """Return the address that each broker advertises for a listener."""
+        addresses = []
+        for broker_id in self._options.ids:
+            registered = self._registered[broker_id].address(listener) if broker_id in self._registered else None
+            addresses.append(registered or self._context.brokers.by_id[broker_id].start_settings.advertised()[listener])
+        return addresses
 
     def _addresses(self) -> str:
         (address, *_), known = zip(*self._advertised(self._listener), strict=True)
@@ -316,14 +353,27 @@ class Startup:
                     znodes.check_topic_name(topic.name)
                     await zk.create(znodes.reserved_topic_path(topic.name), ephemeral=True)
 
+    async def _wait_for_other_hosts(self, topic: TopicSpec) -> None:
+        """Wait until enough brokers have joined for a topic's replicas, because other hosts may be starting too.
+
+        Give up after half of the start's timeout, so that the attempt to create the topic reports what is missing.
+        """
+        if topic.rf > len(self._options.ids):
+            with trio.move_on_after(self._options.ready_within_ms / 2000):
+                async with self._context.coordination.client("up") as zk, zk.watch_children(znodes.WORKERS) as changes:
+                    async for names in changes:
+                        if len(names or ()) >= topic.rf or await zk.exists(znodes.topic_path(topic.name)):
+                            return
+
     async def _create_topics(self, since: int) -> list[InitialTopic]:
         wanted = self._options.initial_topics
         existed = set()
         for topic in wanted:
+            await self._wait_for_other_hosts(topic)
             try:
                 await topics.create(self._context, topic.name, topic.partitions, topic.rf)
             except ClusterError as error:
-                if error.code != Code.CONFLICT:
+                if error.code != Code.CONFLICT and topic.name not in self._context.coordination.last_known.topics:
                     raise
                 existed.add(topic.name)  # the data was kept, or another host has created the topic
             async with self._context.coordination.client("up") as zk:

@@ -143,6 +143,14 @@ def _port(text: str) -> int:
     return 0 if text == "auto" else _integer(text)
 
 
+def _kafka_version(text: str) -> int:
+    major, dot, _ = text.strip().partition(".")
+    if dot and major in map(str, KAFKA_VERSIONS):
+        what = f"{text!r} is not a Kafka version that can be chosen"
+        raise ClusterError(Code.USAGE, what, "use the major version, 3 or 4", f"brokerdemo up --kafka-version {major}")
+    return _integer(text)
+
+
 def _unsafe(text: str) -> str:
     if text != NO_FENCE:
         raise ValueError(f"{text!r} is not a safety mechanism that can be disabled")
@@ -216,7 +224,7 @@ class UpOptions:
     )
     kafka_version: int = _option(
         3,
-        _integer,
+        _kafka_version,
         "kafka-version",
         "3|4",
         "Use the transaction protocol and the limits of this version of Apache Kafka (default: DEFAULT).",

@@ -114,6 +114,12 @@ def test_a_broker(name: str) -> None:
         assert depends[zoo] == {"condition": "service_healthy"}
 
 
+def test_no_broker_waits_for_the_health_of_another() -> None:
+    """A broker is healthy only while all replicas are in sync, which may need the one that waits."""
+    awaited = [how for name in BROKERS for other, how in SERVICES[name]["depends_on"].items() if other in BROKERS]
+    assert all(how == {"condition": "service_started"} for how in awaited)
+
+
 def test_the_topic_is_created_once_after_enough_brokers_have_started() -> None:
     topics = {name: settings_of(name)["topic"] for name in BROKERS}
     makers = [name for name, topic in topics.items() if topic != "none"]

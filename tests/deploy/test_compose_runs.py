@@ -70,6 +70,17 @@ async def until_gone(connect: str, broker: int) -> None:
                             break
 
 
+def wait_until_healthy(home: Path) -> None:
+    """Poll as Compose does, until every broker has its share of the replicas and each partition has three in sync."""
+    while True:
+        status = json.loads(brokerdemo(home, "status", "--json"))
+        partitions = [one for topic in (*status["topics"], *status["internal_topics"]) for one in topic["partitions"]]
+        holders = {broker for one in status["topics"][0]["partitions"] for broker in one["replicas"]}
+        is_settled = len(holders) == len(BROKERS) and not status["replica_moves_due"]
+        if is_settled and all(len(one["isr"]) == len(one["replicas"]) == 3 for one in partitions):
+            return
+
+
 def test_five_hosts_are_one_cluster(tmp_path: Path) -> None:
     reason = apache.why_unavailable()
     if reason:
@@ -78,9 +89,9 @@ def test_five_hosts_are_one_cluster(tmp_path: Path) -> None:
     tick_time_ms = int(COMPOSE["services"]["zoo1"]["environment"]["ZOO_TICK_TIME"])
     with apache.ensemble(3, tick_time_ms=tick_time_ms) as zoo:
         try:
-            *first, last = BROKERS
-            for stage in (first, [last]):  # the order of `depends_on`
-                at_once(lambda name: brokerdemo(homes[name], *on_this_host(name, zoo, homes[name]), "-d"), stage)
+            # `depends_on` only orders the starts of the containers, so the creator of the topic may be ready first.
+            at_once(lambda name: brokerdemo(homes[name], *on_this_host(name, zoo, homes[name]), "-d"), BROKERS[::-1])
+            wait_until_healthy(homes["broker-1"])
             seen = [json.loads(brokerdemo(home, "status", "--json")) for home in homes.values()]
             for status in seen:
                 assert [broker["id"] for broker in status["brokers"]] == [1, 2, 3, 4, 5]
@@ -88,6 +99,8 @@ def test_five_hosts_are_one_cluster(tmp_path: Path) -> None:
                 (topic,) = status["topics"]
                 assert (topic["name"], len(topic["partitions"])) == ("demo", 6)
                 assert all(len(partition["isr"]) == 3 for partition in topic["partitions"])
+                (prober,) = status["internal_topics"]
+                assert all(len(partition["isr"]) == 3 for partition in prober["partitions"])
             at_once(
                 lambda name: brokerdemo(homes[name], *COMPOSE["services"][name]["healthcheck"]["test"][2:]), BROKERS
             )

@@ -1,0 +1,47 @@
+"""`up` prints only addresses that work, or says why they may not."""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from coordination.testing.apache import free_ports
+from tests.brokerdemo.cli.conftest import Cli, stop_all_clusters
+
+UP = "up -d -n 1 --load 0 --topic none --json"
+
+
+@pytest.fixture(autouse=True)
+def stop_clusters(home: Path) -> Iterator[None]:
+    yield
+    stop_all_clusters()
+
+
+def up(cli: Cli, options: str) -> dict:
+    ran = cli(f"{UP} {options}")
+    assert ran.code == 0, ran.err
+    return json.loads(ran.out.splitlines()[-1])
+
+
+def test_an_advertised_port_on_which_nothing_listens_is_explained(cli: Cli) -> None:
+    listening, advertised = free_ports(2)
+    (warning,) = up(cli, f"--base-port {listening} --advertise PLAINTEXT://localhost:{advertised}")["warnings"]
+    assert f"listens on port {listening}" in warning
+    assert warning.endswith(f"--base-port {advertised}")
+
+
+def test_a_stored_address_is_printed_and_explained(cli: Cli, tmp_path: Path) -> None:
+    options = f"--base-port auto --data {tmp_path}/data --advertise HOST://localhost"
+    assert up(cli, options)["warnings"] == []
+    assert cli("config set broker:1 advertised.listeners=HOST://127.0.0.1:32768").code == 0
+    assert cli("down").code == 0
+    again = up(cli, options)
+    assert again["listeners"] == {"HOST": "127.0.0.1:32768"}
+    assert [text.endswith("config unset broker:1 advertised.listeners") for text in again["warnings"]] == [True]
+
+
+@pytest.mark.parametrize(("given", "suggested"), [("4.3", 4), ("3.9.1", 3)])
+def test_a_full_kafka_version_is_answered_with_its_major_version(cli: Cli, given: str, suggested: int) -> None:
+    ran = cli(f"up --kafka-version {given}")
+    assert (ran.code, f"up --kafka-version {suggested}\n" in ran.err) == (2, True), ran.err
