@@ -1,10 +1,11 @@
-"""Rolling upgrades from the last release to the current version, and partly back, while clients keep working."""
+"""Rolling upgrades from the last two releases to the current version, and partly back, while clients keep working."""
 
+import json
 import subprocess
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -17,17 +18,17 @@ from coordination.testing.process import Process
 
 from .stored_data import ROOT, check_out
 
-LAST_RELEASE = "9cb20d55"
+RELEASES = ["6fd3b7f9", pytest.param("9cb20d55", marks=pytest.mark.long)]
 PATIENCE_S = 60
 
 
-@pytest.fixture(scope="module")
-def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
+@pytest.fixture(scope="module", params=RELEASES)
+def released(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     source = tmp_path_factory.mktemp("released") / "source"
     try:
-        check_out(LAST_RELEASE, source)
+        check_out(request.param, source)
     except (OSError, subprocess.CalledProcessError):
-        pytest.skip(f"needs git, and the commit {LAST_RELEASE}")
+        pytest.skip(f"needs git, and the commit {request.param}")
     # Import once, so that three processes do not compile the same files at the same time.
     code = "import brokerdemo.broker.main as broker, coordination.__main__ as server; server.preload(); print(broker)"
     assert str(source) in subprocess.check_output(python(source, "-c", code), text=True)
@@ -40,7 +41,7 @@ def python(source: Path, *words: str) -> list[str]:
 
 
 class Brokers:
-    """Three broker processes, each of which runs either the last release or the current version."""
+    """Three broker processes, each of which runs either a release or the current version."""
 
     def __init__(self, connect: str, directory: Path, source: Path) -> None:
         self._connect = connect
@@ -63,9 +64,12 @@ class Brokers:
         client.stop()
         client.close()
 
-    def replace(self, broker: int, source: Path) -> None:
+    def take_down(self, broker: int) -> None:
         if broker in self._running:
-            self._running[broker].stop()
+            self._running.pop(broker).stop()
+
+    def replace(self, broker: int, source: Path) -> None:
+        self.take_down(broker)
         about = ("--id", str(broker), "--port", str(self._ports[broker]), "--data", str(self._directory / str(broker)))
         words = python(source, "-m", "brokerdemo", "broker", "--connect", self._connect, *about)
         if source == ROOT:  # the released brokers must be able to read a registration with a second listener
@@ -86,18 +90,21 @@ def brokers(released: Path, tmp_path: Path) -> Iterator[Brokers]:
         yield running
 
 
-def test_rolling_upgrade_of_brokers(brokers: Brokers, released: Path) -> None:
-    """Each write needs all three replicas, so it succeeds only once the replaced broker is back in the ISR."""
-    topic = NewTopic("orders", 3, 3, config={"min.insync.replicas": "3"})
+def create(brokers: Brokers, topic: NewTopic) -> None:
     for left in reversed(range(12)):
         # A client that asked before the election would wait a long time to look up the controller again.
         admin = AdminClient({"bootstrap.servers": brokers.bootstrap})
         try:
-            admin.create_topics([topic], request_timeout=5)["orders"].result()
+            admin.create_topics([topic], request_timeout=5)[topic.topic].result()
             break
         except KafkaException:
             if not left:
                 raise
+
+
+def test_rolling_upgrade_of_brokers(brokers: Brokers, released: Path) -> None:
+    """Each write needs all three replicas, so it succeeds only once the replaced broker is back in the ISR."""
+    create(brokers, NewTopic("orders", 3, 3, config={"min.insync.replicas": "3"}))
     about = {"bootstrap.servers": brokers.bootstrap, "delivery.timeout.ms": PATIENCE_S * 1000}
     producer = Producer({**about, "enable.idempotence": True})
     transactions = Producer({**about, "transactional.id": "t"})
@@ -115,6 +122,53 @@ def test_rolling_upgrade_of_brokers(brokers: Brokers, released: Path) -> None:
             end(PATIENCE_S)
         written += [f"{step} {number}" for number in range(50)] + [f"{step} commit_transaction"]
     assert sorted(committed_records(brokers.bootstrap, len(written))) == sorted(written)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("upgraded", ["leader", "follower"])
+def test_a_compacted_topic_moves_during_a_rolling_upgrade(brokers: Brokers, released: Path, upgraded: str) -> None:
+    """Broker 2 gets a replica back of which it has kept an old log, with a key that has been deleted since."""
+    leader, follower = (ROOT, released) if upgraded == "leader" else (released, ROOT)
+    config = {"cleanup.policy": "compact", "segment.bytes": "200", "delete.retention.ms": "0"}
+    config |= {"min.cleanable.dirty.ratio": "0.01", "reassign.delay.ms": "600000"}
+    create(brokers, NewTopic("prices", 1, replica_assignment=[[1, 2]], config=config))
+    producer = Producer({"bootstrap.servers": brokers.bootstrap, "delivery.timeout.ms": PATIENCE_S * 1000})
+
+    def write(key: str, value: str | None) -> None:
+        producer.produce("prices", value, key)
+        assert producer.flush(PATIENCE_S) == 0
+
+    def move(*replicas: int) -> None:
+        plan = {"version": 1, "partitions": [{"topic": "prices", "partition": 0, "replicas": replicas}]}
+        words = ("reassign", "apply", "-", "--bootstrap", brokers.bootstrap, "--within", f"{PATIENCE_S}s")
+        subprocess.run(python(ROOT, "-m", "brokerdemo", *words), input=json.dumps(plan), text=True, check=True)
+
+    brokers.replace(1, leader)
+    write("silver", "old")
+    write("gold", "old")
+    brokers.take_down(2)
+    move(1, 3)
+    write("silver", None)
+    for price in range(10):
+        write("gold", str(price))
+    brokers.take_down(3)  # so that broker 2 keeps its log, which might be needed
+    brokers.replace(2, follower)
+    move(1, 2)
+    move(2)
+    for broker in (1, 2, 3):
+        brokers.replace(broker, ROOT)
+    write("end", "")
+    assert latest_values(brokers.bootstrap, "prices") == {b"gold": b"9"}
+
+
+def latest_values(bootstrap: str, topic: str) -> dict[bytes, bytes]:
+    """Return the value of each key that a compacted topic has before the key `end`."""
+    values = {}
+    with closing(Consumer({"bootstrap.servers": bootstrap, "group.id": "g", "enable.auto.commit": False})) as consumer:
+        consumer.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
+        while (message := consumer.poll(PATIENCE_S)).key() != b"end":
+            values[message.key()] = message.value()
+    return {key: value for key, value in values.items() if value is not None}
 
 
 def committed_records(bootstrap: str, count: int) -> list[str]:
