@@ -119,7 +119,7 @@ def test_api_versions_names_what_has_a_handler() -> None:
     assert [(each.api_key, each.min_version, each.max_version) for each in response.api_keys] == [
         (0, 0, 12),
         (1, 0, 16),
-        (3, 0, 12),
+        (3, 0, 13),
         (18, 0, 3),
     ]
 
@@ -139,7 +139,7 @@ def test_a_newer_api_versions_is_answered_in_version_0() -> None:
     [
         (struct.pack(">ihhih", 10, 99, 0, 7, -1), "API key 99"),
         (struct.pack(">ihhih", 10, 0, 13, 7, -1), "Produce version 13; this broker has Produce 0 to 12"),
-        (struct.pack(">ihhih", 10, 3, 13, 7, -1), "Metadata version 13"),
+        (struct.pack(">ihhih", 10, 3, 14, 7, -1), "Metadata version 14"),
         (struct.pack(">ihhih", 10, 0, 3, 7, -1), "ProduceRequest version 3 is cut short"),
         (struct.pack(">ihh", 4, 3, 1), "too short for a request header"),
         (struct.pack(">i", -1), "size of -1 bytes"),
