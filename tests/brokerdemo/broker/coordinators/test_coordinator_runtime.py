@@ -19,7 +19,9 @@ async def test_only_a_group_coordinator_uses_a_log_that_cannot_be_committed(
     topic: str, is_usable_alone: bool, tmp_path: Path, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
 ) -> None:
     broker, assignment = Broker(tmp_path, nursery), ReplicaAssignment((1, 2, 3))
-    transactions = TransactionCoordinatorService(broker.replicas, None, nursery, None, broker.groups.topics, None)
+    transactions = TransactionCoordinatorService(
+        broker.replicas, None, nursery, None, broker.groups.topics, broker.groups._live
+    )
     coordinator = broker.groups if topic == OFFSETS_TOPIC else transactions
 
     def apply(version: int, leader: int, *isr: int) -> None:
@@ -67,7 +69,7 @@ async def test_a_sync_during_the_load_deletes_no_segment(tmp_path: Path, nursery
         broker.commit(shard, 1)
     await wait_all_tasks_blocked()
     flush = log.begin_flush()
-    assert flush.next_start_offset > 0
+    assert flush.deletion.deferred_offset > 0
     broker.reads(-1, 1)
     broker.reads(1, 2)
     for _ in range(3):

@@ -580,7 +580,7 @@ async def test_a_topic_whose_znode_is_malformed_does_not_count_as_deleted() -> N
     """Otherwise a restarted coordinator would delete the topic's offsets, and skip its transaction markers."""
     metadata = MetadataCache()
     topics = CurrentTopics(metadata)
-    topics.session = AsyncMock(get=AsyncMock(return_value=(b'{"version":1,', Mock(version=1))))
+    topics.session = AsyncMock(get=AsyncMock(return_value=(b'{"version":1,', Mock(version=1))), session_timeout_ms=1000)
     assert not await topics.learn(["orders"])
     metadata.put_topic("orders", ORDERS_ID, {0: ReplicaAssignment((1,))})
     assert await topics.learn(["orders"])
