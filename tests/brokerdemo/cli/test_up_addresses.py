@@ -41,6 +41,13 @@ def test_a_stored_address_is_printed_and_explained(cli: Cli, tmp_path: Path) -> 
     assert [text.endswith("config unset broker:1 advertised.listeners") for text in again["warnings"]] == [True]
 
 
+@pytest.mark.parametrize(("host", "is_warned"), [("127.0.0.1", False), ("0.0.0.0", True)])
+def test_unclean_elections_that_would_have_no_effect_are_explained(cli: Cli, host: str, is_warned: bool) -> None:
+    up(cli, f"--base-port auto --host {host} --advertise 127.0.0.1,OTHER://kafka.test")
+    ran = cli("config set cluster unclean.leader.election.enable=true --json")
+    assert ("loopback" in json.loads(ran.out).get("warning", "")) is is_warned
+
+
 @pytest.mark.parametrize(("given", "suggested"), [("4.3", 4), ("3.9.1", 3)])
 def test_a_full_kafka_version_is_answered_with_its_major_version(cli: Cli, given: str, suggested: int) -> None:
     ran = cli(f"up --kafka-version {given}")
