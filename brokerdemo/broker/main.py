@@ -9,6 +9,7 @@ Three lifetimes are nested:
 * The ports are bound before the broker registers, so that no client is sent to a closed port.
 * On SIGTERM, SIGINT or `stop` on the channel, the broker hands over its leaderships, closes the session and exits.
 * When its session expires, the broker emits `broker_fenced` and registers again under a new broker epoch.
+* A broker that its disk has blocked for a session timeout ends its session itself, so that others take over its roles.
 * A broker whose disk fails shuts down as on a signal, so that others take over its partitions.
 * No log is opened before the data directory is checked and claimed. A clean shutdown syncs all logs.
 
@@ -42,6 +43,7 @@ from brokerdemo.broker.coordinators.transaction_coordinator_service import (
 )
 from brokerdemo.broker.coordinators.transaction_verifier import TransactionVerifier
 from brokerdemo.broker.event_channel import Channel
+from brokerdemo.broker.membership.controlled_shutdown import hand_over
 from brokerdemo.broker.membership.data_directory import DataDirectory, OtherClusterError
 from brokerdemo.broker.membership.fence import Fence, watch_clock
 from brokerdemo.broker.membership.registration import (
@@ -63,7 +65,7 @@ from brokerdemo.broker.serving.request_log import RequestLog
 from brokerdemo.broker.serving.sasl_tls_connection import Security
 from brokerdemo.broker.timers import Timers
 from brokerdemo.errors import Code
-from brokerdemo.listeners import PLAINTEXT
+from brokerdemo.listeners import PLAINTEXT, is_loopback
 from brokerdemo.migrations import migrate
 from brokerdemo.observe import logs
 from brokerdemo.settings.definitions import (
@@ -92,12 +94,6 @@ GC_THRESHOLD = 10_000
 
 OWNER_FILE = "owner"
 LOCK_FILE = ".lock"
-
-# How long a stopping broker waits for the controller to elect other leaders.
-HAND_OVER_S = 2.0
-HAND_OVER_LOOK_S = 0.1
-# How long it then keeps running to redirect producers to the new leaders.
-TELL_CLIENTS_S = 0.3
 
 
 def run(start: StartSettings, log_level: str | None = None) -> int:
@@ -171,6 +167,10 @@ def _give_up(channel: Channel, code: int, message: str) -> int:
     return code
 
 
+class _BlockedError(Exception):
+    """The broker ends its session, because blocking calls keep it from acting."""
+
+
 class Broker:
     """One broker process. `channel` carries its events to the supervisor."""
 
@@ -217,6 +217,7 @@ class Broker:
         start = self._start = replace(start, port=port, secure_port=secure_port, listener_ports=ports)
         self._live = LiveSettings(start_values(start), self._id)
         self._worker = Worker(*start.advertised()[PLAINTEXT], start.rack, self._owner, self._incarnation, secure_port)
+        self._worker = replace(self._worker, is_bound_to_loopback=is_loopback(start.host))
         self._directory = DataDirectory(Path(data_dir), self._id, self._incarnation)
         code: int = Code.OK
         async with trio.open_nursery() as nursery:
@@ -268,7 +269,7 @@ class Broker:
     async def _end_on_stop(self, everything: trio.CancelScope) -> None:
         await self._stop.wait()
         self._channel.emit("broker_stopping")
-        await self._hand_over()
+        await hand_over(self._apis.session, self.replicas)
         if self._controller_loop is not None:
             self._controller_loop.reason_to_end = "stopping"
         self._fence.detach()
@@ -296,6 +297,8 @@ class Broker:
             except* coordination.SessionExpiredError:
                 self._fence.fence("the session expired")
                 self._channel.emit("session_expired")
+            except* _BlockedError as group:
+                self._channel.log("warning", "session_given_up", reason=str(first_leaf(group)))
             except* (IdTakenError, OtherClusterError) as group:
                 code = _give_up(self._channel, Code.CONFLICT, str(first_leaf(group)))
             except* (coordination.AuthFailedError, coordination.NoAuthError, coordination.RemoteProtocolError) as group:
@@ -307,6 +310,7 @@ class Broker:
                 )
             finally:
                 self._fence.detach()
+                self.replicas.pause_fetchers(False)
         return code
 
     async def _session(self, zk: "coordination.Client") -> None:
@@ -381,6 +385,7 @@ class Broker:
                 nursery.start_soon(self.replicas.isr_writer.run, zk)
                 nursery.start_soon(delete_stray_logs, zk, self.replicas)
                 nursery.start_soon(config.run)
+                nursery.start_soon(self._give_way_if_blocked, controller_loop)
                 await watch_registration(zk, self._fence, path, epoch, self._owner, unfenced)
                 self._controller_loop.reason_to_end = "its registration is gone"
                 nursery.cancel_scope.cancel()
@@ -388,35 +393,14 @@ class Broker:
             self._controller_loop = None
             self._apis.session = self._topics.session = self.replicas.cleaner.session = None
 
-    async def _hand_over(self) -> None:
-        """Hand over this broker's leaderships before it stops. Kafka counterpart: ControlledShutdown.
-
-        The request to the controller is an ephemeral znode, which disappears with the session. The broker keeps the
-        partitions that no other broker can lead.
-        """
-        zk, led = self._apis.session, self.replicas.leads
-        if zk is None or not led:
-            return
-        # New requests are held from now on. Accepted ones are still acknowledged while the controller plans.
-        self.replicas.stopping = True
-        with trio.move_on_after(HAND_OVER_S):
-            try:
-                await zk.create(znodes.stopping_path(self._id), b"", ephemeral=True)
-                handed_over = False
-                while not handed_over:
-                    # Brokers that are also stopping cannot take over.
-                    stopping = {znodes.parse_id(name) for name in await zk.children(znodes.STOPPING)}
-                    handed_over = await self.metadata.until(partial(self._leads_alone, stopping), HAND_OVER_LOOK_S)
-                if self.replicas.leads != led:
-                    # A client that only sees its connection close may take a second to look for the new leader.
-                    await trio.sleep(TELL_CLIENTS_S)
-            except coordination.CoordinationError as error:
-                self._channel.log("info", "hand_over_given_up", reason=str(error))
-
-    def _leads_alone(self, stopping: set[int | None]) -> bool:
-        """Return True if no remaining leadership can be handed over: all other ISR members are stopping too."""
-        led = [self.replicas.replicas[where].partition for where in self.replicas.leads]
-        return not any(member != self._id and member not in stopping for p in led for member in p.isr)
+    async def _give_way_if_blocked(self, controller_loop: ControllerLoop) -> None:
+        """Raise `_BlockedError` once the disk has blocked this broker for a session timeout."""
+        blocked_s = await self._fence.until_blocked()
+        while self.metadata.brokers.keys() <= {self._id}:  # no other broker could take over
+            blocked_s = await self._fence.until_blocked()
+        self.replicas.pause_fetchers(True)  # each of their writes would delay the end of the session
+        controller_loop.reason_to_end = f"it was blocked for {blocked_s:.1f} s (slow disk?)"
+        raise _BlockedError(controller_loop.reason_to_end)
 
     async def _apply_settings(self, zk: "coordination.Client", old: Settings, new: Settings) -> None:
         if new.get(LOG_LEVEL) != old.get(LOG_LEVEL):

@@ -98,6 +98,11 @@ class ControllerSettings:
     unclean_elections: bool = False
     topic_unclean_elections: Mapping[str, bool] = field(default_factory=dict)
     replication_factor: int = 3
+    min_insync_replicas: int = 2
+    topic_min_insync_replicas: Mapping[str, int] = field(default_factory=dict)
+
+    def min_insync_replicas_of(self, topic: str) -> int:
+        return self.topic_min_insync_replicas.get(topic, self.min_insync_replicas)
 
     def reassign_delay_of(self, topic: str) -> int:
         return self.topic_reassign_delay_ms.get(topic, self.reassign_delay_ms)
@@ -139,9 +144,7 @@ class ControllerView:
     @property
     def is_on_loopback(self) -> bool:
         """True if all brokers listen on loopback addresses. Unsafe settings take effect only on such a cluster."""
-        workers = [broker.worker for broker in self.brokers.values()]
-        hosts = [one.host for one in workers] + [host for one in workers for host, _ in one.endpoints.values()]
-        return all(host.startswith("127.") or host == "::1" for host in hosts)
+        return all(broker.worker.is_on_loopback for broker in self.brokers.values())
 
     @property
     def live(self) -> dict[int, int]:

@@ -102,7 +102,7 @@ NUM_PARTITIONS = SETTINGS.define(
 )  # fmt: skip
 DEFAULT_REPLICATION_FACTOR = SETTINGS.define(
     "default.replication.factor", 3, integer(1, 100), (CLUSTER,),
-    "The default replication factor, capped at the number of live brokers. Internal topics grow to it later.",
+    "The default replication factor, capped at the number of live brokers. A topic grows to it as they return.",
 )  # fmt: skip
 OFFSETS_TOPIC_NUM_PARTITIONS = SETTINGS.define(
     "offsets.topic.num.partitions", 8, integer(1, 1000), (CLUSTER,),
@@ -142,6 +142,11 @@ TRANSACTIONS_TOPIC_NUM_PARTITIONS = SETTINGS.define(
 TRANSACTION_MAX_TIMEOUT_MS = SETTINGS.define(
     "transaction.max.timeout.ms", 900_000, integer(1, INT32_MAX), (CLUSTER,),
     "The largest transaction.timeout.ms that a producer may use.",
+)  # fmt: skip
+# Kafka's default is seven days.
+TRANSACTIONAL_ID_EXPIRATION_MS = SETTINGS.define(
+    "transactional.id.expiration.ms", -1, integer(-1, INT32_MAX), (CLUSTER,),
+    "Forget a transactional id that has had no transaction for this long; -1 keeps it forever.",
 )  # fmt: skip
 TRANSACTION_VERSION = SETTINGS.define(
     "transaction.version", 1, integer(0, 2), (CLUSTER,),
@@ -349,6 +354,7 @@ _TUNING = {
     "socket.receive.buffer.bytes": 102_400,
     "socket.send.buffer.bytes": 102_400,
     "transaction.abort.timed.out.transaction.cleanup.interval.ms": 10_000,
+    "transaction.remove.expired.transaction.cleanup.interval.ms": 3_600_000,
     "zookeeper.connection.timeout.ms": 18_000,
 }
 for _name, _number in _TUNING.items():
@@ -449,6 +455,10 @@ def controller_settings(settings: Settings) -> ControllerSettings:
         unclean_elections=settings.get(UNCLEAN_LEADER_ELECTION),
         topic_unclean_elections={topic: settings.get(UNCLEAN_LEADER_ELECTION, topic) for topic in delays},
         replication_factor=min(replication_factor_of(settings, topic) for topic in INTERNAL_TOPICS),
+        min_insync_replicas=settings.get(MIN_INSYNC_REPLICAS),
+        topic_min_insync_replicas={
+            topic: replication_settings(settings, topic).min_insync_replicas for topic in delays
+        },
     )
 
 

@@ -10,6 +10,7 @@ import trio
 from brokerdemo import migrations
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.main import Broker
+from brokerdemo.broker.membership import fence
 from brokerdemo.broker.replicas.replica import Replica
 from brokerdemo.broker.serving.connection import PendingResponse
 from brokerdemo.errors import Code
@@ -62,6 +63,17 @@ class Observer:
 
     def lost_data(self, broker_id: int, *, is_disk_lost: bool) -> None:
         """Called after a dead broker has lost its disk, or its unsynced data."""
+
+
+class BrokerDisk(Disk):
+    """A disk that blocks the calling thread for `write_s` wherever `brokerdemo disk slow` does."""
+
+    write_s = 0.0
+
+    def before(self, call: str) -> None:
+        if call == "write" and self.write_s:
+            kernel.current.block(self.write_s)
+        super().before(call)
 
 
 class BrokerProcess(TrioProcess):
@@ -154,6 +166,8 @@ class _TracedChannel(Channel):
         is_expected = INJECTED in text or event in ("broker_gives_up", "committed_records_lost")
         if level == "error" and not is_expected:
             kernel.fail(f"{self._process.name} logged an error: {text}")
+        if event == "records_may_be_lost" and not self._process.data_losses:
+            kernel.fail(f"{self._process.name} has lost neither power nor its disk, but logged {text}")
 
     def _emitted(self, event: dict[str, Any]) -> None:
         fields = {name: value for name, value in event.items() if name not in UNREMARKABLE_FIELDS}
@@ -176,13 +190,14 @@ class Cluster:
         self.service = service
         self.stored = StoredState(service.commits)
         self.brokers: dict[int, BrokerProcess] = {}
-        self.disks: dict[int, Disk] = {}
+        self.disks: dict[int, BrokerDisk] = {}
         self.data_losses: dict[int, int] = {}
         self.unclean_elections: set[Key] = set()
         """The partitions for which the operator is requesting an unclean election."""
         self.session_owners: dict[int, BrokerProcess] = {}
         self.last_event_s = kernel.now
         self.observers: list[Observer] = []
+        fence.thread_time = lambda: 0.0  # simulated work takes no time
         network.has_small_buffers = parameters.has_small_socket_buffers
         before_each_call(PendingResponse, "answer", self._responded)
 
@@ -197,7 +212,7 @@ class Cluster:
 
     def add_broker(self) -> None:
         broker_id = len(self.disks) + 1
-        self.disks[broker_id] = Disk(Path(f"disk{broker_id}"))
+        self.disks[broker_id] = BrokerDisk(Path(f"disk{broker_id}"))
         network.hosts[port_of(broker_id)] = network.hosts[port_of(broker_id, OUTSIDE)] = host_of(broker_id)
         self.brokers[broker_id] = BrokerProcess(self, broker_id)
 

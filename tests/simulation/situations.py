@@ -6,6 +6,7 @@ from typing import Any
 from brokerdemo.broker.replicas.log_cleaner import Cleaner
 from brokerdemo.coordinator import transaction
 from brokerdemo.kafka.transaction_versions import V2
+from brokerdemo.replication.log_discard import Discard
 from brokerdemo.storage import log_loader, power_cuts, segments
 from brokerdemo.storage.log_directory import read_offset
 from brokerdemo.storage.partition_log import PartitionLog
@@ -37,9 +38,6 @@ CALLS: dict[str, tuple[Any, str, Callable[..., object]]] = {
     "a truncation with an open transaction": (
         PartitionLog, "truncate_to", lambda log, _: log.producers.with_open_transaction()
     ),
-    "a follower is behind the log start": (PartitionLog, "restart_at", lambda log, at: at > log.log_end_offset),
-    "a follower's records cannot be verified": (PartitionLog, "restart_at", lambda log, at: at == log.log_end_offset),
-    "a follower's log is left over": (PartitionLog, "restart_at", lambda log, at: at < log.log_end_offset),
     "a deletion within an open transaction": (PartitionLog, "_advance_start", _begins_before),
     "a coordinator's log is compacted": (PartitionLog, "delete_after_sync", lambda log, at: at > log.first_offset),
     "a compaction merges segments": (segments.Segments, "replace", lambda _, old, _new: len(old) > 1),
@@ -59,6 +57,7 @@ CALLS: dict[str, tuple[Any, str, Callable[..., object]]] = {
     "a transaction of version 2 times out": (
         transaction.Transaction, "time_out", lambda _, _now_ms, version, _loss: version == V2
     ),
+    "a transactional id expires": (transaction.Transaction, "expire", lambda *_: True),
     "a disk is full": (Disk, "fail", lambda disk, *_: disk.is_full),
 }  # fmt: skip
 """The situations that a call reveals: its class or module, its name, and a condition on its arguments."""
@@ -67,10 +66,18 @@ LOG_EVENTS = {
     "committed_records_lost": "a follower truncates committed records",
     "earlier_topic_discarded": "a log of an earlier topic is found",
     "hanging_transaction_aborted": "a hanging transaction is aborted",
+    "session_given_up": "a blocked broker gives way",
     "stray_log_deleted": "a stray log is deleted",
     "torn_tail_removed": "a torn tail is removed",
 }
 """The situations that an entry of a broker's log reveals."""
+
+DISCARDS = {
+    reason: f"a follower discards its log: {reason}"
+    for reason in Discard
+    if reason not in (Discard.UNKNOWN, Discard.BEYOND_LOG_END, Discard.INSIDE_BATCH)
+}
+"""The situations that `log_discarded` reveals. The other reasons need another release, or a log model's history."""
 
 DELAYED = "a request arrives during a later transaction"
 LATE_MARKER = "a marker arrives after a later transaction has ended"
@@ -82,7 +89,13 @@ class Situations(Observer):
 
     def __init__(self) -> None:
         count_calls(CALLS)
-        kernel.situations.update(dict.fromkeys((*LOG_EVENTS.values(), DELAYED, LATE_MARKER, CONTINUES), 0))
+        kernel.situations.update(
+            dict.fromkeys((*LOG_EVENTS.values(), *DISCARDS.values(), DELAYED, LATE_MARKER, CONTINUES), 0)
+        )
+
+    def emitted(self, _broker: BrokerProcess, event: dict[str, Any]) -> None:
+        if event["event"] == "log_discarded" and event["reason"] in DISCARDS:
+            kernel.situations[DISCARDS[event["reason"]]] += 1
 
     def logged(self, _broker: BrokerProcess, event: str, _fields: dict[str, Any]) -> None:
         if event in LOG_EVENTS:

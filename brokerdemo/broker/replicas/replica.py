@@ -74,11 +74,14 @@ class Replicas(Protocol):
 
     broker_id: int
     broker_epoch: int
+    are_fetchers_paused: bool
     channel: Channel
     metadata: MetadataCache
     replicas: dict[tuple[str, int], Replica]
 
     def copied(self, replica: Replica, leader_high_watermark: int) -> None: ...
+
+    def before_shortening(self, topic: str, number: int, topic_id: bytes, end_offset: int = 0) -> None: ...
 
     def delete_records(self, replica: Replica, offset: int) -> None: ...
 
