@@ -134,7 +134,7 @@ class Startup:
         await self._reserve_topics()
         controller = await self._start_brokers(brokers, since)
         await drain.clean_up(context, options.ids)  # the last supervisor may have ended during a drain
-        topics = await self._create_topics(since)
+        topics = await self._create_topics()
         if self._secure:
             addresses = [host_and_port(*address) for address in self._advertised(options.secure_listener)]
             protocol = security_files.write_client_settings(context.paths.security_dir, addresses, options)
@@ -365,7 +365,7 @@ class Startup:
                         if len(names or ()) >= topic.rf or await zk.exists(znodes.topic_path(topic.name)):
                             return
 
-    async def _create_topics(self, since: int) -> list[InitialTopic]:
+    async def _create_topics(self) -> list[InitialTopic]:
         wanted = self._options.initial_topics
         existed = set()
         for topic in wanted:
