@@ -1,15 +1,17 @@
-"""Runs seeded sequences of faults and repairs, and compares what brokerdemo says with an independent witness.
+"""Runs seeded sequences of faults and repairs, and compares all that brokerdemo says with an independent witness.
 
-After each step the test waits until the znodes have been quiet for `QUIET_S`, so that is how late a display may be.
-It then reads `status`, `timeline` and the page's data once, and the witness writes to every partition. The step is
-observed again only if the witness itself sees the znodes change meanwhile, and never because a claim disagrees.
+A step may begin before the recovery from the previous one has ended. After each step the test takes a snapshot of
+`status`, of every fault's report and of the page. At the end it repairs the cluster with the commands that `timeline`
+suggests, and `witness_claims` checks the snapshots, the captions and the metrics against the witness's record.
 
 `SEQUENCES=40:60` selects the seeds of the long test. A sequence mostly waits, so several can run on each core.
 """
 
+import json
 import os
 import random
-import re
+import resource
+import signal
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,215 +19,179 @@ from typing import Self
 
 import pytest
 
-from brokerdemo.cluster import state_dir
+from brokerdemo.cluster import health, state_dir
+from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.dashboard.headline import headline
 from brokerdemo.dashboard.recording import Recording
-from brokerdemo.observe.fault_chart import chart_of
-from brokerdemo.observe.joint_report import joint_report
+from brokerdemo.observe.fault_kinds import KINDS
 from tests.brokerdemo.cli.conftest import Cli, stop_all_clusters
-from tests.brokerdemo.cli.witness import Witness, Znodes
+from tests.brokerdemo.cli.witness import Witness
+from tests.brokerdemo.cli.witness_claims import LATE_S, Sequence, Snapshot, Step, false_statements
 
 pytestmark = pytest.mark.timeout(400, method="signal")
 
-SESSION_TIMEOUT_MS = 2_000
-QUIET_S = 2.6
-"""Longer than the session timeout, `replica.lag.time.max.ms` and a short `reassign.delay.ms`."""
-FAULTS = [
-    *["kill {a}"] * 4, "kill {a},{b}", "kill {a} -s TERM", "kill {a} --lose-disk", "kill all", "kill coordination",
-    "pause {a}", "pause {a}", "pause {a} --for 300ms", "pause all", "pause coordination",
-    "cut {a}", "cut {a} {b}", "cut {a} clients", "cut {a} coordination", "cut 1,2 {others}", "slow {a} 20ms",
-    "zk delete /master", "zk delete /workers/{a}",
-]  # fmt: skip
-REPAIRS = ["heal", "resume all", "restart {dead}", "restart {dead}", "elect --unclean demo"]
+SESSION_TIMEOUT_S = 2.0
+PARTITIONS = 4
+PAUSES_S = (0, 0.5, 3.5, 3.5, 5.5)
+"""The times between a step and its snapshot. The longest lets every end that was predicted come."""
+HEALTHY_WITHIN_S = 60
+FAULTS = {
+    "kill": ["kill {a}", "kill {a}", "kill {a},{b}", "kill {a} -s TERM", "kill all", "kill {server}"],
+    "lose-disk": ["kill {a} --lose-disk"],
+    "power-cut": ["kill {a} --power-cut"],
+    "pause": ["pause {a}", "pause {a} --for 300ms", "pause {a} --for 3s", "pause all", "pause {server}"],
+    "exit": ["!signal {a} KILL", "!signal {a} TERM"],
+    "exit disk": ["!break-disk {a}"],
+    "delete": ["zk delete /master", "zk delete /workers/{a}"],
+    "restart": ["restart {server}"],
+    "cut": [
+        "cut {a}", "cut {a} {b}", "cut {a} {b} --one-way", "cut {a} clients", "cut {a} {servers}", "cut {server}",
+        "cut 1,2 {others}", "cut {a} --for 3s",
+    ],
+    "slow": ["slow {a} 20ms", "slow {a} {b} 2s", "slow {a} clients 2s", "slow {a} {servers} 900ms"],
+    "disk slow": ["disk {a} slow 5ms", "disk {a} slow 3s", "disk {server} slow 50ms"],
+    "disk full": ["disk {a} full"],
+    "disk failing": ["disk {a} failing"],
+    "request": ["on Produce#2:after:drop --topic demo", "on Produce#2:after:kill_broker --topic demo"],
+}  # fmt: skip
+"""The commands for each kind of fault. One that begins with `!` is done to the process from outside."""
+OPERATIONS = ["add", "remove {a}", "remove {a} --drain", "restart {a}", "!reassign {a}"]
+REPAIRS = ["heal", "resume all", "restart dead", "restart dead", "elect --unclean demo"]
+WAITING = ("kill", "pause", "resume", "restart", "add", "remove", "reassign", "elect")
 
 
 class Lecture:
-    """A cluster on which commands are run, and the comparison of each display with the witness."""
+    """A cluster on which commands are run, with a witness and with snapshots of its displays."""
 
-    def __init__(self, cli: Cli, *, brokers: int, load: int, certificates: bool, moves: bool) -> None:
-        self._cli, self.brokers, self._certificates, self._moves = cli, brokers, certificates, moves
-        options = f"-n {brokers} --load {load} --session-timeout {SESSION_TIMEOUT_MS}ms --base-port auto --wait 90s"
-        started = cli(f"up -d {options}" + ("" if certificates else " --no-certificates"))
+    def __init__(self, cli: Cli, *, brokers: int, servers: int, load: int, certificates: bool, moves: bool) -> None:
+        self._cli, self._certificates = cli, certificates
+        options = f"-n {brokers} --coordination {servers} --load {load} --topic demo:{PARTITIONS}:3 --base-port auto"
+        options += f" --session-timeout {SESSION_TIMEOUT_S:g}s --wait 90s" + (
+            "" if certificates else " --no-certificates"
+        )
+        started = cli(f"up -d {options}")
         assert started.code == 0, started.err
         delay_s = 1 if moves else 600  # no timer may expire long after the cluster has become quiet
         delays = f"reassign.delay.ms={delay_s}000 leader.imbalance.check.interval.seconds={delay_s}"
-        self.run(f"config set cluster replica.lag.time.max.ms=1500 {delays}")
-        self.witness = Witness(self.run("status --json").json["coordination"]["connect"], "demo")
-        self.znodes = self.witness.znodes()
-        self.unwritable = self.witness.unwritable(self.znodes)
-        self.dead: set[int] = set()
-        self.has_coordination = True
+        assert cli(f"config set cluster replica.lag.time.max.ms=1500 {delays}").code == 0
+        self._client, self._recording = ControlClient.find(), Recording()
+        self.status = self._client.call("status")
+        self.witness = Witness(self.status["coordination"]["connect"], "demo", PARTITIONS)
+        self._steps: list[Step] = []
+        self._snapshots: list[Snapshot] = []
         self._log: list[str] = []
+        self._until(lambda: self.witness.reads and bool(self._client.call("status")["prober"]) == bool(load))
+        self._until(self._is_healthy)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
         if error is not None:
-            error.add_note("\n".join(self._log))
-        self._cli("resume all")  # so that the witness can close its session
+            error.add_note("\n".join([*self._log, f"events: {state_dir.select().events}"]))
+        self._cli("heal")  # so that the witness can close its sessions
+        self._cli("resume all")
         self.witness.close()
 
-    def run(self, command: str):
-        ran = self._cli(command, COLUMNS="200")
-        assert ran.code in (0, 4, 5, 6), f"{command}: {ran.err}"
-        return ran
+    def _until(self, holds) -> None:
+        deadline = time.monotonic() + HEALTHY_WITHIN_S
+        while not holds():
+            assert time.monotonic() < deadline, self._cli("status").out
+            time.sleep(0.2)  # the witness has no event to wait for
 
-    def step(self, command: str) -> None:
-        """Run a command, wait until the cluster is quiet, and check every claim."""
-        before, verb = self.znodes, command.split()[0]
-        ran = self.run(command if verb == "zk" else f"{command} --json")
-        self._log.append(f"$ brokerdemo {command}   (exit {ran.code})\n{ran.err}")
-        if "coordination" in command and verb == "pause":
-            self.has_coordination = False
-        elif command.startswith(("resume all", "resume coordination", "kill coordination")):
-            self.has_coordination = True
-        status, timeline, text, page = self._observe()
-        self._log += [text, f"witness: unwritable {sorted(self.unwritable)}, {self.znodes}"]
-        self.dead = {broker["id"] for broker in status["brokers"] if broker["pid"] is None}
-        self._check_status(status)
-        self._check_page(page, status, timeline)
-        if timeline is not None:
-            self._check_timeline(timeline, text)
-        if verb in ("kill", "pause") and "faults" in ran.json:
-            self._check_command(joint_report(ran.json["faults"]))
-        if verb in ("kill", "pause", "cut", "slow", "zk") and ran.code in (0, 5) and self.has_coordination:
-            self._check_detection(command, timeline, before)
+    def _is_healthy(self) -> bool:
+        status, now = self._client.call("status"), time.monotonic()
+        is_written = all(now - max(self.witness.acks(name), default=0) < LATE_S for name in self.witness.partitions)
+        return is_written and not health.problems(status) and not health.under_replicated(status)
 
-    def _observe(self):
-        for _ in range(5):
-            if self.has_coordination:
-                self.znodes = self.witness.quiet_znodes(QUIET_S)
-            else:
-                time.sleep(QUIET_S)  # there is no znode to watch, and the brokers' fences are timers
-            page = Recording(state_dir.recorded_events(state_dir.select()))  # before `timeline` causes a new check
-            status, timeline, text = self.run("status --json").json, None, ""
-            if status["last_fault"]:
-                last = self.run("timeline --json").json
-                ids = last.get("injected_with", [last["fault"]])
-                timeline = joint_report([self.run(f"timeline {name} --json").json for name in ids])
-                text = self.run("timeline").out
-            self._status_text = self.run("status").out
-            self.unwritable = self.witness.unwritable(self.znodes)
-            if not self.has_coordination or self.witness.znodes() == self.znodes:
-                return status, timeline, text, page
-        raise AssertionError("the znodes change whenever the witness writes")
-
-    def _check_status(self, status) -> None:
-        partitions = {f"demo/{one['partition']}": one for one in status["topics"][0]["partitions"]}
-        offline = {name for name, one in partitions.items() if one["leader"] < 0}
-        blocked = re.findall(r"clients cannot write to (.*?) until", self._status_text)
-        named, more = set(re.findall(r"demo/\d", " ".join(blocked))), re.findall(r"and (\d) more", " ".join(blocked))
-        assert offline | named <= self.unwritable
-        assert len(offline | named) + sum(map(int, more)) == len(self.unwritable)
-        assert f"offline {len(offline)} " in self._status_text
-        if self.has_coordination:
-            assert status["controller"]["id"] == self.znodes.controller
-            assert {one["id"] for one in status["brokers"] if one["epoch"]} == self.znodes.workers.keys()
-            for name, leader in self.znodes.leaders.items():
-                assert partitions[name]["leader"] == (leader if leader in self.znodes.workers else -1), name
-
-    def _check_page(self, page: Recording, status, timeline) -> None:
-        values, shown = page.values, headline(page.values, status)
-        if self.unwritable:
-            assert re.search("offline|not writable|does not answer", shown["title"]), shown
+    def step(self, command: str, pause_s: float) -> None:
+        """Run a command, let `pause_s` pass, and take a snapshot."""
+        began, (verb, *arguments) = time.monotonic(), command.split()
+        if verb.startswith("!"):
+            self._from_outside(verb, *arguments)
+            self._log.append(f"$ {command}")
         else:
-            assert shown["title"].startswith("Every partition"), shown
-        if self.has_coordination:
-            assert values["controller"]["broker"] == self.znodes.controller
-            registered = {int(key.rpartition("/")[2]) for key in values if key.startswith("znode /workers/")}
-            assert registered == self.znodes.workers.keys()
-            assert {name: values[f"partition {name}"]["leader"] for name in self.znodes.leaders} == self.znodes.leaders
-        if timeline is not None:
-            summary = values[f"fault {timeline['fault']}"]
-            assert (summary["outcome"] == "not recovered") == self._has_outage(timeline), summary
-            assert "not over" not in summary["verdict"]["title"], summary
-            assert page.replay(timeline["fault"])["steps"][0]["title"]
+            no_wait = " --no-wait" if verb in ("kill", "pause") and not pause_s else ""
+            ran = self._cli(command + (" --within 6s" if verb in WAITING else "") + no_wait)
+            assert ran.code in (0, 3, 4, 5, 6, 7) or verb == "zk", f"{command}: {ran.err}"
+            self._log.append(f"$ brokerdemo {command}   (exit {ran.code})\n{ran.out}{ran.err}")
+        self._steps.append(Step(command.lstrip("!"), began, time.monotonic()))
+        time.sleep(pause_s)  # part of the sequence
+        self._snapshot()
 
-    def _has_outage(self, timeline) -> bool:
-        """Return True if the witness cannot write, or if a partition that it does not write to is said to be down."""
-        return bool(self.unwritable or timeline["moments"]["outages"])
-
-    def _check_timeline(self, timeline, text: str) -> None:
-        moments = timeline["moments"]
-        assert _unwritable_in(timeline) == self.unwritable
-        assert (moments["writable_ms"] is None) == self._has_outage(timeline)
-        assert bool(re.search(r"not recovered|partitions? \w+ .*until", text)) == self._has_outage(timeline)
-        assert not (
-            self.unwritable and re.search(r"^recovered|nothing to recover|no broker was lost", text, re.MULTILINE)
-        )
-        if self.has_coordination:
-            znodes = self.znodes
-            is_in_sync = all(znodes.replicas[p] <= znodes.isrs[p] & znodes.workers.keys() for p in znodes.leaders)
-            if not is_in_sync:
-                assert moments["replicated_ms"] is None
-            elif len(znodes.workers) == self.brokers and not self.run("status --check").code:
-                assert moments["replicated_ms"] is not None
-
-    def _check_command(self, report) -> None:
-        """Check what `kill` or `pause` said when it returned: a recovery must hold, and so must a prediction."""
-        if chart_of(report).result.startswith("recovered"):
-            assert not self.unwritable
-        for outage in report["moments"]["outages"]:
-            partitions = {name for name in outage["partitions"] if name.startswith("demo/")}
-            if re.search("returns|healed", outage["until"]) and outage["in_ms"] is None:
-                assert partitions <= self.unwritable, outage
-            elif outage["until"] == "replicas move" and self._moves and not self.run("status --json").json["faults"]:
-                assert not partitions & self.unwritable, outage
-        if report["recovered"] and not self._moves:
-            leaders = {f"demo/{one['partition']}": one["to"] for one in report["moved"] if one["topic"] == "demo"}
-            assert leaders.items() <= self.znodes.leaders.items()
-
-    def _check_detection(self, command: str, timeline, before: Znodes) -> None:
-        """Check how the fault of this command is said to have been detected."""
-        targets = {one for one in timeline.get("targets", [timeline["target"]]) if one in before.workers}
-        left = {broker for broker in targets if self.znodes.workers.get(broker) != before.workers[broker]}
-        by, detected_ms = timeline["detected_by"], timeline["stages_ms"]["detected"]
-        if command.startswith("zk"):
-            assert (timeline["znode"], by) == (command.split()[-1], "deletion")
-        elif not left:
-            assert by in (None, "exit")
-        elif "TERM" in command and by == "goodbye":
-            assert timeline["exited_ms"] is not None or timeline["settled"]
-        elif command.startswith("kill") and self._certificates:
-            assert by == "certificate"
+    def _from_outside(self, verb: str, broker: str, name: str = "") -> None:
+        pid = next(one["pid"] for one in self.status["brokers"] if one["id"] == int(broker))
+        if verb == "!signal":
+            os.kill(pid, signal.Signals[f"SIG{name}"])
+        elif verb == "!break-disk":
+            resource.prlimit(pid, resource.RLIMIT_FSIZE, (1, 1))
         else:
-            assert by == "session_timeout"
-            assert SESSION_TIMEOUT_MS / 3 <= detected_ms <= SESSION_TIMEOUT_MS + QUIET_S * 1000
+            others = [one["id"] for one in self.status["brokers"] if one["id"] != int(broker)]
+            plan = {"version": 1, "partitions": [{"topic": "demo", "partition": 0, "replicas": others[-3:]}]}
+            self._cli("reassign apply - --within 2s", stdin=json.dumps(plan).encode())
 
-    def follow_the_hints(self) -> None:
-        """Run the commands that `timeline` suggests, which must let clients write again."""
-        for _ in range(2):  # a broker that returns may reveal a second cause
-            if self.unwritable:
-                hints = self.run("timeline --json").json["repair"]
-                assert hints, "clients cannot write, and timeline suggests nothing"
-                for hint in hints[:-1]:
-                    self.run(hint.removeprefix("brokerdemo "))
-                self.has_coordination = True
-                self.step(hints[-1].removeprefix("brokerdemo "))
-        assert not self.unwritable
-
-    def check_losses(self) -> None:
-        """Repair everything, and check that each acknowledged record which is missing was reported as given up."""
-        for command in ("heal", "resume all", "restart dead"):
-            self.run(command)
-        events = state_dir.recorded_events(state_dir.select())
-        given_up = [one for event in events if event["event"] == "records_given_up" for one in event["records"]]
-        for name, offset in self.witness.lost(self.witness.znodes()):
-            assert any(one["partition"] == name and one["first"] <= offset <= one["last"] for one in given_up)
+    def _snapshot(self) -> None:
+        began, self.status = time.monotonic(), self._client.call("status")
+        count = int((self.status["last_fault"] or "f0")[1:])
+        reports = {f"f{n}": self._client.call("timeline", fault=f"f{n}") for n in range(1, count + 1)}
+        self._client.call("events", lambda one: self._recording.apply(one["event"]), since=self._recording.last_seq)
+        status, page = self.status, self._recording.values
+        problems, outages = health.problems(status), health.unwritable(status)
+        shot = Snapshot(began, time.monotonic(), status, problems, outages, reports, headline(page, status), page)
+        self._log.append(f"--- snapshot {len(self._snapshots)}: {problems}")
+        self._snapshots.append(shot)
 
     def random_commands(self, rng: random.Random) -> Iterator[str]:
-        """Yield two to four commands that make sense in the state in which each is run. The first is a fault."""
-        for number in range(rng.randint(2, 4)):
-            registered = sorted(self.znodes.workers.keys() - self.dead)
-            if not self.has_coordination:
-                yield "resume all"
-            elif len(registered) < 2 or (number and rng.random() < 0.3):
-                dead = rng.choice(sorted(self.dead)) if self.dead else "dead"
-                yield rng.choice(REPAIRS if registered else REPAIRS[:-1]).format(dead=dead)
-            else:
-                (a, b), others = rng.sample(registered, 2), ",".join(map(str, range(3, self.brokers + 1)))
-                yield rng.choice(FAULTS).format(a=a, b=b, others=others)
+        """Yield three to five commands that make sense in the state in which each is run. The first is a fault."""
+        for number in range(rng.randint(3, 5)):
+            ids = [broker["id"] for broker in self.status["brokers"]]
+            live = [broker["id"] for broker in self.status["brokers"] if broker["state"] == "live"]
+            servers = list(self.status["coordination"]["members"]) or ["coordination"]
+            choice = rng.random() if number else 1
+            if len(live) < 2 or self.status["coordination"]["state"] != "connected" or choice < 0.2:
+                yield rng.choice(REPAIRS)
+                continue
+            commands = (
+                OPERATIONS if choice < 0.35 else FAULTS[rng.choice([*KINDS, "kill", "kill", "pause", "cut", "cut"])]
+            )
+            (a, b), others = rng.sample(live, 2), ",".join(map(str, ids[2:])) or "clients"
+            command = rng.choice(commands).format(
+                a=a, b=b, others=others, server=rng.choice(servers), servers=",".join(servers)
+            )
+            is_possible = not command.startswith(("remove", "!reassign")) or len(ids) > 3
+            yield command.replace("1,2", ",".join(map(str, ids[:2]))) if is_possible else "add"
+
+    def repair(self) -> None:
+        """Run the commands that `timeline` suggests, which must let clients write again. Then repair the rest."""
+        self.step("heal" if any(one["kind"] == "request" for one in self.status["faults"]) else "status", PAUSES_S[2])
+        for _ in range(3):  # a broker that returns may reveal another cause
+            reports = [
+                report for report in self._snapshots[-1].reports.values() if report.get("moments", {}).get("outages")
+            ]
+            for hint in reports[-1]["repair"] if reports else ():
+                self.step(hint.removeprefix("brokerdemo "), LATE_S)
+        for command in ("heal", "resume all", "restart dead"):
+            self.step(command, 0)
+        if any("remove" in step.command and "drain" not in step.command for step in self._steps):
+            self.step("config set cluster reassign.delay.ms=500", 0)
+            self.step("elect --unclean", 0)
+        self._until(lambda: self._cli("restart dead --within 2s") and self._is_healthy())
+        self.step("status", SESSION_TIMEOUT_S)
+
+    def check(self) -> None:
+        events = state_dir.recorded_events(state_dir.select())
+        replays = Recording(events).replays()
+        given_up = [one for event in events if event["event"] == "records_given_up" for one in event["records"]]
+        wrong = [
+            f"{name} has lost offset {offset}, which was not reported as given up"
+            for name, offset in sorted(self.witness.lost())
+            if not any(one["partition"] == name and one["first"] <= offset <= one["last"] for one in given_up)
+        ]
+        sequence = Sequence(
+            self.witness, self._steps, self._snapshots, events, replays, self._certificates, SESSION_TIMEOUT_S
+        )
+        self._log += [self._cli(f"timeline {name}").out for name in self._snapshots[-1].reports]
+        assert [*wrong[:3], *dict.fromkeys(false_statements(sequence))] == []
 
 
 @pytest.fixture(autouse=True)
@@ -234,16 +200,14 @@ def no_cluster_is_left(home: Path) -> Iterator[None]:
     stop_all_clusters()
 
 
-def _unwritable_in(report) -> set[str]:
-    return {
-        name for outage in report["moments"]["outages"] for name in outage["partitions"] if name.startswith("demo/")
-    }
+def test_the_sequences_draw_from_every_kind_of_fault() -> None:
+    assert FAULTS.keys() == KINDS.keys()
 
 
 @pytest.mark.parametrize(
     "commands",
     [
-        ["kill 1", "kill 2"],
+        ["cut 1 clients", "kill 1", "kill 2"],
         pytest.param(["zk delete /master", "pause all"], marks=pytest.mark.long),
         pytest.param(["cut 3 coordination", "pause all"], marks=pytest.mark.long),
         pytest.param(["kill 2 -s TERM", "kill 3 -s TERM"], marks=pytest.mark.long),
@@ -253,20 +217,20 @@ def _unwritable_in(report) -> set[str]:
     ids=lambda commands: ", ".join(commands),
 )
 def test_a_lecture_agrees_with_the_witness(commands: list[str], cli: Cli) -> None:
-    with Lecture(cli, brokers=3, load=0, certificates=True, moves=False) as lecture:
+    with Lecture(cli, brokers=3, servers=1, load=0, certificates=True, moves=False) as lecture:
         for command in commands:
-            lecture.step(command)
-        lecture.follow_the_hints()
-        lecture.check_losses()
+            lecture.step(command, PAUSES_S[1])
+        lecture.repair()
+        lecture.check()
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(*map(int, os.environ.get("SEQUENCES", "0:200").split(":"))))
 def test_a_random_sequence_agrees_with_the_witness(seed: int, cli: Cli) -> None:
     rng = random.Random(seed)
-    shape = {"brokers": rng.choice([3, 5, 5]), "load": rng.choice([0, 0, 20]), "certificates": rng.random() < 0.8}
-    with Lecture(cli, **shape, moves=rng.random() < 0.3) as lecture:
+    shape = {"brokers": rng.choice([3, 4, 5]), "servers": rng.choice([1, 1, 1, 3]), "load": rng.choice([0, 20])}
+    with Lecture(cli, **shape, certificates=rng.random() < 0.8, moves=rng.random() < 0.3) as lecture:
         for command in lecture.random_commands(rng):
-            lecture.step(command)
-        lecture.follow_the_hints()
-        lecture.check_losses()
+            lecture.step(command, rng.choice(PAUSES_S))
+        lecture.repair()
+        lecture.check()

@@ -1,112 +1,155 @@
-"""An independent witness of a cluster: a stock Kafka client and a stock ZooKeeper client. It imports no brokerdemo."""
+"""An independent witness of a cluster, which records continuously. It imports nothing from brokerdemo.
 
+* It writes to every partition of one topic, ten times a second, with `acks=all`. A stock producer stays on a dead
+  connection for seconds, so each write is a Produce request of its own to the leader that the znodes name.
+* A stock consumer reads that topic in a group.
+* A stock ZooKeeper client for each coordination server watches the znodes.
+
+All times are seconds on the monotonic clock, which the cluster's events use too.
+"""
+
+import asyncio
 import json
+import struct
+import threading
 import time
-from dataclasses import dataclass
-from itertools import count
+from collections import defaultdict
+from contextlib import suppress
+from functools import partial
+from itertools import count, pairwise
+from typing import NamedTuple
 
-from confluent_kafka import Consumer, Producer, TopicPartition
+import crc32c
+from confluent_kafka import Consumer, TopicPartition
 from kazoo.client import KazooClient
-from kazoo.exceptions import NoNodeError
 
-WRITE_WITHIN_S = 4
-POLL_S = 0.2
+WRITE_EVERY_S = 0.1
+WRITE_WITHIN_S = 1.5
+BROKERS_MAX = 8
 
 
-@dataclass(frozen=True)
-class Znodes:
-    """What the znodes say: the controller, the epoch of each registered broker, and each partition by name."""
+class Write(NamedTuple):
+    sent: float
+    acked: float
+    offset: int
 
-    controller: int | None
-    workers: dict[int, int]
-    leaders: dict[str, int]
-    isrs: dict[str, set[int]]
-    replicas: dict[str, set[int]]
+
+class Version(NamedTuple):
+    """A value of a znode, and when the witness first saw it. The value is None while the znode does not exist."""
+
+    seen: float
+    zxid: float
+    value: dict | None
 
 
 class Witness:
-    """Reads the znodes of a cluster, and writes to every partition of one topic."""
-
-    def __init__(self, connect: str, topic: str) -> None:
-        self._topic = topic
-        self._numbers = count()
-        self._addresses: dict[int, str] = {}
-        self.acknowledged: dict[bytes, tuple[str, int]] = {}
-        """The partition and the offset of each acknowledged record."""
-        self.zk = KazooClient(connect, timeout=60)
-        self.zk.start(timeout=60)
+    def __init__(self, connect: str, topic: str, partitions: int) -> None:
+        self.topic = topic
+        self.partitions = [f"{topic}/{number}" for number in range(partitions)]
+        self.writes: dict[str, dict[bytes, Write]] = {name: {} for name in self.partitions}
+        """The acknowledged writes to each partition, by their values."""
+        self.reads: dict[str, list[float]] = defaultdict(list)
+        self.znodes: dict[str, list[Version]] = defaultdict(lambda: [Version(0.0, 0, None)])
+        self._addresses: dict[int, tuple[str, int]] = {}
+        self._lock = threading.Lock()
+        self._stopped = threading.Event()
+        retry = {"max_tries": -1, "max_delay": 0.1}
+        self._clients = [KazooClient(host, timeout=60, connection_retry=retry) for host in connect.split(",")]
+        workers = [f"/workers/{broker}" for broker in range(1, BROKERS_MAX + 1)]
+        for zk in self._clients:
+            zk.start(timeout=60)
+            for path in ("/master", f"/topics/{topic}", *workers, *map(state_path, self.partitions)):
+                zk.DataWatch(path, partial(self._on_znode, path, [0]))
+        self._threads = [
+            threading.Thread(target=lambda: asyncio.run(self._write())),
+            threading.Thread(target=self._read),
+        ]
+        for thread in self._threads:
+            thread.start()
 
     def close(self) -> None:
-        self.zk.stop()
-        self.zk.close()
+        self._stopped.set()
+        for thread in self._threads:
+            thread.join()
+        for zk in self._clients:
+            zk.stop()
+            zk.close()
 
-    def _value(self, path: str) -> dict:
-        return json.loads(self.zk.retry(self.zk.get, path)[0])
+    # --- recording
 
-    def znodes(self) -> Znodes:
-        workers, controller = {}, None
-        try:
-            for name in self.zk.retry(self.zk.get_children, "/workers"):
-                value, stat = self.zk.retry(self.zk.get, f"/workers/{name}")
-                workers[int(name)] = stat.czxid
-                self._addresses[int(name)] = "{host}:{port}".format(**json.loads(value))
-            controller = self._value("/master")["broker"]
-        except NoNodeError:
-            pass
-        assigned = self._value(f"/topics/{self._topic}")["partitions"]
-        states = {f"{self._topic}/{p}": self._value(f"/topics/{self._topic}/partitions/{p}/state") for p in assigned}
-        return Znodes(
-            controller,
-            workers,
-            {name: state["leader"] for name, state in states.items()},
-            {name: set(state["isr"]) for name, state in states.items()},
-            {f"{self._topic}/{p}": set(one["replicas"]) for p, one in assigned.items()},
-        )
+    def _on_znode(self, path: str, last_zxid: list[int], data: bytes | None, stat) -> None:
+        """Record a version, unless another client has seen it first. A deletion follows this client's last version."""
+        last_zxid[0] = stat.mzxid if stat else last_zxid[0]
+        version = Version(time.monotonic(), last_zxid[0] + (stat is None) / 2, json.loads(data) if data else None)
+        with self._lock:
+            if version.zxid <= self.znodes[path][-1].zxid:
+                return
+            if path.startswith(("/workers", "/master")) and version.value and self.znodes[path][-1].value:
+                self.znodes[path].append(version._replace(value=None))  # it was deleted and created between two reads
+            self.znodes[path].append(version)
+            if path.startswith("/workers") and version.value:
+                self._addresses[int(path.rpartition("/")[2])] = version.value["host"], version.value["port"]
 
-    def quiet_znodes(self, quiet_s: float, within_s: float = 60) -> Znodes:
-        """Return the znodes once they have not changed for `quiet_s`, which is longer than the cluster's timers."""
-        began = changed = time.monotonic()
-        znodes = self.znodes()
-        while time.monotonic() - changed < quiet_s:
-            assert time.monotonic() - began < within_s, "the znodes keep changing"
-            time.sleep(POLL_S)
-            if (now := self.znodes()) != znodes:
-                znodes, changed = now, time.monotonic()
-        return znodes
+    async def _write(self) -> None:
+        numbers = count()
 
-    def _settings(self, znodes: Znodes) -> dict[str, object]:
-        servers = ",".join(self._addresses[broker] for broker in znodes.workers or self._addresses)
-        return {"bootstrap.servers": servers, "enable.sparse.connections": False, "log_level": 0}
+        async def write_to(name: str) -> None:
+            while not self._stopped.is_set():
+                leader, sent, value = self.leader(name), time.monotonic(), b"%d" % next(numbers)
+                attempt = asyncio.ensure_future(_produce(self._addresses.get(leader), name, value))
+                while not attempt.done() and time.monotonic() - sent < WRITE_WITHIN_S and self.leader(name) == leader:
+                    await asyncio.wait([attempt], timeout=WRITE_EVERY_S)
+                attempt.cancel()
+                with suppress(asyncio.CancelledError, OSError, EOFError):
+                    if (offset := await attempt) is not None:
+                        self.writes[name][value] = Write(sent, time.monotonic(), offset)
+                await asyncio.sleep(WRITE_EVERY_S)
 
-    def unwritable(self, znodes: Znodes) -> set[str]:
-        """Write a record to every partition with a new client, and return the partitions that acknowledge none."""
-        failed = set(znodes.leaders)
+        await asyncio.gather(*map(write_to, self.partitions))
 
-        def on_delivery(error, message) -> None:
-            if error is None:
-                name = f"{self._topic}/{message.partition()}"
-                failed.remove(name)
-                self.acknowledged[message.value()] = name, message.offset()
+    def _consumer(self, **settings: object) -> Consumer:
+        servers = ",".join(f"{host}:{port}" for host, port in self._addresses.values())
+        return Consumer({"bootstrap.servers": servers, "log_level": 0, "auto.offset.reset": "earliest", **settings})
 
-        # A response waits for all partitions of its request and for earlier responses, so each gets its own client.
-        settings = self._settings(znodes) | {"acks": "all", "linger.ms": 0, "retry.backoff.max.ms": 200}
-        producers = [Producer(settings) for _ in znodes.leaders]
-        for number, producer in enumerate(producers):
-            producer.produce(self._topic, b"%d" % next(self._numbers), partition=number, on_delivery=on_delivery)
-        deadline = time.monotonic() + WRITE_WITHIN_S
-        for producer in producers:
-            producer.flush(max(0.05, deadline - time.monotonic()))
-        for producer in producers:
-            producer.purge(blocking=False)
-        return failed
+    def _read(self) -> None:
+        consumer = self._consumer(**{"group.id": "witness", "auto.commit.interval.ms": 500, "socket.timeout.ms": 2000})
+        consumer.subscribe([self.topic])
+        while not self._stopped.is_set():
+            if (message := consumer.poll(0.1)) is not None and not message.error():
+                self.reads[f"{self.topic}/{message.partition()}"].append(time.monotonic())
+        consumer.close()
 
-    def lost(self, znodes: Znodes) -> set[tuple[str, int]]:
+    # --- queries
+
+    def leader(self, name: str) -> int:
+        state = self.znodes[state_path(name)][-1].value
+        return state["leader"] if state else -1
+
+    def registered(self) -> list[int]:
+        return [broker for broker in self._addresses if self.znodes[f"/workers/{broker}"][-1].value]
+
+    def values(self, path: str, begin: float, end: float) -> list[dict | None]:
+        """Return the values that a znode had at some time between `begin` and `end`."""
+        versions = self.znodes[path]
+        return [one.value for one, later in pairwise([*versions, None]) if one.seen <= end and _lasts(later, begin)]
+
+    def deletions(self, path: str) -> list[float]:
+        return [now.seen for before, now in pairwise(self.znodes[path]) if before.value and not now.value]
+
+    def acks(self, name: str) -> list[float]:
+        return [write.acked for write in list(self.writes[name].values())]
+
+    def gaps(self, name: str, at_least_s: float) -> list[tuple[float, float]]:
+        """Return the periods between two acknowledgements from a partition that lasted this long."""
+        return [gap for gap in pairwise([*self.acks(name), time.monotonic()]) if gap[1] - gap[0] >= at_least_s]
+
+    def lost(self) -> set[tuple[str, int]]:
         """Read the topic, and return the partition and the offset of each acknowledged record that it lacks."""
-        settings = {"group.id": "witness", "enable.auto.commit": False, "enable.partition.eof": True}
-        consumer = Consumer(self._settings(znodes) | settings | {"fetch.wait.max.ms": 50})
-        consumer.assign([TopicPartition(self._topic, number, 0) for number in range(len(znodes.leaders))])
-        missing, ended = dict(self.acknowledged), set()
-        while len(ended) < len(znodes.leaders):
+        missing = {value: (name, one.offset) for name in self.partitions for value, one in [*self.writes[name].items()]}
+        consumer = self._consumer(**{"group.id": "audit", "enable.auto.commit": False, "enable.partition.eof": True})
+        consumer.assign([TopicPartition(self.topic, number, 0) for number in range(len(self.partitions))])
+        ended = set()
+        while len(ended) < len(self.partitions):
             message = consumer.poll(30)
             assert message is not None, "the topic cannot be read"
             if message.error():
@@ -115,3 +158,33 @@ class Witness:
                 missing.pop(message.value(), None)
         consumer.close()
         return set(missing.values())
+
+
+def state_path(name: str) -> str:
+    topic, _, number = name.rpartition("/")
+    return f"/topics/{topic}/partitions/{number}/state"
+
+
+def _lasts(successor: Version | None, until: float) -> bool:
+    return successor is None or successor.seen >= until
+
+
+async def _produce(address: tuple[str, int] | None, name: str, value: bytes) -> int | None:
+    """Write one record with version 3 of Produce. Return its offset, or None if it is rejected."""
+    if address is None:
+        return None
+    topic, _, number = name.encode().rpartition(b"/")
+    record = bytes([0, 0, 0, 1, 2 * len(value)]) + value + b"\0"  # the lengths are one-byte zigzag varints
+    now_ms = time.time_ns() // 1_000_000
+    checked = struct.pack(">hiqqqhii", 0, 0, now_ms, now_ms, -1, -1, -1, 1) + bytes([2 * len(record)]) + record
+    batch = struct.pack(">qiibI", 0, len(checked) + 9, -1, 2, crc32c.crc32c(checked)) + checked
+    request = struct.pack(">hhih7shhiih", 0, 3, 1, 7, b"witness", -1, -1, 5_000, 1, len(topic)) + topic
+    request += struct.pack(">iii", 1, int(number), len(batch)) + batch
+    reader, writer = await asyncio.open_connection(*address)
+    try:
+        writer.write(struct.pack(">i", len(request)) + request)
+        response = await reader.readexactly(struct.unpack(">i", await reader.readexactly(4))[0])
+    finally:
+        writer.transport.abort()
+    error, offset = struct.unpack_from(">hq", response, 18 + len(topic))
+    return None if error else offset

@@ -1,0 +1,267 @@
+"""Compares everything that brokerdemo has said during a sequence with the record of the witness.
+
+Each function yields a sentence for each false statement. A statement is false if the record contradicts it by more
+than `LATE_S`, which is how late the witness or a display may learn of a change on a busy machine.
+"""
+
+import math
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import pairwise
+
+from brokerdemo.observe import metrics
+from tests.brokerdemo.cli.witness import WRITE_EVERY_S, Witness, state_path
+
+LATE_S = 1.0
+OUTAGE_S = 2.0
+"""A partition that acknowledges nothing for this long was in an outage: a write has waited for 1 s, plus `LATE_S`."""
+
+
+@dataclass(frozen=True)
+class Step:
+    command: str
+    began: float
+    ended: float
+
+
+@dataclass(frozen=True)
+class Snapshot:
+    """What the displays said between `began` and `ended`. `reports` has every fault so far, by id."""
+
+    began: float
+    ended: float
+    status: dict
+    problems: list[str]
+    outages: list[dict]
+    reports: dict[str, dict]
+    headline: dict
+    page: dict
+
+
+@dataclass(frozen=True)
+class Sequence:
+    witness: Witness
+    steps: list[Step]
+    snapshots: list[Snapshot]
+    events: list[dict]
+    replays: dict[str, dict]
+    has_certificates: bool
+    session_timeout_s: float
+
+    @property
+    def reports(self) -> list[dict]:
+        return list(self.snapshots[-1].reports.values())
+
+    def next_step(self, after: float) -> float:
+        return min((step.began for step in self.steps if step.began > after), default=math.inf)
+
+    def fails_throughout(self, name: str, begin: float, end: float) -> bool:
+        return not any(begin <= acked <= end for acked in self.witness.acks(name))
+
+    def succeeds_throughout(self, name: str, begin: float, end: float) -> bool:
+        """Return True if writes to a partition were acknowledged without a pause, and its state did not change."""
+        acks = [begin, *(acked for acked in self.witness.acks(name) if begin <= acked <= end), end]
+        is_steady = len(self.witness.values(state_path(name), begin, end)) == 1
+        return is_steady and all(later - earlier < 2.5 * WRITE_EVERY_S for earlier, later in pairwise(acks))
+
+    def around(self, path: str, t: float) -> list[dict | None]:
+        return self.witness.values(path, t - LATE_S, t + LATE_S)
+
+    def was_deleted(self, broker: int, begin: float, end: float) -> bool:
+        return any(begin <= seen <= end for seen in self.witness.deletions(f"/workers/{broker}"))
+
+
+def false_statements(sequence: Sequence) -> list[str]:
+    checks = (_displays, _predictions, _final_values, _moments, _unreported_outages, _stages, _captions, _counts)
+    return [statement for check in checks for statement in check(sequence)]
+
+
+def _at(report: dict, ms: float) -> float:
+    return report["t_ns"] / 1e9 + ms / 1000
+
+
+def _displays(sequence: Sequence) -> Iterator[str]:
+    """Check what `status`, the headline and the page say about the present."""
+    witness = sequence.witness
+    for number, shot in enumerate(sequence.snapshots):
+        begin, end, status = shot.began - LATE_S, shot.ended + LATE_S, shot.status
+        (topic,) = (one for one in status["topics"] if one["name"] == witness.topic)
+        blocked = {name for outage in shot.outages for name in outage["partitions"]}
+        is_slowed = any(fault["kind"] in ("slow", "disk") for fault in status["faults"])
+        is_excused = status["prober"]["stalled"] if status["prober"] else is_slowed
+        for name, shown in zip(witness.partitions, topic["partitions"], strict=True):
+            is_blocked = name in blocked or shown["leader"] < 0
+            if is_blocked and sequence.succeeds_throughout(name, begin, end):
+                yield f"status {number} says that {name} takes no writes"
+            if sequence.fails_throughout(name, shot.began - OUTAGE_S, end):
+                if not (is_blocked or is_excused):
+                    yield f"status {number} does not show the outage of {name}"
+                if shot.headline["title"] == "Every partition is served.":
+                    yield f"headline {number} does not show the outage of {name}"
+            stored = [(one["leader"], sorted(one["isr"])) for one in witness.values(state_path(name), begin, end)]
+            if (shown.get("elected_leader", shown["leader"]), sorted(shown["isr"])) not in stored:
+                yield f"status {number} shows {name} as {shown}, and the znode had {stored}"
+            if ((on_page := shot.page[f"partition {name}"])["leader"], sorted(on_page["isr"])) not in stored:
+                yield f"page {number} shows {name} as {on_page}, and the znode had {stored}"
+        controllers = [one and one["broker"] for one in witness.values("/master", begin, end)]
+        if {status["controller"]["id"], shot.page["controller"]["broker"]} - set(controllers):
+            yield f"status or page {number} shows another controller than {controllers}"
+        for broker in status["brokers"]:
+            path = f"/workers/{broker['id']}"
+            existed = {value is not None for value in witness.values(path, begin, end)}
+            if {broker["epoch"] is not None, f"znode {path}" in shot.page} - existed:
+                yield f"status or page {number} is wrong about {path}"
+
+
+def _predictions(sequence: Sequence) -> Iterator[str]:
+    """Check the outages that a report lists, and each end that `status` or a report names."""
+    witness = sequence.witness
+    for number, shot in enumerate(sequence.snapshots):
+        reported = [
+            outage for report in shot.reports.values() for outage in report.get("moments", {}).get("outages", ())
+        ]
+        until = min(sequence.next_step(shot.ended), sequence.snapshots[-1].ended)
+        for outage in (*shot.outages, *reported):
+            due = shot.began + outage["in_ms"] / 1000 if outage["in_ms"] is not None else math.inf
+            for name in set(outage["partitions"]) & set(witness.partitions):
+                said = f"snapshot {number} says that {name} is {outage['effect']} until {outage['until']!r}"
+                if sequence.succeeds_throughout(name, shot.began - LATE_S, shot.ended + LATE_S):
+                    yield f"{said}, but it took writes"
+                elif re.search("return|healed|replicas move", outage["until"]):
+                    is_starting = any(one["state"] == "suspect" and one["pid"] for one in shot.status["brokers"])
+                    sent = [write.sent for write in witness.writes[name].values() if write.acked < min(until, due)]
+                    if max(sent) > shot.ended and not (is_starting and "return" in outage["until"]):
+                        yield f"{said}, but it took a write before"
+                elif re.search("elected|ISR|caught up", outage["until"]):
+                    within = shot.ended + 2 * sequence.session_timeout_s + LATE_S
+                    if within < until and len(witness.values(state_path(name), shot.began - LATE_S, within)) == 1:
+                        yield f"{said}, but its state did not change"
+
+
+def _final_values(sequence: Sequence) -> Iterator[str]:
+    for earlier, later in pairwise(sequence.snapshots):
+        for fault, report in earlier.reports.items():
+            before, after = (
+                one["stages_ms"] | {name: one.get("moments", {}).get(name) for name in ("writable_ms", "replicated_ms")}
+                for one in (report, later.reports[fault])
+            )
+            if changed := {name: (ms, after[name]) for name, ms in before.items() if ms and after[name] != ms}:
+                yield f"{fault} has changed its values: {changed}"
+
+
+def _moments(sequence: Sequence) -> Iterator[str]:
+    witness = sequence.witness
+    for report in (report for report in sequence.reports if "moments" in report):
+        fault, moments = report["fault"], report["moments"]
+        if moments["replicated_ms"] is None or (moments["writable_ms"] is None and "not_measured" not in moments):
+            yield f"{fault} lacks a moment although the cluster is healthy: {moments}"
+            continue
+        writable, replicated = _at(report, moments["writable_ms"] or 0), _at(report, moments["replicated_ms"])
+        for name in witness.partitions:
+            if moments["writable_ms"] and sequence.fails_throughout(name, writable - LATE_S, writable + OUTAGE_S):
+                yield f"{fault} is writable after {moments['writable_ms']} ms, in an outage of {name}"
+            assigned = sequence.around(f"/topics/{witness.topic}", replicated)
+            replicas = [set(one["partitions"][name.rpartition("/")[2]]["replicas"]) for one in assigned]
+            if not any(set(state["isr"]) in replicas for state in sequence.around(state_path(name), replicated)):
+                yield f"{fault} is replicated after {moments['replicated_ms']} ms, but {name} was not"
+        began = max(writable - 2 * OUTAGE_S, _at(report, 0))
+        end = writable + WRITE_EVERY_S
+        is_idle = all(sequence.succeeds_throughout(name, began, end) for name in witness.partitions)
+        if writable - began > OUTAGE_S and is_idle and not _has_internal_outage(sequence, writable):
+            yield f"{fault} is writable only after {moments['writable_ms']} ms, although no write failed then"
+
+
+def _has_internal_outage(sequence: Sequence, before: float) -> bool:
+    """Return True if the last outage before this time was one of partitions that the witness does not write to."""
+    checks = [one for one in sequence.events if one["event"] == "partitions_checked" and one["t_ns"] / 1e9 < before]
+    last = next((one["outages"] for one in reversed(checks) if one["outages"]), [])
+    return any(name not in sequence.witness.partitions for outage in last for name in outage["partitions"])
+
+
+def _unreported_outages(sequence: Sequence) -> Iterator[str]:
+    """Check that `writable_ms` of some fault covers each outage, unless a command that is no fault overlaps it."""
+    covered = []
+    for report in sequence.reports:
+        value = metrics.of_moments(report)["writable_ms"]
+        covered.append((_at(report, 0), math.inf if isinstance(value, str) else _at(report, value)))
+    operations = [step for step in sequence.steps if step.command.startswith(("restart", "remove", "reassign", "add"))]
+    for name in sequence.witness.partitions:
+        for began, ended in sequence.witness.gaps(name, OUTAGE_S):
+            is_operation = any(step.began <= ended and began <= step.ended + LATE_S for step in operations)
+            if not is_operation and not any(t0 <= ended and ended - LATE_S <= writable for t0, writable in covered):
+                yield f"no writable_ms covers the outage of {name} that lasted {ended - began:.1f} s"
+
+
+def _stages(sequence: Sequence) -> Iterator[str]:
+    for report in sequence.reports:
+        fault, target, by, t0 = report["fault"], report["target"], report["detected_by"], _at(report, 0)
+        possible = {
+            "certificate": report["kind"] in ("kill", "exit", "disk") and sequence.has_certificates,
+            "goodbye": report["signal"] == "TERM" or report["kind"] in ("disk", "exit"),
+            "session_timeout": not set(report.get("peers", ["coordination"])) <= {"clients", *range(10)},
+            "deletion": report["kind"] == "delete",
+            "exit": isinstance(target, str) and report["kind"] in ("kill", "restart", "disk"),
+        }
+        if not possible.get(by, True):
+            yield f"{fault}, a {report['kind']}, is said to be detected by {by}"
+        if by in ("certificate", "session_timeout", "bounced", "unknown"):
+            detected = _at(report, report["stages_ms"]["detected"])
+            if not sequence.was_deleted(target, t0, detected + LATE_S):
+                yield f"{fault} is detected after {detected - t0:.1f} s, but /workers/{target} was not deleted by then"
+        for broker in report["lost_brokers"]:
+            if not sequence.was_deleted(broker, t0 - LATE_S, math.inf):
+                yield f"{fault} has lost broker {broker}, which stayed registered"
+        for move in (move for move in report["moved"] if move["topic"] == sequence.witness.topic):
+            states = sequence.around(state_path(f"{move['topic']}/{move['partition']}"), _at(report, move["ms"]))
+            if move["to"] not in {state["leader"] for state in states}:
+                yield f"{fault} reports {move}, and the znode had {states}"
+        for group in report["groups"]:
+            reads = [[t0, *(t for t in times if t > t0), math.inf] for times in sequence.witness.reads.values()]
+            longest_s = max(later - earlier for times in reads for earlier, later in pairwise(times[:-1] or times))
+            if (group["still_ms"] or 0) / 1000 > longest_s + LATE_S + sequence.session_timeout_s:
+                yield f"{fault} says that the group stalled for {group['still_ms']} ms, and it read on"
+
+
+def _captions(sequence: Sequence) -> Iterator[str]:
+    witness = sequence.witness
+    for fault, replay in sequence.replays.items():
+        target, t0 = sequence.snapshots[-1].reports[fault]["target"], replay["t0_ms"] / 1000
+        for step in replay["steps"]:
+            text, t = f"{step['title']} {step['detail']}", t0 + step["ms"] / 1000
+            states = {name: sequence.around(state_path(name), t) for name in witness.partitions}
+            leaders = {name: {state["leader"] for state in values} for name, values in states.items()}
+            claims = [int(b) in leaders[name] for b, name in re.findall(r"[Bb]roker (\d) leads (demo/\d)", text)]
+            claims += [int(b) in leaders[name] for name, b in re.findall(r"(demo/\d) to broker (\d)", text)]
+            claims += [-1 in leaders[name] for name in re.findall(r"(demo/\d) is offline", text)]
+            for broker, name in re.findall(r"Broker (\d) joins the ISR of (demo/\d)", text):
+                claims.append(any(int(broker) in state["isr"] for state in states[name]))
+            for broker in re.findall(r"Broker (\d) is the new controller", text):
+                claims.append(int(broker) in {one and one["broker"] for one in sequence.around("/master", t)})
+            for broker in re.findall(r"/workers/(\d)(?: and /master)? disappear", text):
+                claims.append(sequence.was_deleted(int(broker), t0, t + LATE_S))
+            if "Every partition has a leader again" in text:
+                claims += [values != {-1} for values in leaders.values()]
+            if "Clients can write again" in text:
+                claims += [not sequence.fails_throughout(name, t - LATE_S, t + OUTAGE_S) for name in states]
+            if "All sessions have survived" in text:
+                claims += [not sequence.was_deleted(broker, t0 + LATE_S, t) for broker in range(10)]
+            if "Its session has survived" in text and len(replay["steps"][0]["title"].split(",")) == 1:
+                claims.append(not sequence.was_deleted(target, t0, t))
+            if not all(claims):
+                yield f"the replay of {fault} says after {step['ms']} ms: {text}"
+
+
+def _counts(sequence: Sequence) -> Iterator[str]:
+    """Check the metrics that count changes. The witness can miss one of two changes that follow each other closely."""
+    witness, began = sequence.witness, sequence.steps[0].began
+    events = [event for event in sequence.events if event["t_ns"] / 1e9 > began]
+    states = {name: witness.values(state_path(name), began, math.inf) for name in witness.partitions}
+    counts = metrics.of_cluster(events, {name: (values[0]["leader"], 0) for name, values in states.items()})
+    masters = [master["controller_epoch"] for master in witness.values("/master", began, math.inf) if master]
+    if not len(masters) - 2 <= counts["epoch_changes"] <= masters[-1] - masters[0]:
+        yield f"epoch_changes is {counts['epoch_changes']}, and /master had the epochs {masters}"
+    at_least = sum(values[0]["leader"] != values[-1]["leader"] for values in states.values())
+    at_most = sum(values[-1]["leader_epoch"] - values[0]["leader_epoch"] for values in states.values())
+    if not at_least <= counts["leader_moves"] <= at_most:
+        yield f"leader_moves is {counts['leader_moves']}, and must be {at_least} to {at_most}"
