@@ -153,6 +153,10 @@ def _show_rewritten_commands(exploration: "Exploration") -> None:
     for original in sorted(files.originals):
         receivers = "all commands" if original in files.shared else "the setup and the feed command"
         screen.say(f"each run has a private copy of {os.path.relpath(original, subject.origin)}, for {receivers}")
+    if subject.setup:
+        screen.say(
+            "if the setup writes a file that the program or the check names, they get that file, not the original"
+        )
     for name in files.split_names():
         screen.warn(f"{name} means two files: a command that begins with `cd` gets the original, and the others do not")
 

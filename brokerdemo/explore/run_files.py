@@ -12,6 +12,7 @@ import os
 import re
 import shutil
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -189,7 +190,8 @@ class RunFiles:
             if _share_of_limits(files, size) > 1:
                 self.left_out.append(neighbour)
             else:
-                self._copy(neighbour, is_named=False)
+                with suppress(FileNotFoundError):  # it has just been deleted, and the command may not need it
+                    self._copy(neighbour, is_named=False)
         self._versions = self._current_versions()
 
     def _neighbours(self) -> Iterator[Path]:
@@ -199,7 +201,8 @@ class RunFiles:
             for path in directory.glob("*"):
                 # This leaves out .git and .venv, and all hidden files of a directory such as $HOME.
                 is_private = path.name.startswith(".") and (path.is_dir() or not path.is_relative_to(self._origin))
-                if not is_private and not self._is_installed_program(path) and not os.path.lexists(self._copy_of(path)):
+                is_ours = self._root.is_relative_to(path) or os.path.lexists(self._copy_of(path))
+                if not (is_private or is_ours or self._is_installed_program(path)):
                     yield path
 
     def _copy(self, original: Path, *, is_named: bool = True) -> None:
@@ -303,8 +306,9 @@ def _size(path: Path) -> tuple[int, int]:
     files, size, remaining = 0, 0, [path]
     while remaining and _share_of_limits(files + len(remaining), size) <= 1:
         path, files = remaining.pop(), files + 1
-        if os.path.isfile(path):
-            size += path.stat().st_size
-        elif not _is_cycle(path):
-            remaining += path.glob("*")
+        with suppress(OSError):
+            if path.is_file():
+                size += path.stat().st_size
+            elif not _is_cycle(path):
+                remaining += path.glob("*")
     return files + len(remaining), size

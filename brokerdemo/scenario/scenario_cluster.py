@@ -78,7 +78,7 @@ class ScenarioCluster(Cluster):
             return  # there is no load
         await super().load("0")
         records = None
-        if not check["unreadable"] and "security.protocol" not in self._client_settings:
+        if not check["unreadable"] and self._client_settings.get("security.protocol", "PLAINTEXT") == "PLAINTEXT":
             with trio.move_on_after(READ_WITHIN_S), suppress(KafkaError):
                 records = await self._stored(check["topic"])
         self._stopped_loads.append(StoppedLoad(check, records))

@@ -35,11 +35,12 @@ def test_the_bug_of_the_manual_is_found_and_drawn(monkeypatch):
     monkeypatch.setenv("COLUMNS", "100")  # at 80, the fault's line wraps if the diagram has all three brokers
     Path("billing.py").write_text(f"print(open('greeting').read(), flush=True)\n{BILLING}")
     Path("greeting.txt").write_text("billing has started")
-    check = "test -e greeting.txt; # PGPASSWORD=a1 --token b2 pg://me:c3@db:5432"
+    check = "test -e billing.py; # PGPASSWORD=a1 --token b2 pg://me:c3@db:5432"
     options = ["--at", POINT, "--setup", "mv greeting.txt greeting", "--check", check, "--json"]
     done = subprocess.run([*COMMAND, *options], capture_output=True, text=True, check=False)
     result = json.loads(done.stdout)
     (point,) = result["points"]
+    assert Path("greeting.txt").exists()
     assert (done.returncode, result["survived"], point["exit_codes"][0]) == (10, False, -signal.SIGKILL)
     assert point["lost"] == len(point["records"]["lost"]) > 0
     assert "FAULT: the request is held" in done.stderr
@@ -52,9 +53,7 @@ def test_the_bug_of_the_manual_is_found_and_drawn(monkeypatch):
         "1000",
     )
     assert "explore empties the group" in done.stderr
-    assert (
-        f"runs as: test -e {Path.cwd()}/greeting.txt; # PGPASSWORD=*** --token *** pg://me:***@db:5432" in done.stderr
-    )
+    assert f"runs as: test -e {Path.cwd()}/billing.py; # PGPASSWORD=*** --token *** pg://me:***@db:5432" in done.stderr
 
 
 def test_the_fix_of_the_manual_survives_and_ctrl_c_saves_the_result_and_leaves_nothing_running():

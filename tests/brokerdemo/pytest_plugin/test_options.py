@@ -189,3 +189,33 @@ def test_any_test_can_be_explored_and_the_marker_has_a_setup_and_accepted_points
     assert "FAILED test_shop.py::test_without_a_marker" in out
     assert "the test fails at Produce#1:after:drop" in out
     assert "the setup failed\nno database" in out
+
+
+WITHOUT_EVIDENCE = """
+import pytest
+
+pytestmark = pytest.mark.brokers(n=1, session_timeout="8s", topics={})
+
+@pytest.mark.explore(client="shop")
+def test_no_requests(brokers):
+    pass
+
+@pytest.mark.explore(at="EndTxn#1:after:drop")
+def test_not_reached(brokers):
+    pass
+
+@pytest.mark.explore(at="Produce#1:after:kill_client")
+def test_no_service(brokers):
+    pass
+
+@pytest.mark.explore(every="point")
+def test_wrong_argument(brokers):
+    pass
+"""
+
+
+def test_an_explored_test_fails_without_evidence(project: Path) -> None:
+    (project / "pyproject.toml").write_text("")
+    (project / "test_shop.py").write_text(WITHOUT_EVIDENCE)
+    code, out = run(project, *PLAIN)
+    assert (code, "4 failed" in out, "nothing to explore" in out, "not judged: " in out) == (1, True, True, True), out
