@@ -6,9 +6,9 @@ at a request, `faults.py` injects it, and `fixture.py` is the server that a test
 
 
 def __getattr__(name: str) -> object:
-    """Keep `ZooKeeper` importable from here, where earlier releases defined it."""
-    if name != "ZooKeeper":
+    """Keep `ZooKeeper` and `zookeeper_server` importable from here, where earlier releases defined them."""
+    if name not in ("ZooKeeper", "zookeeper_server"):
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from brokerdemo.harness.zookeeper.fixture import ZooKeeper
+    from brokerdemo.harness.zookeeper import fixture
 
-    return ZooKeeper
+    return getattr(fixture, name)
