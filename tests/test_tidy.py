@@ -211,6 +211,14 @@ def test_a_handler_is_in_the_file_named_like_that_of_its_messages() -> None:
     assert {name: both for name, both in files.items() if len(both) > 1} == {}
 
 
+def test_requests_on_the_control_socket_are_typed() -> None:
+    """Use `control_socket.verbs`. Mypy cannot check a request that is named by a string."""
+    named = re.compile(r'\.(call|request)\(\s*"')
+    assert [
+        module for module, path in MODULES.items() if "brokerdemo" in module and named.search(path.read_text())
+    ] == []
+
+
 def test_every_module_has_a_docstring() -> None:
     assert [module for module in MODULES if not ast.get_docstring(parsed(module))] == []
 

@@ -1,7 +1,7 @@
 """The commands `restart`, `add` and `remove`, which manage the brokers of a running cluster."""
 
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
@@ -9,13 +9,14 @@ import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.health import waits
 from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.errors import ClusterError
 from brokerdemo.observe.events import JSON, describe_given_up
 
 if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import AddReply, RemoveReply, Status
+    from brokerdemo.cluster.replies import Status
 
 
 SHARE_WITHIN_S = 5.0
@@ -54,11 +55,12 @@ def restart(
     Waits until the brokers are registered and in sync.
     """
     found = opt.client().call(
-        "restart", targets=targets, rolling=rolling, clean=clean, within_ms=opt.duration_ms(within, "--within")
+        verbs.restart(targets=targets, rolling=rolling, clean=clean, within_ms=opt.duration_ms(within, "--within"))
     )
     warn_of_lost_records(found.get("given_up", ()))
-    if brokers := {one["broker"] for one in found["restarted"] if "broker" in one}:
-        status = opt.client().call("status")
+    restarted: Sequence[JSON] = found["restarted"]  # brokers and coordination servers
+    if brokers := {one["broker"] for one in restarted if "broker" in one}:
+        status = opt.client().call(verbs.status())
         for line in waits(status):  # a broker that lost its disk may be in the last ISR, yet unable to lead
             screen.say(line)
         _wait_for_shares(brokers, status)
@@ -67,7 +69,7 @@ def restart(
         return
     if not found["restarted"]:
         screen.out("no broker is dead")
-    for one in sorted(found["restarted"], key=lambda one: one.get("broker", 0)):
+    for one in sorted(restarted, key=lambda one: one.get("broker", 0)):
         name = f"broker {one['broker']}" if "broker" in one else one["process"]
         parts = [f"pid {one['pid']}"] + [
             f"{label} after {one[key]:.0f} ms"
@@ -94,9 +96,9 @@ def _wait_for_shares(brokers: set[int], status: "Status") -> None:
         while empty & (_due_for_a_share(status) | _receiving(status)):
             within_ms = max(0.0, deadline - time.monotonic()) * 1000
             client.call(
-                "await", event={"event": "replica_moves_finished"}, since=status["last_seq"], within_ms=within_ms
+                verbs.await_(event={"event": "replica_moves_finished"}, since=status["last_seq"], within_ms=within_ms)
             )
-            status = client.call("status")
+            status = client.call(verbs.status())
 
 
 def _due_for_a_share(status: "Status") -> set[int]:
@@ -121,10 +123,10 @@ def add_brokers(
     """
     brokers, within_ms = opt.whole(count, "N", 1, BROKERS_MAX), opt.duration_ms(within, "--within")
     if not yes and screen.look().interactive:
-        total = brokers + len(opt.client().call("status")["brokers"])
+        total = brokers + len(opt.client().call(verbs.status())["brokers"])
         if total <= BROKERS_MAX:  # above the maximum, the supervisor rejects the request anyway
             opt.confirm_many_brokers(total)
-    found: AddReply = opt.client().call("add", brokers=brokers, within_ms=within_ms)
+    found = opt.client().call(verbs.add(brokers=brokers, within_ms=within_ms))
     if as_json:
         screen.emit(found, schema="brokerdemo.add/1")
         return
@@ -142,7 +144,7 @@ def remove_brokers(
     """Remove brokers permanently and delete their data."""
     on_step = None if as_json else screen.say_step
     within_ms = opt.duration_ms(within, "--within")
-    found: RemoveReply = opt.client().call("remove", on_step, targets=targets, drain=drain, within_ms=within_ms)
+    found = opt.client().call(verbs.remove(targets=targets, drain=drain, within_ms=within_ms), on_step)
     warn_of_lost_records(found.get("given_up", ()))
     if as_json:
         screen.emit(found, schema="brokerdemo.remove/1")

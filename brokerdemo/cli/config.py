@@ -2,15 +2,16 @@
 
 import textwrap
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, cast
 
 import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
+from brokerdemo.cluster.control_socket import verbs
 
 if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import ConfigGetReply, ConfigSetReply, SettingValue
+    from brokerdemo.cluster.replies import SettingValue
 
 
 Scope = Annotated[
@@ -18,13 +19,13 @@ Scope = Annotated[
 ]
 
 
-def ask(verb: str, bootstrap: str, client_config: str, **arguments: Any) -> Any:
+def ask(call: verbs.Call[verbs.Reply], bootstrap: str, client_config: str) -> verbs.Reply:
     """Send a request to the supervisor or, with `--bootstrap` or `--client-config`, directly to the brokers."""
     if not bootstrap and not client_config:
-        return opt.client().call(verb, **arguments)
+        return opt.client().call(call)
     from brokerdemo.cli import kafka_admin  # imported lazily because trio is slow to import
 
-    return kafka_admin.answer(verb, bootstrap, client_config, arguments)
+    return cast("verbs.Reply", kafka_admin.answer(call.verb, bootstrap, client_config, call.arguments))
 
 
 def add(app: typer.Typer) -> None:
@@ -62,7 +63,7 @@ def get(
 
     Lists each setting of the scope (default: cluster) with its value, its default, and where the value comes from.
     """
-    found: ConfigGetReply = ask("config_get", bootstrap, client_config, scope=scope, key=key or None)
+    found = ask(verbs.config_get(scope=scope, key=key or None), bootstrap, client_config)
     if as_json:
         screen.emit(found, schema="brokerdemo.settings/1")
         return
@@ -134,9 +135,7 @@ def _write(
     scope: str, wanted: Mapping[str, str | None], within: str, bootstrap: str, client_config: str, as_json: bool
 ) -> None:
     within_ms = opt.duration_ms(within, "--within")
-    found: ConfigSetReply = ask(
-        "config_set", bootstrap, client_config, scope=scope, settings=dict(wanted), within_ms=within_ms
-    )
+    found = ask(verbs.config_set(scope=scope, settings=dict(wanted), within_ms=within_ms), bootstrap, client_config)
     if as_json:
         screen.emit(found, schema="brokerdemo.config_set/1")
         return
@@ -162,8 +161,8 @@ def watch(scope: Scope = "cluster", as_json: opt.Json = False) -> None:
 
     screen.stop_when_output_ends()
     client = opt.client()
-    since = client.call("events")["last_seq"]
-    found: ConfigGetReply = client.call("config_get", scope=scope)
+    since = client.call(verbs.events())["last_seq"]
+    found = client.call(verbs.config_get(scope=scope))
     if as_json:
         screen.emit(found, schema="brokerdemo.settings/1")
     else:
@@ -171,7 +170,7 @@ def watch(scope: Scope = "cluster", as_json: opt.Json = False) -> None:
         screen.out(f"{found['znode']}  {settings or 'nothing is set; the defaults apply'}")
     # Changes written directly to the znode by another client appear only in the brokers' events.
     about_settings = {"config_written", "config_applied", "config_rejected"}
-    with client.request("events", follow=True, since=since) as answers:
+    with client.request(verbs.events(follow=True, since=since)) as answers:
         for answer in answers:
             event = answer["event"]
             if event["event"] in about_settings and event.get("znode") == found["znode"]:

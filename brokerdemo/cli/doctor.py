@@ -16,6 +16,7 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import PrintedError
 from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.processes import host
 from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT, UpOptions
@@ -137,7 +138,7 @@ def _clusters() -> Iterator[Check]:
     alive = state_dir.running()
     for name in alive:
         try:
-            found = ControlClient(state_dir.layout(name).socket_path, timeout_s=2).call("ping")
+            found = ControlClient(state_dir.layout(name).socket_path, timeout_s=2).call(verbs.ping())
             yield Check("cluster", "ok", f"{name}: supervisor pid {found.get('pid')} answers")
         except ClusterError as error:
             yield Check("cluster", "fail", f"{name}: {error.what}", f"brokerdemo down --force --cluster {name}")

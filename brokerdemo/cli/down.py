@@ -12,6 +12,7 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.errors import ClusterError, Code
@@ -68,14 +69,14 @@ def down(
         screen.out("No cluster is running.")
 
 
-def stop_cluster(name: str, on_step: Callable[[dict[str, Any]], None] | None = None, **how: int) -> "DownReply":
+def stop_cluster(name: str, on_step: Callable[[dict[str, Any]], None] | None = None, **how: Any) -> "DownReply":
     """Stop a cluster, wait until its supervisor has exited, and return the response to `down`.
 
     With `force`, an unresponsive supervisor is killed. Its child processes exit with it, and their data is kept.
     """
     began, place = time.monotonic(), state_dir.layout(name)
     try:
-        result: DownReply = ControlClient.find(name).call("down", on_step, **how)
+        result = ControlClient.find(name).call(verbs.down(**how), on_step)
     except ClusterError as error:
         recorded = state_dir.read_cluster_json(place)
         pid = recorded.get("pid")

@@ -16,6 +16,7 @@ import typer
 from brokerdemo.cli import kill, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe import event_line
 
@@ -66,7 +67,7 @@ def events(
     recorded = None if follow else _recorded_events()
     if recorded is None:
         start = int(since) if since.isdigit() else since
-        with opt.client().request("events", follow=follow, since=start) as answers:
+        with opt.client().request(verbs.events(follow=follow, since=start)) as answers:
             for answer in answers:
                 show(answer["event"], as_json=as_json)
         return
@@ -151,8 +152,7 @@ def timeline(
 
 def live_report(fault: str) -> "FaultReport":
     """Return the report of a fault of the selected running cluster."""
-    report: FaultReport = opt.client().call("timeline", fault=fault)
-    return report
+    return opt.client().call(verbs.timeline(fault=fault))
 
 
 def of_same_command(report: "FaultReport", report_of: Callable[[str], "FaultReport"]) -> list["FaultReport"]:

@@ -6,12 +6,12 @@ import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.health import brokers_are
 from brokerdemo.observe.fault_kinds import lasting_fault
 
 if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import ActiveFault, HealReply, Status
-    from brokerdemo.observe.fault_report import FaultReport
+    from brokerdemo.cluster.replies import FaultsReply
 
 
 def _target(metavar: str, help_: str) -> Any:
@@ -86,7 +86,7 @@ def cut(
 
     No traffic gets through: existing connections stay open, and new ones hang. The fault lasts until you run `heal`.
     """
-    _inject("cut", for_, as_json, targets=a, peers=b or None, one_way=one_way)
+    _inject(verbs.cut(targets=a, peers=b or None, one_way=one_way, for_ms=opt.duration_ms(for_, "--for")), as_json)
 
 
 def slow(
@@ -109,7 +109,17 @@ def slow(
         raise opt.usage("slow takes one or two ends of a link, and a delay", "brokerdemo slow 1 2 50ms")
     a, *b, delay = words
     delay_ms, jitter_ms = opt.duration_ms(delay, "DELAY"), opt.duration_ms(jitter, "--jitter")
-    _inject("slow", for_, as_json, targets=a, peers=b or None, one_way=one_way, delay_ms=delay_ms, jitter_ms=jitter_ms)
+    _inject(
+        verbs.slow(
+            targets=a,
+            peers=b or None,
+            one_way=one_way,
+            delay_ms=delay_ms,
+            jitter_ms=jitter_ms,
+            for_ms=opt.duration_ms(for_, "--for"),
+        ),
+        as_json,
+    )
 
 
 def disk(
@@ -125,7 +135,12 @@ def disk(
 
     A process with a full or failing disk exits at its next write. The fault lasts until you run `heal`.
     """
-    _inject("disk", for_, as_json, targets=target, kind=kind, delay_ms=opt.duration_ms(delay, "DELAY"))
+    _inject(
+        verbs.disk(
+            targets=target, kind=kind, delay_ms=opt.duration_ms(delay, "DELAY"), for_ms=opt.duration_ms(for_, "--for")
+        ),
+        as_json,
+    )
 
 
 def on(
@@ -166,10 +181,15 @@ def on(
         raise opt.usage("only `explore` can start a second instance", "hold the request: on Heartbeat:before:hold")
     if topic and "@" in point:
         raise opt.usage(f"{point!r} already includes a topic", "leave out --topic")
-    armed: ActiveFault = opt.client().call(
-        "on", at=f"{point}@{topic}" if topic else point, group=group, client=client,
-        times=opt.whole(times, "--times", 1), pid=opt.whole_if_given(pid, "--pid", 2),
-    )  # fmt: skip
+    armed = opt.client().call(
+        verbs.on(
+            at=f"{point}@{topic}" if topic else point,
+            group=group,
+            client=client,
+            times=opt.whole(times, "--times", 1),
+            pid=opt.whole_if_given(pid, "--pid", 2),
+        ),
+    )
     if as_json:
         screen.emit({"faults": [armed]}, schema="brokerdemo.faults/1")
     else:
@@ -177,9 +197,8 @@ def on(
         screen.say(f"  once it triggers: brokerdemo timeline     to remove it: brokerdemo heal {armed['fault']}")
 
 
-def _inject(verb: str, for_: str, as_json: bool, **args: Any) -> None:
-    for_ms = opt.duration_ms(for_, "--for")
-    faults: list[FaultReport] = opt.client().call(verb, **args, for_ms=for_ms)["faults"]
+def _inject(call: "verbs.Call[FaultsReply]", as_json: bool) -> None:
+    faults = opt.client().call(call)["faults"]
     if as_json:
         screen.emit({"faults": faults}, schema="brokerdemo.faults/1")
         return
@@ -201,12 +220,12 @@ def heal(
 
     Killed and paused brokers are not affected; use `restart dead` or `resume all` for them.
     """
-    found: HealReply = opt.client().call("heal", faults=faults or None)
+    found = opt.client().call(verbs.heal(faults=faults or None))
     if as_json:
         screen.emit(found, schema="brokerdemo.heal/1")
         return
     screen.out(f"healed: {', '.join(found['healed'])}" if found["healed"] else "there was nothing to heal")
-    status: Status = opt.client().call("status")
+    status = opt.client().call(verbs.status())
     local = [broker for broker in status["brokers"] if broker.get("local", True)]
     if dead := [broker["id"] for broker in local if broker["pid"] is None]:
         screen.say(f"  {brokers_are(dead)} still dead: brokerdemo restart dead")

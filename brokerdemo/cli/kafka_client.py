@@ -17,6 +17,7 @@ from brokerdemo.client.client_config import SERVER_KEYS, ClientConfig
 from brokerdemo.client.connection import Address, ConnectionEnded, Connections
 from brokerdemo.client.security_settings import Login
 from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.errors import ClusterError, Code, cause
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.kafka.client_ids import FEED_BOOTSTRAP_VARIABLE
@@ -90,7 +91,7 @@ def find(bootstrap: str, config_path: str = "") -> Access:
             raise config.error(error.what.replace("--bootstrap", key, 1), key) from None
     if feed_proxy := os.environ.get(FEED_BOOTSTRAP_VARIABLE):
         return Access(_parse(feed_proxy), login)
-    status: Status = opt.client().call("status")
+    status = opt.client().call(verbs.status())
     access = Access(_local_addresses(status, secure=login.tls is not None or bool(login.mechanism)), login)
     if config_path:
         screen.say(f'{config_path} names no cluster: using the local cluster "{status["cluster"]}" at {access}')

@@ -8,12 +8,13 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted, PrintedError
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.durations import format_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.fault_kinds import damage_of, process_name
 
 if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import ResumeReply
+    from brokerdemo.cluster.replies import FaultsReply, ResumeReply
     from brokerdemo.observe.fault_report import FaultReport
 
 
@@ -62,7 +63,9 @@ def kill(
             f"{signal!r} is not a signal for kill; use KILL, TERM, INT or STOP", "brokerdemo kill 3 -s TERM"
         )
     damage = damage_of(lose_disk=lose_disk, power_cut=power_cut)
-    _inject_and_report("kill", within, as_json, targets=targets, signal=signal, wait=not no_wait, damage=damage)
+    within_ms = opt.duration_ms(within, "--within")
+    call = verbs.kill(targets=targets, signal=signal, wait=not no_wait, damage=damage, within_ms=within_ms)
+    _inject_and_report(call, as_json)
 
 
 def pause(
@@ -78,20 +81,19 @@ def pause(
 
     A paused broker keeps its connections open but does not respond. It is replaced when its session expires.
     """
-    _inject_and_report(
-        "pause", within, as_json, targets=targets, for_ms=opt.duration_ms(for_, "--for"), wait=not no_wait
-    )
+    for_ms, within_ms = opt.duration_ms(for_, "--for"), opt.duration_ms(within, "--within")
+    _inject_and_report(verbs.pause(targets=targets, for_ms=for_ms, wait=not no_wait, within_ms=within_ms), as_json)
 
 
-def _inject_and_report(verb: str, within: str, as_json: bool, **args: Any) -> None:
+def _inject_and_report(call: "verbs.Call[FaultsReply]", as_json: bool) -> None:
     """Inject a fault and print the recovery. On timeout, print the completed stages and exit with code 5.
 
-    The supervisor does the work, in the function named `verb` in `cluster/operations/faults.py`.
+    The supervisor does the work, in the function named like the request in `cluster/operations/faults.py`.
     """
-    within_ms = opt.duration_ms(within, "--within")
+    verb, args = call.verb, call.arguments
     late: PrintedError | None = None
     try:
-        found = opt.client().call(verb, **args, within_ms=within_ms)
+        found: Any = opt.client().call(call)
     except ClusterError as error:
         if error.code != Code.TIMED_OUT or not error.result:
             raise
@@ -139,7 +141,7 @@ def show(faults: Sequence["FaultReport"], *, explain: bool = False) -> None:
 
 def resume(targets: opt.Targets, within: opt.Within = "", as_json: opt.Json = False) -> None:
     """Resume paused brokers with SIGCONT."""
-    found: ResumeReply = opt.client().call("resume", targets=targets, within_ms=opt.duration_ms(within, "--within"))
+    found: ResumeReply = opt.client().call(verbs.resume(targets=targets, within_ms=opt.duration_ms(within, "--within")))
     if as_json:
         screen.emit(found, schema="brokerdemo.resume/1")
         return

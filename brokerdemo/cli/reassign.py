@@ -15,6 +15,7 @@ from brokerdemo.cli import kafka_admin, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.brokers import warn_of_lost_records
 from brokerdemo.client.admin import AdminClient, TopicPartition
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.health import brokers_are, returning_brokers
 from brokerdemo.cluster.up_options import parse_broker_ids
 from brokerdemo.cluster.waiting import LAST_CHECK_S, Obstacle, Timeout, wait_until
@@ -366,7 +367,7 @@ def elect(
 def _local_status() -> "Status | None":
     """Return the status of the selected cluster of this host, or None if there is none."""
     try:
-        status: Status = opt.client().call("status")
+        status = opt.client().call(verbs.status())
     except ClusterError:
         return None
     return status
@@ -382,8 +383,9 @@ def _report_lost_records(partitions: list[str], before: "Status | None") -> None
     with suppress(ClusterError):
         for name in partitions if before else ():
             pattern, since = {"event": "records_given_up", "elected": name}, before and before["last_seq"]
-            reply = opt.client().call("await", event=pattern, since=since, within_ms=OFFSETS_WITHIN_MS)
-            given_up += reply["event"]["records"]
+            event = opt.client().call(verbs.await_(event=pattern, since=since, within_ms=OFFSETS_WITHIN_MS))["event"]
+            assert event["event"] == "records_given_up"
+            given_up += event["records"]
             unknown.remove(name)
     warn_of_lost_records(given_up)
     if unknown:

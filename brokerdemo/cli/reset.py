@@ -12,6 +12,7 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.errors import ClusterError, Code
 
 KAFKA_PORT = 9092
@@ -93,7 +94,7 @@ def _has_address(place: state_dir.StateDir, bootstrap: str) -> bool:
     from brokerdemo.cluster.processes.security_files import read_client_settings
 
     secure = read_client_settings(place.security_dir).get("bootstrap.servers", "")
-    status = opt.client(place.name).call("status")
+    status = opt.client(place.name).call(verbs.status())
     others = ",".join([secure, *status.get("listeners", {}).values()])
     own = {(broker["host"], broker["port"]) for broker in status["brokers"]} | _addresses(others)
     ports = {port for _, port in own}

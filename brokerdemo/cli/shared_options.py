@@ -13,6 +13,7 @@ from typing import Annotated, Any
 import typer
 
 from brokerdemo.cli import screen
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
@@ -29,7 +30,7 @@ client = ControlClient.find
 def complete_targets(incomplete: str) -> list[str]:
     """Return the matching targets for shell completion, or none if the cluster does not respond within 50 ms."""
     try:
-        found = client(timeout_s=0.05).call("targets")["targets"]
+        found = client(timeout_s=0.05).call(verbs.targets())["targets"]
     except ClusterError:
         return []
     return [target for target in found if target.startswith(incomplete)]

@@ -14,6 +14,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import PrintedError
 from brokerdemo.cli.topics import cells_of
 from brokerdemo.cluster import health
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.durations import clock
 from brokerdemo.errors import Code
 from coordination.connect_string import host_and_port
@@ -50,7 +51,7 @@ def status(
     if watch:
         _follow(wide=wide, as_json=as_json)
         return
-    found = opt.client().call("status")
+    found = opt.client().call(verbs.status())
     _show(found, wide=wide, as_json=as_json)
     if check and (problems := health.problems(found) + health.under_replicated(found)):
         raise PrintedError(
@@ -81,8 +82,8 @@ def _follow(*, wide: bool, as_json: bool) -> None:
     """Print the status now and after each event. On a terminal, redraw it in place."""
     screen.stop_when_output_ends()
     client = opt.client()
-    since = client.call("events")["last_seq"]
-    found = client.call("status")
+    since = client.call(verbs.events())["last_seq"]
+    found = client.call(verbs.status())
     redraw = screen.look().interactive and not as_json
 
     def draw() -> None:
@@ -94,10 +95,10 @@ def _follow(*, wide: bool, as_json: bool) -> None:
     if redraw:
         screen.control(_ALTERNATE_SCREEN)
     try:
-        with client.request("events", follow=True, since=since) as answers:
+        with client.request(verbs.events(follow=True, since=since)) as answers:
             draw()
             for _ in answers:
-                found = client.call("status")
+                found = client.call(verbs.status())
                 draw()
     finally:
         if redraw:

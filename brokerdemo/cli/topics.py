@@ -8,17 +8,14 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.config import ask
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.health import brokers_are, degraded
 from brokerdemo.plurals import plural
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import (
-        CreatedTopic,
-        DeletedTopic,
         DescribedTopic,
         PartitionStatus,
-        RebalanceReply,
-        TopicsReply,
     )
 
 
@@ -63,15 +60,16 @@ def create(
 
     Waits until every partition has a leader.
     """
-    found: CreatedTopic = ask(
-        "topics_create",
+    found = ask(
+        verbs.topics_create(
+            name=name,
+            partitions=opt.whole(partitions, "--partitions", 1, opt.INT32_MAX),
+            rf=opt.whole(rf, "--replication-factor", 1, INT16_MAX),
+            configs=opt.pairs(config or [], "brokerdemo topics create orders -c reassign.delay.ms=0"),
+            within_ms=opt.duration_ms(within, "--within"),
+        ),
         bootstrap,
         client_config,
-        name=name,
-        partitions=opt.whole(partitions, "--partitions", 1, opt.INT32_MAX),
-        rf=opt.whole(rf, "--replication-factor", 1, INT16_MAX),
-        configs=opt.pairs(config or [], "brokerdemo topics create orders -c reassign.delay.ms=0"),
-        within_ms=opt.duration_ms(within, "--within"),
     )
     if as_json:
         screen.emit(found, schema="brokerdemo.topic/1")
@@ -82,7 +80,7 @@ def create(
 
 def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False) -> None:
     """List topics and the health of their partitions."""
-    found: TopicsReply = ask("topics_list", bootstrap, client_config)
+    found = ask(verbs.topics_list(), bootstrap, client_config)
     if as_json:
         screen.emit(found, schema="brokerdemo.topics/1")
         return
@@ -118,7 +116,7 @@ def describe(
         raise opt.usage(
             f"--format {style!r}: choose from table, kafka and json", "brokerdemo topics describe demo --format kafka"
         )
-    topic: DescribedTopic = ask("topics_describe", bootstrap, client_config, name=name)
+    topic = ask(verbs.topics_describe(name=name), bootstrap, client_config)
     if as_json or style == "json":
         screen.emit(topic, schema="brokerdemo.topic/1")
         return
@@ -181,8 +179,8 @@ def alter(
     within_ms = opt.duration_ms(within, "--within")
     found: dict[str, Any] = {"name": name}
     if settings:
-        asked = {"scope": f"topic:{name}", "settings": settings, "within_ms": within_ms}
-        found["settings"] = ask("config_set", bootstrap, client_config, **asked)["settings"]
+        call = verbs.config_set(scope=f"topic:{name}", settings=settings, within_ms=within_ms)
+        found["settings"] = ask(call, bootstrap, client_config)["settings"]
     if count:
         from brokerdemo.cli import kafka_admin  # imported lazily because trio is slow to import
 
@@ -212,7 +210,7 @@ def delete(
     if not yes:
         opt.confirm(f"Delete topic {name}?", opt.command("topics", "delete", name, "-y"))
     within_ms = opt.duration_ms(within, "--within")
-    found: DeletedTopic = ask("topics_delete", bootstrap, client_config, name=name, within_ms=within_ms)
+    found = ask(verbs.topics_delete(name=name, within_ms=within_ms), bootstrap, client_config)
     if as_json:
         screen.emit(found, schema="brokerdemo.topic_deleted/1")
     else:
@@ -225,8 +223,8 @@ def rebalance(within: Annotated[str, opt.timeout("10m")] = "", as_json: opt.Json
     Moves as few replicas as possible, and waits until the moves are complete.
     """
     within_ms = opt.duration_ms(within, "--within")
-    found: RebalanceReply = opt.client().call(
-        "topics_rebalance", lambda answer: screen.say(f"  {answer['step']['detail']}"), within_ms=within_ms
+    found = opt.client().call(
+        verbs.topics_rebalance(within_ms=within_ms), lambda answer: screen.say(f"  {answer['step']['detail']}")
     )
     if as_json:
         screen.emit(found, schema="brokerdemo.rebalance/1")

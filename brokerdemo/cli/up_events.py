@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from brokerdemo.cli import kill, screen
 from brokerdemo.cli.events import clock_of, of_same_command
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.errors import ClusterError
 from brokerdemo.internal_topics import PROBER_TOPIC
@@ -57,8 +58,7 @@ class EventPrinter:
 
     def _reports(self, fault: str) -> list["FaultReport"]:
         def report_of(name: str) -> "FaultReport":
-            report: FaultReport = self._client.call("timeline", fault=name)
-            return report
+            return self._client.call(verbs.timeline(fault=name))
 
         return of_same_command(report_of(fault), report_of)
 

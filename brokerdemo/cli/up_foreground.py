@@ -22,6 +22,7 @@ from brokerdemo.cli import screen
 from brokerdemo.cli.screen import ReaderGone
 from brokerdemo.cli.up_events import EventPrinter
 from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import Answers, ControlClient, decode
 from brokerdemo.errors import ClusterError, Code
 
@@ -35,7 +36,9 @@ def watch(name: str, announce: Callable[[], None], *, as_json: bool) -> int:
     with ExitStack() as stack:
         wake = stack.enter_context(_signals())
         keys = stack.enter_context(_keyboard())
-        answers = stack.enter_context(client.request("events", follow=True, since=client.call("events")["last_seq"]))
+        answers = stack.enter_context(
+            client.request(verbs.events(follow=True, since=client.call(verbs.events())["last_seq"]))
+        )
         announce()
         pipes = _output_pipe()
         lines, printer, stopping = _Lines(answers), EventPrinter(client), False
@@ -95,14 +98,14 @@ def _stop(name: str, client: ControlClient, wake: int, as_json: bool) -> int:
     screen.say()
     screen.say("Stopping the brokers gracefully. Press Ctrl-C again to kill them.")
     try:
-        with client.request("down", force=False) as answers:
+        with client.request(verbs.down(force=False)) as answers:
             lines = _Lines(answers)
             while not lines.ended:
                 ready, _, _ = select.select([wake, answers.fileno()], [], [])
                 if wake in ready:
                     os.read(wake, 64)
                     screen.say("Killing.")
-                    client.call("down", force=True)
+                    client.call(verbs.down(force=True))
                     return Code.INTERRUPTED
                 for answer in lines.arrived():
                     if not as_json:

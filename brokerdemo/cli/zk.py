@@ -6,6 +6,7 @@ from typing import Annotated
 import typer
 
 from brokerdemo.cli import shared_options as opt
+from brokerdemo.cluster.control_socket import verbs
 from coordination.__main__ import main as coordination
 
 
@@ -30,6 +31,6 @@ def zk(
     ] = None,
 ) -> None:
     """Read and write the cluster's znodes."""
-    connect = opt.client().call("status")["coordination"]["connect"]
+    connect = opt.client().call(verbs.status())["coordination"]["connect"]
     signal.signal(signal.SIGINT, signal.default_int_handler)
     raise typer.Exit(coordination(["cli", "-c", connect, *(words or [])]))

@@ -22,9 +22,10 @@ import trio
 
 from brokerdemo.cluster.background import logging_errors
 from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.replies import AwaitReply, EmitReply, EventsReply
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import Event
-from brokerdemo.observe.events import JSON, matches
+from brokerdemo.observe.events import matches
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
 
@@ -209,7 +210,7 @@ def _since(cluster: Recorded, request: Request, default: int) -> int:
     )
 
 
-async def events(cluster: Recorded, request: Request) -> JSON:
+async def events(cluster: Recorded, request: Request) -> EventsReply:
     follow = request.flag("follow")
     log = cluster.log
     # Without `since`, `follow` starts at the next event, and a plain request returns only the current `seq`.
@@ -234,7 +235,7 @@ async def timeline(cluster: Recorded, request: Request) -> FaultReport:
     return {**log.model.report(fault, time.monotonic_ns()), "events": events}
 
 
-async def await_event(cluster: Recorded, request: Request) -> JSON:
+async def await_event(cluster: Recorded, request: Request) -> AwaitReply:
     pattern = request.mapping("event", required=True)
     within_ms = request.ms("within_ms")
     with trio.move_on_after(within_ms / 1000):
@@ -250,7 +251,7 @@ async def await_event(cluster: Recorded, request: Request) -> JSON:
     )
 
 
-async def emit(cluster: Recorded, request: Request) -> JSON:
+async def emit(cluster: Recorded, request: Request) -> EmitReply:
     event = request.mapping("event", required=True)
     if not isinstance(event.get("event"), str) or not event["event"]:
         raise ClusterError(Code.USAGE, "an event needs a name", 'its field "event"', "")

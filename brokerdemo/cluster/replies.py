@@ -5,7 +5,7 @@ Commands should import this module under `TYPE_CHECKING`, to keep their start-up
 
 from typing import Any, Literal, NotRequired, TypedDict
 
-from brokerdemo.observe.event_types import Ack, Controller, FaultDetails, GivenUp
+from brokerdemo.observe.event_types import Ack, Controller, Event, FaultDetails, GivenUp
 from brokerdemo.observe.event_types import PartitionStatus as PartitionStatus
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.entities import BrokerState
@@ -248,6 +248,8 @@ class DownReply(TypedDict):
     ms: float
     killed: list[int]
     """The brokers that did not stop in time and were killed."""
+    problems: NotRequired[list[str]]
+    """From an external cluster, instead of the other fields: what could not be restored."""
 
 
 class RestartedBroker(TypedDict):
@@ -330,6 +332,41 @@ class HealReply(TypedDict):
     """The ids of the faults that `brokerdemo heal` has ended."""
 
     healed: list[str]
+
+
+class TargetsReply(TypedDict):
+    """The valid target expressions, such as `1` and `controller`."""
+
+    targets: list[str]
+
+
+# --- events and the prober
+
+
+class EventsReply(TypedDict):
+    """The `seq` of the latest event, and of the oldest one in memory."""
+
+    last_seq: int
+    first_seq: int
+
+
+class AwaitReply(TypedDict):
+    """The event that was awaited."""
+
+    event: Event
+
+
+class EmitReply(TypedDict):
+    """The `seq` that an emitted event has received."""
+
+    seq: int
+
+
+class LoadReply(TypedDict):
+    """The prober's topic and write rate."""
+
+    topic: str
+    rate_per_s: int
 
 
 class AcksReply(TypedDict):

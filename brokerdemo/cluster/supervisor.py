@@ -22,8 +22,8 @@ from brokerdemo import errors
 from brokerdemo.cluster import event_log, state_dir
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.context import ClusterContext
-from brokerdemo.cluster.control_socket import client
-from brokerdemo.cluster.control_socket.server import ControlServer, Handler, listen
+from brokerdemo.cluster.control_socket import client, verbs
+from brokerdemo.cluster.control_socket.server import ControlServer, handle, listen
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.operations import brokers, fault_rules, faults, load, settings, status, topics
 from brokerdemo.cluster.operations.conditions import after_timed_outage, unless_coordination_hangs
@@ -57,39 +57,39 @@ def main(args: dict[str, Any], zygote: socket.socket, launcher: tuple[int, int])
     return code
 
 
-HANDLERS: dict[str, Handler] = {
-    "ping": status.ping,
-    "status": status.status,
-    "targets": faults.targets,
-    "kill": faults.kill,
-    "pause": faults.pause,
-    "resume": faults.resume,
-    "cut": faults.cut,
-    "slow": faults.slow,
-    "disk": faults.disk,
-    "on": fault_rules.on,
-    "strikes": fault_rules.strikes,
-    "heal": faults.heal,
-    "restart": brokers.restart,
-    "add": after_timed_outage(brokers.add),
-    "remove": after_timed_outage(brokers.remove),
-    "down": brokers.down,
-    "events": event_log.events,
-    "timeline": faults.timeline,
-    "await": event_log.await_event,
-    "emit": event_log.emit,
-    "config_get": unless_coordination_hangs(settings.config_get),
-    "config_set": unless_coordination_hangs(settings.config_set),
-    "config_watch": settings.config_watch,
-    "topics_create": after_timed_outage(topics.topics_create),
-    "topics_list": topics.topics_list,
-    "topics_describe": topics.topics_describe,
-    "topics_delete": after_timed_outage(topics.topics_delete),
-    "topics_rebalance": after_timed_outage(topics.topics_rebalance),
-    "load": load.load,
-    "check": load.check,
-    "acks": load.acks,
-}
+HANDLERS = dict([
+    handle(verbs.ping, status.ping),
+    handle(verbs.status, status.status),
+    handle(verbs.targets, faults.targets),
+    handle(verbs.kill, faults.kill),
+    handle(verbs.pause, faults.pause),
+    handle(verbs.resume, faults.resume),
+    handle(verbs.cut, faults.cut),
+    handle(verbs.slow, faults.slow),
+    handle(verbs.disk, faults.disk),
+    handle(verbs.on, fault_rules.on),
+    handle(verbs.strikes, fault_rules.strikes),
+    handle(verbs.heal, faults.heal),
+    handle(verbs.restart, brokers.restart),
+    handle(verbs.add, after_timed_outage(brokers.add)),
+    handle(verbs.remove, after_timed_outage(brokers.remove)),
+    handle(verbs.down, brokers.down),
+    handle(verbs.events, event_log.events),
+    handle(verbs.timeline, faults.timeline),
+    handle(verbs.await_, event_log.await_event),
+    handle(verbs.emit, event_log.emit),
+    handle(verbs.config_get, unless_coordination_hangs(settings.config_get)),
+    handle(verbs.config_set, unless_coordination_hangs(settings.config_set)),
+    handle(verbs.config_watch, settings.config_watch),
+    handle(verbs.topics_create, after_timed_outage(topics.topics_create)),
+    handle(verbs.topics_list, topics.topics_list),
+    handle(verbs.topics_describe, topics.topics_describe),
+    handle(verbs.topics_delete, after_timed_outage(topics.topics_delete)),
+    handle(verbs.topics_rebalance, after_timed_outage(topics.topics_rebalance)),
+    handle(verbs.load, load.load),
+    handle(verbs.check, load.check),
+    handle(verbs.acks, load.acks),
+])  # fmt: skip
 """The handler for each request of the control socket."""
 
 

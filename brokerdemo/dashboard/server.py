@@ -37,6 +37,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.replies import Status
 from brokerdemo.dashboard.headline import headline
@@ -170,13 +171,13 @@ class Feed:
         Testing the cluster's lock instead could make a concurrent `up` fail.
         """
         try:
-            await self.client.call("ping")
+            await self.client.call(verbs.ping())
         except ClusterError:
             return False
         return True
 
     async def _follow(self) -> None:
-        async with self.client.request("events", follow=True, since=self.recording.last_seq) as answers:
+        async with self.client.request(verbs.events(follow=True, since=self.recording.last_seq)) as answers:
             self._notify(values=self._values())
             async for answer in answers:
                 event: Event = answer["event"]
@@ -196,7 +197,7 @@ class Feed:
             await self._has_viewers.wait()
             began_s, status = trio.current_time(), None
             with suppress(ClusterError), trio.move_on_after(STATUS_WITHIN_S):
-                status = await self.client.call("status")
+                status = await self.client.call(verbs.status())
             if self._viewers:
                 self._status = status
                 self._notify(changes={"headline": headline(self.recording.values, status)})
@@ -210,7 +211,7 @@ class Feed:
             since_ns = time.monotonic_ns() - ACKS_WINDOW_NS
             partitions: list[list[Ack]] = []
             with suppress(ClusterError):
-                partitions = (await self.client.call("acks", since_ns=since_ns))["partitions"]
+                partitions = (await self.client.call(verbs.acks(since_ns=since_ns)))["partitions"]
             prober = self._status.get("prober") if self._status else None
             topic = prober["topic"] if prober else PROBER_TOPIC
             self._notify(acks={"since_ms": since_ns / 1e6, "topic": topic, "partitions": partitions})
@@ -272,7 +273,7 @@ class _Routes:
         try:
             if verb == "heal":
                 faults = self._feed.recording.values.get(f"broker {target}", {}).get("faults", {})
-                await self._feed.client.call("heal", faults=list(faults))
+                await self._feed.client.call(verbs.heal(faults=list(faults)))
             else:
                 name, arguments = COMMANDS[verb]
                 await self._feed.client.call(name, targets=target, **arguments)

@@ -18,8 +18,8 @@ import trio
 
 from brokerdemo.client.connection import ConnectionEnded, Connections
 from brokerdemo.cluster import event_log, targets
-from brokerdemo.cluster.control_socket.client import VERBS
 from brokerdemo.cluster.control_socket.server import Handler, Request
+from brokerdemo.cluster.control_socket.verbs import VERBS
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.replies import (
     BrokerSummary,
@@ -423,7 +423,7 @@ async def _reject(cluster: ExternalCluster, request: Request) -> Any:
     raise only_here(f"the request {request.verb}")
 
 
-HANDLERS: dict[str, Handler] = dict.fromkeys(VERBS, _reject) | {
+HANDLERS: dict[str, Handler[Any]] = dict.fromkeys(VERBS, _reject) | {
     "status": ExternalCluster.status,
     "kill": ExternalCluster.kill,
     "pause": ExternalCluster.pause,

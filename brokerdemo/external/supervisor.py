@@ -20,7 +20,7 @@ from typing import Any
 import trio
 
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.control_socket import client
+from brokerdemo.cluster.control_socket import client, verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.control_socket.server import ControlServer, listen
 from brokerdemo.cluster.event_log import EventLog
@@ -72,7 +72,7 @@ def supervised(options: ExternalOptions, needs: Needs, name: str, seed: int) -> 
         try:
             yield place
         finally:
-            problems = ControlClient(place.socket_path).call("down")["problems"]
+            problems = ControlClient(place.socket_path).call(verbs.down())["problems"]
             process.wait()
             shutil.rmtree(place.state_dir, ignore_errors=True)
         if problems:

@@ -28,6 +28,7 @@ from typing import Any
 import trio
 
 from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient, ControlClient
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
@@ -289,7 +290,7 @@ def _external(scenario: Scenario, one: Run, options: ExternalOptions) -> Iterato
         for topic in scenario.topics:
             client = ControlClient(place.socket_path)
             try:
-                client.call("topics_create", name=topic.name, partitions=topic.partitions, rf=topic.rf)
+                client.call(verbs.topics_create(name=topic.name, partitions=topic.partitions, rf=topic.rf))
             except ClusterError as error:
                 if error.code != Code.CONFLICT:  # an existing topic is reused, and not deleted afterwards
                     raise

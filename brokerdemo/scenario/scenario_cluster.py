@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 import trio
 
 from brokerdemo.client.admin import connected
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.errors import ClusterError, Code
@@ -123,4 +124,4 @@ class _RestorableConfig(Config):
                     raise
                 continue
             if changes := {name: before.get(name) for name in now | before if now.get(name) != before.get(name)}:
-                await self._cluster._ask("config_set", scope=scope, settings=changes, check=False)
+                await self._cluster._ask(verbs.config_set(scope=scope, settings=changes, check=False))

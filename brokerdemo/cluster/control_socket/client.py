@@ -5,19 +5,23 @@ supervisor replies with any number of `{"step": {...}}` and `{"event": {...}}` l
 "result": {...}}` or `{"ok": false, "error": {"code", "what", "why", "do"}}`. Closing the connection cancels the
 request, but does not undo its effects.
 
+`verbs` declares the requests. A program may also name one as a string, with its arguments as keywords.
+
 Every command imports this module, so it imports trio only when it is needed.
 """
 
 import json
 import os
 import socket
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, TypeAlias, overload
 
 import brokerdemo
 from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.cluster.control_socket.verbs import Call, Reply
 from brokerdemo.errors import ClusterError, Code
 
 if TYPE_CHECKING:
@@ -28,59 +32,8 @@ SILENCE_S = 2.0
 """After this long without a reply, a client that has no timeout checks whether the supervisor is still responsive."""
 PING_WITHIN_S = 20.0
 
-VERBS: dict[str, tuple[str, ...]] = {
-    "ping": (),
-    "status": (),
-    "targets": (),
-    "kill": ("targets", "signal", "wait", "within_ms", "damage"),
-    "pause": ("targets", "for_ms", "wait", "within_ms"),
-    "resume": ("targets", "wait", "within_ms"),
-    "cut": ("targets", "peers", "one_way", "for_ms"),
-    "slow": ("targets", "peers", "one_way", "for_ms", "delay_ms", "jitter_ms"),
-    "disk": ("targets", "kind", "delay_ms", "for_ms"),
-    "on": ("at", "group", "client", "times", "pid"),
-    "strikes": ("rule", "at_least", "within_ms"),
-    "heal": ("faults",),
-    "restart": ("targets", "rolling", "clean", "within_ms"),
-    "add": ("brokers", "within_ms"),
-    "remove": ("targets", "drain", "within_ms"),
-    "down": ("force", "keep_data", "within_ms"),
-    "events": ("follow", "since"),
-    "timeline": ("fault",),
-    "await": ("event", "since", "within_ms"),
-    "emit": ("event",),
-    "config_get": ("scope", "key"),
-    "config_set": ("scope", "settings", "check", "within_ms"),
-    "config_watch": ("scope",),
-    "topics_create": ("name", "partitions", "rf", "configs", "within_ms"),
-    "topics_list": (),
-    "topics_describe": ("name",),
-    "topics_delete": ("name", "within_ms"),
-    "topics_rebalance": ("within_ms",),
-    "load": ("rate_per_s", "topic"),
-    "check": ("since_ns", "within_ms"),
-    "acks": ("since_ns",),
-}
-"""The arguments that each request accepts. `cluster.replies` has the types of most results.
-
-`targets` is a target expression (`controller,3`) or a list of them. `signal` is KILL, TERM, INT or STOP. `since` is a
-`seq` (for the events after it), 0 (for all events in memory) or `last-fault`. When `within_ms` expires, the reply is a
-TIMED_OUT error with the partial result in `error.result`.
-
-* kill and pause return a fault report for each target. They also stream each stage as it is reached, as `{"step":
-  {"fault", "target", "stage", "ms"}}`.
-* cut, slow and disk return the reports once the fault is in effect. `peers` are the other ends of the links, by default
-  all processes. The `kind` of a disk fault is slow (by `delay_ms`), full or failing.
-* heal takes a list of fault ids in `faults`, by default all.
-* events streams events and then returns `{"last_seq", "first_seq"}`. await returns `{"event": {...}}`, the first event
-  that matches. emit appends an event, such as one of the scenario runner.
-* config_set removes a setting whose value is null. With `check` false it also writes invalid settings.
-* load returns `{"topic", "rate_per_s"}` once the first write is acknowledged. A rate of 0 stops the prober. `topic`
-  defaults to the prober's own topic.
-* check returns a `records_checked` event, and acks the acknowledged batches. Their times count from `since_ns` on the
-  monotonic clock.
-* targets returns the valid targets, such as `{"targets": ["1", "controller"]}`.
-"""
+OnStep: TypeAlias = Callable[[dict[str, Any]], None]
+"""A function that receives each line that is streamed before the result."""
 
 
 def encode(message: dict[str, Any]) -> bytes:
@@ -96,8 +49,11 @@ def decode(line: bytes) -> dict[str, Any]:
     return message
 
 
-def _request(verb: str, arguments: dict[str, Any]) -> bytes:
-    return encode({"verb": verb, **{name: value for name, value in arguments.items() if value is not None}})
+def _request(verb: Call[Any] | str, arguments: Mapping[str, Any]) -> tuple[str, bytes]:
+    """Return the name of a request and its line."""
+    if isinstance(verb, Call):
+        return _request(verb.verb, verb.arguments)
+    return verb, encode({"verb": verb, **{name: value for name, value in arguments.items() if value is not None}})
 
 
 def _unwrap(answer: dict[str, Any]) -> Any:
@@ -130,7 +86,7 @@ class ControlClient:
     """A blocking client of the control socket. Each call opens a new connection.
 
     >>> client = ControlClient.find("default")                                       # doctest: +SKIP
-    >>> client.call("kill", targets="controller")["faults"][0]["stages_ms"]["serving"]  # doctest: +SKIP
+    >>> client.call(verbs.kill(targets="controller"))["faults"][0]["stages_ms"]["serving"]  # doctest: +SKIP
     """
 
     def __init__(self, socket_path: Path | str, *, timeout_s: float | None = None) -> None:
@@ -152,7 +108,11 @@ class ControlClient:
         client._started_by, client._pid = str(recorded.get("version", "")), recorded.get("pid")
         return client
 
-    def call(self, verb: str, on_step: Callable[[dict[str, Any]], None] | None = None, /, **args: Any) -> Any:
+    @overload
+    def call(self, verb: Call[Reply], on_step: OnStep | None = None, /) -> Reply: ...
+    @overload
+    def call(self, verb: str, on_step: OnStep | None = None, /, **args: Any) -> Any: ...
+    def call(self, verb: Call[Any] | str, on_step: OnStep | None = None, /, **args: Any) -> Any:
         """Send a request and return its result, calling `on_step` with each streamed line.
 
         Errors raise ClusterError.
@@ -163,15 +123,16 @@ class ControlClient:
                     on_step(answer)
             return answers.result
 
-    def request(self, verb: str, /, **args: Any) -> "Answers":
+    def request(self, call: Call[Any] | str, /, **args: Any) -> "Answers":
         """Send a request and return an iterator over the streamed replies. Use the iterator as a context manager."""
+        verb, line = _request(call, args)
         if self.socket_path.parent.exists():
             state_dir.check_private(self.socket_path.parent)
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
             sock.settimeout(self.timeout_s)
             sock.connect(os.fspath(self.socket_path))
-            sock.sendall(_request(verb, args))
+            sock.sendall(line)
         except OSError as error:
             sock.close()
             raise _failed(sock, error, verb, f"no supervisor answers at {self.socket_path}") from error
@@ -188,7 +149,7 @@ class ControlClient:
             what, why = "the supervisor does not answer", f"its process, pid {self._pid}, is stopped"
             raise ClusterError(Code.TIMED_OUT, what, why, f"kill -CONT {self._pid}\nor: brokerdemo down --force")
         try:
-            ControlClient(self.socket_path, timeout_s=PING_WITHIN_S).call("ping")
+            ControlClient(self.socket_path, timeout_s=PING_WITHIN_S).call(verbs.ping())
         except ClusterError as error:
             if error.code == Code.TIMED_OUT:  # if the supervisor has exited, the pending request notices that itself
                 raise
@@ -283,7 +244,11 @@ class AsyncControlClient:
         """Return a client for the cluster that `state_dir.select` chooses."""
         return cls(state_dir.select(name).socket_path)
 
-    async def call(self, verb: str, on_step: Callable[[dict[str, Any]], None] | None = None, /, **args: Any) -> Any:
+    @overload
+    async def call(self, verb: Call[Reply], on_step: OnStep | None = None, /) -> Reply: ...
+    @overload
+    async def call(self, verb: str, on_step: OnStep | None = None, /, **args: Any) -> Any: ...
+    async def call(self, verb: Call[Any] | str, on_step: OnStep | None = None, /, **args: Any) -> Any:
         """Send a request and return its result, calling `on_step` with each streamed line.
 
         Errors raise ClusterError.
@@ -295,17 +260,18 @@ class AsyncControlClient:
             return answers.result
 
     @asynccontextmanager
-    async def request(self, verb: str, /, **args: Any) -> "AsyncIterator[AsyncAnswers]":
+    async def request(self, call: Call[Any] | str, /, **args: Any) -> "AsyncIterator[AsyncAnswers]":
         """Send a request and yield an async iterator over the streamed replies."""
         import trio
 
+        verb, line = _request(call, args)
         try:
             stream = await trio.open_unix_socket(os.fspath(self.socket_path))
         except OSError as error:
             raise _gone(f"no supervisor answers at {self.socket_path}") from error
         async with stream:
             try:
-                await stream.send_all(_request(verb, args))
+                await stream.send_all(line)
             except trio.BrokenResourceError as error:
                 raise _gone(f"the connection broke during {verb}") from error
             yield AsyncAnswers(stream, verb)

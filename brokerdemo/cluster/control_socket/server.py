@@ -12,12 +12,13 @@ import struct
 import sys
 import traceback
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, overload
+from typing import Any, TypeAlias, overload
 
 import trio
 
 from brokerdemo import errors
 from brokerdemo.cluster.control_socket import client
+from brokerdemo.cluster.control_socket.verbs import VERBS, Reply, Verb
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.durations import format_ms
@@ -39,8 +40,13 @@ _IN_WORDS = {
 }
 """User-facing names of arguments, for errors about values that are out of range. Such values come from users."""
 
-Handler = Callable[[Any, "Request"], Awaitable[Any]]
+Handler: TypeAlias = Callable[[Any, "Request"], Awaitable[Reply]]
 """A request handler. It takes the cluster and the request, and returns the result."""
+
+
+def handle(verb: Verb[..., Reply], handler: Handler[Reply]) -> tuple[str, Handler[Any]]:
+    """Return the entry for a table of handlers. Mypy checks here that a handler returns the reply of its request."""
+    return verb.name, handler
 
 
 class Request:
@@ -161,8 +167,8 @@ def _peer_is_trusted(stream: trio.SocketStream) -> bool:
 class ControlServer:
     """Dispatches the requests on the control socket to their handlers. Sets `stopped` after replying to `down`."""
 
-    def __init__(self, cluster: Any, handlers: Mapping[str, Handler], stopped: trio.Event) -> None:
-        assert handlers.keys() == client.VERBS.keys(), handlers.keys() ^ client.VERBS.keys()
+    def __init__(self, cluster: Any, handlers: Mapping[str, Handler[Any]], stopped: trio.Event) -> None:
+        assert handlers.keys() == VERBS.keys(), handlers.keys() ^ VERBS.keys()
         self._cluster = cluster
         self._handlers = handlers
         self._stopped = stopped
@@ -261,9 +267,9 @@ def _parse(line: bytes) -> tuple[str, dict[str, Any]]:
     except (ValueError, RecursionError) as error:
         raise _usage("the request is not a JSON object", str(error)[:200]) from None
     verb = arguments.pop("verb", None)
-    if not isinstance(verb, str) or verb not in client.VERBS:
-        raise _usage(f"unknown verb {verb!r}", f"verbs: {', '.join(client.VERBS)}")
-    known = client.VERBS[verb]
+    if not isinstance(verb, str) or verb not in VERBS:
+        raise _usage(f"unknown verb {verb!r}", f"verbs: {', '.join(VERBS)}")
+    known = VERBS[verb]
     if unknown := arguments.keys() - {*known}:
         raise _usage(f"{verb} takes no {', '.join(sorted(unknown))}", f"it takes {', '.join(known) or 'nothing'}")
     return verb, arguments

@@ -9,6 +9,7 @@ from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Handler, Request
+from brokerdemo.cluster.control_socket.verbs import Reply
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, start_failed
 from brokerdemo.cluster.waiting import Obstacle, Timeout, Unmet, wait_until
 from brokerdemo.errors import ClusterError, Code
@@ -37,7 +38,7 @@ async def wait_for_state(
     return await wait_until(context.log, read_and_check, timeout, find_obstacle, pause_s=pause_s)
 
 
-def unless_coordination_hangs(handler: Handler) -> Handler:
+def unless_coordination_hangs(handler: Handler[Reply]) -> Handler[Reply]:
     """Wrap a handler so that it fails with UNHEALTHY instead of hanging if the coordination service does not respond.
 
     If the request has `within_ms`, the handler gets that long. Otherwise it fails at once if the service cannot return
@@ -58,7 +59,7 @@ def unless_coordination_hangs(handler: Handler) -> Handler:
                 what = f"{request.verb.replace('_', ' ')}: the coordination service does not answer"
                 raise ClusterError(Code.UNHEALTHY, what, why, do)
 
-    async def guarded(context: ClusterContext, request: Request) -> object:
+    async def guarded(context: ClusterContext, request: Request) -> Reply:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watch, context, request)
             result = await handler(context, request)
@@ -68,13 +69,13 @@ def unless_coordination_hangs(handler: Handler) -> Handler:
     return guarded
 
 
-def after_timed_outage(handler: Handler) -> Handler:
+def after_timed_outage(handler: Handler[Reply]) -> Handler[Reply]:
     """Wrap a handler so that it first waits for the end of a timed fault of the coordination service.
 
     For example, `topics create` during `pause coordination --for 5s` starts its work when the service has resumed.
     """
 
-    async def delayed(context: ClusterContext, request: Request) -> object:
+    async def delayed(context: ClusterContext, request: Request) -> Reply:
         async def check() -> str:
             return "" if (await context.coordination.read_or_last_known())[1] else NO_COORDINATION
 

@@ -23,18 +23,18 @@ from brokerdemo.cluster.operations.conditions import not_recovered, wait_recover
 from brokerdemo.cluster.operations.status import degraded
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.fault_table import BOTH, CLIENTS, IN, OUT
-from brokerdemo.cluster.replies import FaultsReply, HealReply, Reregistered, ResumeReply
+from brokerdemo.cluster.replies import FaultsReply, HealReply, Reregistered, ResumeReply, TargetsReply
 from brokerdemo.cluster.targets import ELECTION_S, Target, VacantRoleError, brokers_among
 from brokerdemo.cluster.waiting import Timeout, retry, wait_until
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import FaultCause
-from brokerdemo.observe.events import JSON, some
+from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import KINDS, LOSE_DISK, POWER_CUT
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.fault import Fault
 
 
-async def targets(context: ClusterContext, request: Request) -> JSON:
+async def targets(context: ClusterContext, request: Request) -> TargetsReply:
     state, _fresh = await context.coordination.read_or_last_known()
     return {"targets": context.candidates(state).valid()}
 

@@ -15,12 +15,11 @@ from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.event_log import FellBehindError
 from brokerdemo.cluster.operations import topics
 from brokerdemo.cluster.processes.prober import TOPIC, TOPIC_CONFIG
-from brokerdemo.cluster.replies import AcksReply
+from brokerdemo.cluster.replies import AcksReply, LoadReply
 from brokerdemo.cluster.up_options import LOAD_PER_S_MAX
 from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import RecordsChecked
-from brokerdemo.observe.events import JSON
 from brokerdemo.prober.producer import CHECK_WITHIN_MS
 
 LAST_CHECK_WITHIN_MS = 1_000
@@ -96,7 +95,7 @@ async def _partitions_of(context: ClusterContext, topic: str) -> int:
     return sum(1 for name, _ in state.partitions if name == topic)
 
 
-async def load(context: ClusterContext, request: Request) -> JSON:
+async def load(context: ClusterContext, request: Request) -> LoadReply:
     rate_per_s, topic = request.whole("rate_per_s", 0, most=LOAD_PER_S_MAX), request.text("topic", TOPIC)
     since = context.log.last_seq
     await change(context, rate_per_s, topic)

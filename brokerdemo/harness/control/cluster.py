@@ -19,8 +19,9 @@ from typing import Any, cast
 import trio
 
 from brokerdemo.cluster import targets
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
-from brokerdemo.cluster.replies import ConfigGetReply, ConfigSetReply, FaultsReply
+from brokerdemo.cluster.replies import FaultsReply
 from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
@@ -118,7 +119,7 @@ class Cluster(ClusterObserver):
         """
         damage = damage_of(lose_disk=lose_disk, power_cut=power_cut)
         chosen = [await self._choose(target) for target in targets]
-        return await self._inject("kill", targets=chosen, signal=signal, wait=False, damage=damage)
+        return await self._inject(verbs.kill(targets=chosen, signal=signal, wait=False, damage=damage))
 
     async def terminate(self, target: int | str) -> Fault:
         """Stop a broker gracefully with SIGTERM: it hands over its leaderships, closes its session and exits.
@@ -140,13 +141,13 @@ class Cluster(ClusterObserver):
         """
         _check_names_one("pause", target)
         (fault,) = await self._inject(
-            "pause", targets=[await self._choose(target)], for_ms=parse_ms(for_) if for_ else None, wait=False
+            verbs.pause(targets=[await self._choose(target)], for_ms=parse_ms(for_) if for_ else None, wait=False)
         )
         return fault
 
     async def resume(self, target: int | str) -> None:
         """Resume a paused process with SIGCONT. If a broker's session has expired, wait until it registers again."""
-        await self._do("resume", targets=[target], within_ms=parse_ms(WITHIN))
+        await self._do(verbs.resume(targets=[target], within_ms=parse_ms(WITHIN)))
 
     def paused(self, target: int | str) -> FaultBlock:
         """Return a context manager that pauses a process on entry, yields the `Fault`, and resumes it on exit."""
@@ -224,21 +225,22 @@ class Cluster(ClusterObserver):
         Raises:
             NotInTime: If the fault is not triggered before `within` expires.
         """
-        strikes = await self._ask("strikes", rule=fault.id, at_least=1, within_ms=parse_ms(within))
+        strikes = await self._ask(verbs.strikes(rule=fault.id, at_least=1, within_ms=parse_ms(within)))
         if not strikes["faults"]:
             raise NotInTime(f"the fault {fault.rule} to strike", parse_ms(within), await self.events())
         return Fault.of(strikes["faults"][0], strikes["faults"][0]["seq"])
 
     async def _arm(self, rule: Rule, pid: int | None) -> dict[str, Any]:
         self._since = await self.now()
-        selection = {"group": rule.group, "client": rule.client, "times": rule.times}
-        return dict(await self._ask("on", at=str(rule.point), pid=pid, **selection))
+        call = verbs.on(at=str(rule.point), pid=pid, group=rule.group, client=rule.client, times=rule.times)
+        armed = await self._ask(call)
+        return dict(armed)
 
     async def _disarm(self, fault: RequestFault) -> None:
         within_ms = HEAL_WITHIN_MS + fault.rule.point.ms
         with trio.CancelScope(shield=True, deadline=trio.current_time() + within_ms / 1000):
-            await self._ask("heal", faults=[fault.id])
-            strikes = await self._ask("strikes", rule=fault.id, at_least=fault.struck, within_ms=within_ms)
+            await self._ask(verbs.heal(faults=[fault.id]))
+            strikes = await self._ask(verbs.strikes(rule=fault.id, at_least=fault.struck, within_ms=within_ms))
             fault.faults = tuple(Fault.of(raw, raw["seq"]) for raw in strikes["faults"])
 
     def _lasting(self, verb: str, target: int | str, **args: Any) -> FaultBlock:
@@ -256,11 +258,11 @@ class Cluster(ClusterObserver):
         Returns:
             One fault for each affected process. The faults are already in effect.
         """
-        return await self._inject(verb, targets=await self._choose(target), **args)
+        return await self._inject(verbs.Call(verb, {"targets": await self._choose(target), **args}))
 
     async def end(self, faults: tuple[Fault, ...]) -> None:
         """Heal the faults that `begin` returned."""
-        await self._do("heal", faults=[fault.id for fault in faults])
+        await self._do(verbs.heal(faults=[fault.id for fault in faults]))
 
     async def restart(
         self, target: int | str, *, rolling: bool = False, clean: bool = False, within: str = "20s"
@@ -277,7 +279,9 @@ class Cluster(ClusterObserver):
             One result for each restarted process.
         """
         found = await self._do(
-            "restart", targets=[await self._choose(target)], rolling=rolling, clean=clean, within_ms=parse_ms(within)
+            verbs.restart(
+                targets=[await self._choose(target)], rolling=rolling, clean=clean, within_ms=parse_ms(within)
+            )
         )
         done = tuple(Restarted.of(raw) for raw in found.get("restarted", ()))
         for one in done:
@@ -301,23 +305,23 @@ class Cluster(ClusterObserver):
         async def look() -> list[str]:
             rows = (await self.refresh()).status.get("brokers", ())
             if paused := [b["id"] for b in rows if b["state"] == "paused"]:
-                await self._ask("resume", targets=paused, within_ms=within_ms)
+                await self._ask(verbs.resume(targets=paused, within_ms=within_ms))
             # Go by the process table: the coordination service may take a session timeout to notice a dead broker.
             if gone := [b["id"] for b in rows if b.get("pid") is None and b.get("local", True)]:
                 with suppress(NotInTime):
-                    await self._ask("restart", targets=gone, within_ms=min(within_ms / 2, HEAL_STEP_MS))
+                    await self._ask(verbs.restart(targets=gone, within_ms=min(within_ms / 2, HEAL_STEP_MS)))
             return (await self.refresh()).not_steady()
 
         # Repeat after every event, because the last signal may not have taken effect yet.
         await self._waiter.view(look, since=self._since, within_ms=within_ms)
 
-    async def _resume_everything(self, **options: Any) -> None:
+    async def _resume_everything(self, *, wait: bool = True, within_ms: float | None = None) -> None:
         """End all network, disk and request faults, and resume the paused processes. Dead brokers stay dead."""
-        await self._ask("heal")
+        await self._ask(verbs.heal())
         await self.refresh()
         if not self.external:
             # This includes the coordination servers, which brokers need in order to register again.
-            await self._ask("resume", targets=["all"], **options)
+            await self._ask(verbs.resume(targets=["all"], wait=wait, within_ms=within_ms))
 
     async def recovered(self, fault: Fault, *, within: str = WITHIN) -> Recovery:
         """Wait until new leaders serve every partition that a fault affected.
@@ -443,9 +447,10 @@ class Cluster(ClusterObserver):
         if rf is None:
             rf = min(3, len((await self.refresh()).brokers))
         await self._do(
-            "topics_create",
-            name=name, partitions=partitions, rf=rf, configs=dict(config or {}), within_ms=parse_ms(within),
-        )  # fmt: skip
+            verbs.topics_create(
+                name=name, partitions=partitions, rf=rf, configs=dict(config or {}), within_ms=parse_ms(within)
+            ),
+        )
 
     async def topic(
         self,
@@ -476,7 +481,7 @@ class Cluster(ClusterObserver):
 
     async def delete_topic(self, name: str, *, within: str = WITHIN) -> None:
         """Delete a topic, and wait until the deletion is complete."""
-        await self._do("topics_delete", name=name, within_ms=parse_ms(within))
+        await self._do(verbs.topics_delete(name=name, within_ms=parse_ms(within)))
 
     async def configure(self, scope: str, settings: Mapping[str, str]) -> ConfigChange:
         """Change settings, and wait until every live broker has applied or rejected them.
@@ -521,7 +526,7 @@ class Cluster(ClusterObserver):
             rate: Writes per second, such as `"200/s"`. `"0"` stops the load.
             topic: An existing topic to write to. By default the prober uses its own topic.
         """
-        await self._do("load", rate_per_s=parse_load(rate), topic=topic)
+        await self._do(verbs.load(rate_per_s=parse_load(rate), topic=topic))
 
     async def check(self) -> Checked:
         """Read back the prober's records, and verify the brokers' logs and leader epochs.
@@ -536,7 +541,7 @@ class Cluster(ClusterObserver):
                 two brokers led a partition in the same epoch.
             ClusterError: If no load is running.
         """
-        found: RecordsChecked = await self._ask("check")
+        found = await self._ask(verbs.check())
         view, events = await self.refresh(), cast("list[event_types.Event]", await self.events(since=0))
         problems = await trio.to_thread.run_sync(problems_of, found, view.status, events)
         assert not problems, shown(problems)
@@ -555,8 +560,7 @@ class Cluster(ClusterObserver):
         Raises:
             ClusterError: If no load is running.
         """
-        found: RecordsChecked = await self._ask("check", since_ns=since_ns, within_ms=within_ms)
-        return found
+        return await self._ask(verbs.check(since_ns=since_ns, within_ms=within_ms))
 
     async def mark(self, label: str) -> None:
         """Add a `mark` event with this label to the event log. By default, later waits ignore earlier events."""
@@ -565,7 +569,7 @@ class Cluster(ClusterObserver):
 
     async def emit(self, event: Event) -> None:
         """Add a custom event to the event log. Its `"event"` key holds the name of the event."""
-        await self._ask("emit", event=dict(event))
+        await self._ask(verbs.emit(event=dict(event)))
 
     def metric(self, name: str, value: float) -> None:
         """Record a sample of a custom metric, declared with `@scenario(metrics=...)`."""
@@ -573,16 +577,16 @@ class Cluster(ClusterObserver):
 
     # --- requests to the supervisor
 
-    async def _do(self, verb: str, **args: Any) -> Any:
+    async def _do(self, call: verbs.Call[verbs.Reply]) -> verbs.Reply:
         """Send a request that changes the cluster, then refresh the view. Later waits ignore earlier events."""
         self._since = await self.now()
-        found = await self._ask(verb, **args)
+        found = await self._ask(call)
         await self.refresh()
         return found
 
-    async def _inject(self, verb: str, **args: Any) -> tuple[Fault, ...]:
+    async def _inject(self, call: verbs.Call[FaultsReply]) -> tuple[Fault, ...]:
         self._since = await self.now()
-        found: FaultsReply = await self._ask(verb, **args)
+        found = await self._ask(call)
         return tuple(Fault.of(raw, self._since) for raw in found["faults"])
 
     async def _choose(self, target: int | str) -> int | str:
@@ -612,12 +616,12 @@ class Config:
 
     async def get(self, scope: str = "cluster") -> dict[str, str]:
         """Return the settings that are explicitly set in `scope`, without defaults and inherited values."""
-        found: ConfigGetReply = await self._cluster._ask("config_get", scope=scope)
+        found = await self._cluster._ask(verbs.config_get(scope=scope))
         return dict(found.get("config") or {})
 
     async def in_force(self, scope: str, name: str) -> str:
         """Return the effective value of a setting in `scope`, which may be inherited or the default."""
-        (setting,) = (await self._cluster._ask("config_get", scope=scope, key=name))["settings"]
+        (setting,) = (await self._cluster._ask(verbs.config_get(scope=scope, key=name)))["settings"]
         return str(setting["value"])
 
     async def set(self, scope: str, settings: Mapping[str, str], *, within: str = WITHIN) -> ConfigChange:
@@ -629,8 +633,8 @@ class Config:
             How long each broker took to apply the change, and the rejected settings.
         """
         cluster = self._cluster
-        found: ConfigSetReply = await cluster._do(
-            "config_set", scope=scope, settings=dict(settings), check=False, within_ms=parse_ms(within)
+        found = await cluster._do(
+            verbs.config_set(scope=scope, settings=dict(settings), check=False, within_ms=parse_ms(within))
         )
         applied = {int(one["broker"]): float(one["delay_ms"]) for one in found.get("applied", ())}
         for delay_ms in applied.values():

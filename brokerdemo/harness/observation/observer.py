@@ -11,6 +11,7 @@ from functools import cached_property
 from typing import Any, cast
 
 from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.processes.security_files import read_client_settings
 from brokerdemo.cluster.replies import Status
@@ -47,7 +48,7 @@ class ClusterObserver:
 
     async def refresh(self) -> View:
         """Fetch the current state of the cluster, and return it as a `View`."""
-        self.view = View(await self._ask("status"))
+        self.view = View(await self._ask(verbs.status()))
         return self.view
 
     @property
@@ -131,8 +132,7 @@ class ClusterObserver:
 
     async def timeline(self, fault: str) -> FaultReport:
         """Return the `brokerdemo.fault/1` object for a fault id, with the recovery stages completed so far."""
-        found: FaultReport = await self._ask("timeline", fault=fault)
-        return found
+        return await self._ask(verbs.timeline(fault=fault))
 
     # --- waiting
 
@@ -205,21 +205,21 @@ class ClusterObserver:
         """
         found: list[Event] = []
         start = self._since if since is None else since
-        await self._client.call("events", lambda answer: found.append(answer["event"]), since=start)
+        await self._client.call(verbs.events(since=start), lambda answer: found.append(answer["event"]))
         return found
 
     async def now(self) -> int:
         """Return the sequence number of the latest event, for use as `since`."""
         return await self._waiter.last_seq()
 
-    async def _ask(self, verb: str, **args: Any) -> Any:
+    async def _ask(self, call: verbs.Call[verbs.Reply]) -> verbs.Reply:
         try:
-            return await self._client.call(verb, **args)
+            return await self._client.call(call)
         except ClusterError as error:
             if error.code != Code.TIMED_OUT:
                 raise
             seen = await self.events()
-            raise NotInTime(f"{verb}: {error.what}", args.get("within_ms") or 0, seen) from None
+            raise NotInTime(f"{call.verb}: {error.what}", call.arguments.get("within_ms") or 0, seen) from None
 
     async def _until(self, missing: Callable[[View], list[str]], within: str) -> None:
         async def look() -> list[str]:

@@ -13,6 +13,7 @@ from typing import Any, TypeVar, TypeVarTuple
 import trio
 
 from brokerdemo.client import real_time
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.durations import format_ms
 from brokerdemo.harness.observation.view import View
@@ -117,7 +118,7 @@ class Waiter:
 
     async def last_seq(self) -> int:
         """Return the sequence number of the latest event."""
-        result = await self._client.call("events", since=_NEWEST)
+        result = await self._client.call(verbs.events(since=_NEWEST))
         return int(result["last_seq"])
 
     async def event(
@@ -130,7 +131,7 @@ class Waiter:
         seen: deque[Event] = deque(maxlen=EVENTS_SHOWN)
         within_ms = max(within_ms, self._patience_ms)
         with trio.move_on_after(within_ms / 1000):
-            async with self._client.request("events", follow=True, since=since) as answers:
+            async with self._client.request(verbs.events(follow=True, since=since)) as answers:
                 async for answer in answers:
                     event: Event | None = answer.get("event")
                     if event is None:
@@ -154,7 +155,7 @@ class Waiter:
                 if not (missing := await look()):
                     return
                 with trio.move_on_after(ASK_AGAIN_S):
-                    async with self._client.request("events", follow=True, since=since) as answers:
+                    async with self._client.request(verbs.events(follow=True, since=since)) as answers:
                         async for answer in answers:
                             event = answer.get("event")
                             if event is None:

@@ -13,7 +13,7 @@ import pytest
 
 from brokerdemo.cli import screen
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.control_socket.client import VERBS
+from brokerdemo.cluster.control_socket.verbs import VERBS
 from brokerdemo.errors import Code
 from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
 from tests.brokerdemo.cli.conftest import Cli, Fake, Rejection

@@ -179,6 +179,7 @@ class Lecture:
         self.step("status", SESSION_TIMEOUT_S)
 
     def check(self) -> None:
+        self.witness.stop()
         events = state_dir.recorded_events(state_dir.select())
         replays = Recording(events).replays()
         given_up = [one for event in events if event["event"] == "records_given_up" for one in event["records"]]

@@ -10,6 +10,7 @@ All times are seconds on the monotonic clock, which the cluster's events use too
 
 import asyncio
 import json
+import math
 import struct
 import threading
 import time
@@ -53,6 +54,7 @@ class Witness:
         self._addresses: dict[int, tuple[str, int]] = {}
         self._lock = threading.Lock()
         self._stopped = threading.Event()
+        self._stopped_at = math.inf
         retry = {"max_tries": -1, "max_delay": 0.1}
         self._clients = [KazooClient(host, timeout=60, connection_retry=retry) for host in connect.split(",")]
         workers = [f"/workers/{broker}" for broker in range(1, BROKERS_MAX + 1)]
@@ -67,10 +69,15 @@ class Witness:
         for thread in self._threads:
             thread.start()
 
-    def close(self) -> None:
+    def stop(self) -> None:
+        """End the record of writes and reads."""
+        self._stopped_at = min(self._stopped_at, time.monotonic())
         self._stopped.set()
         for thread in self._threads:
             thread.join()
+
+    def close(self) -> None:
+        self.stop()
         for zk in self._clients:
             zk.stop()
             zk.close()
@@ -141,11 +148,11 @@ class Witness:
 
     def gaps(self, name: str, at_least_s: float) -> list[tuple[float, float]]:
         """Return the periods between two acknowledgements from a partition that lasted this long."""
-        return [gap for gap in pairwise([*self.acks(name), time.monotonic()]) if gap[1] - gap[0] >= at_least_s]
+        return [gap for gap in pairwise([*self.acks(name), self._stopped_at]) if gap[1] - gap[0] >= at_least_s]
 
     def lost(self) -> set[tuple[str, int]]:
         """Read the topic, and return the partition and the offset of each acknowledged record that it lacks."""
-        missing = {value: (name, one.offset) for name in self.partitions for value, one in [*self.writes[name].items()]}
+        missing = {value: (name, one.offset) for name in self.partitions for value, one in self.writes[name].items()}
         consumer = self._consumer(**{"group.id": "audit", "enable.auto.commit": False, "enable.partition.eof": True})
         consumer.assign([TopicPartition(self.topic, number, 0) for number in range(len(self.partitions))])
         ended = set()

@@ -14,7 +14,7 @@ import trio
 import trio.testing
 
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.control_socket import client
+from brokerdemo.cluster.control_socket import client, verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.control_socket.server import REQUEST_MAX_BYTES, ControlServer, Request, listen
 from brokerdemo.errors import ClusterError, Code
@@ -30,7 +30,7 @@ async def serving(home: Path, stopped: object = None, **own: Any) -> AsyncIterat
         patch.setenv("BROKERDEMO_HOME", str(home))
         place = state_dir.layout("control")
     place.prepare()
-    server = ControlServer(None, {**dict.fromkeys(client.VERBS, nothing), **own}, stopped)
+    server = ControlServer(None, {**dict.fromkeys(verbs.VERBS, nothing), **own}, stopped)
     listener = listen(place)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(trio.serve_listeners, server.serve, [listener])

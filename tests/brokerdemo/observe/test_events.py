@@ -4,7 +4,7 @@ from typing import Any, is_typeddict
 
 import pytest
 
-from brokerdemo.cluster.control_socket.client import VERBS
+from brokerdemo.cluster.control_socket.verbs import VERBS
 from brokerdemo.cluster.processes.zygote import FAULTS
 from brokerdemo.observe import event_line, event_types
 from brokerdemo.observe.events import CATALOGUE, matches, problems, text

@@ -364,3 +364,10 @@ def test_a_later_change_of_leader_has_a_caption() -> None:
     log.fail_over(0, 1, leader=2, isr=[2, 3])
     log.elect(50, 3, [2, 3])
     assert "Now broker 3 leads t/0." in log.captions()
+
+
+def test_a_broker_that_is_added_during_a_fault_is_not_lost() -> None:
+    log = Log()
+    log.fail_over(0, 1, leader=2, isr=[2, 3])
+    log.start(1_000, 5)
+    assert log.report()["lost_brokers"] == [1]
