@@ -284,8 +284,8 @@ class ReplicaManager:
         self._checkpoint_is_due.set()
         self._notify_role(replica)
         self._acknowledge_and_notify(replica)
-        self.before_shortening(topic, number, replica.topic_id)
         try:
+            self.before_shortening(topic, number, replica.topic_id)
             replica.log.delete()
         except KafkaError as error:
             self.channel.log("error", "log_not_deleted", topic=topic, partition=number, reason=str(error))
@@ -468,20 +468,26 @@ class ReplicaManager:
         """Make sure that the checkpoint has no high watermark beyond `end_offset` for a log that is about to end there.
 
         The next start would take it for a loss of data (`data_directory.py`). The whole topic is left out until the
-        next checkpoint, so that deleting thousands of its partitions costs one write.
+        next checkpoint, so that deleting thousands of its partitions costs one write. Raise `KafkaError` if that write
+        fails, which also stops the broker.
         """
         if any(self._checkpointed.get((topic, number, of), 0) > end_offset for of in (topic_id, b"")):
-            self._store_checkpoint({key: offset for key, offset in self._checkpointed.items() if key[0] != topic})
+            others = {key: offset for key, offset in self._checkpointed.items() if key[0] != topic}
+            if failure := self._store_checkpoint(others):
+                raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, failure)
             self._checkpoint_is_due.set()
 
-    def _store_checkpoint(self, offsets: dict[tuple[str, int, bytes], int]) -> None:
+    def _store_checkpoint(self, offsets: dict[tuple[str, int, bytes], int]) -> str | None:
+        """Write the checkpoint. If that fails, stop the broker and return the reason."""
         if offsets == self._checkpointed:
-            return
+            return None
         try:
             write_offsets(f"{self.data_dir}/{HIGH_WATERMARKS}", offsets)
             self._checkpointed = offsets
         except OSError as error:
-            self.disk_failed(f"a checkpoint in {self.data_dir} was not written: {error}")
+            self.disk_failed(failure := f"a checkpoint in {self.data_dir} was not written: {error}")
+            return failure
+        return None
 
     async def _check_lags(self) -> None:
         while True:

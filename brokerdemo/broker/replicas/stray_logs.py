@@ -17,6 +17,7 @@ from brokerdemo import znodes
 from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata.metadata_cache import MetadataCache, PartitionMetadata
 from brokerdemo.broker.replicas.replica_manager import ReplicaManager
+from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.storage.log_directory import LogDirectory, holds_only_log_files, read_topic_id
 from brokerdemo.storage.power_cuts import log_directories
 
@@ -33,7 +34,7 @@ async def delete_stray_logs(zk: "coordination.Client", replicas: ReplicaManager)
             for path in unopened:
                 with suppress(*OUTCOME_UNKNOWN):
                     await _delete_if_stray(zk, replicas, path)
-    except OSError as error:
+    except (KafkaError, OSError) as error:
         replicas.disk_failed(f"the stray logs in {replicas.data_dir} were not deleted: {error}")
 
 

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -64,3 +65,14 @@ async def test_a_deleted_log_leaves_the_checkpoint_at_once(how, tmp_path: Path, 
     else:
         broker.reads(1, 0, topic_id=OTHER_ID)
     assert (log_directories(tmp_path), read_offsets(str(tmp_path / HIGH_WATERMARKS))) == ([], kept)
+
+
+async def test_a_log_is_kept_if_it_cannot_leave_the_checkpoint(tmp_path: Path, nursery, monkeypatch) -> None:
+    append(PartitionLog.open(tmp_path, "t", 0, TOPIC_ID, LogSettings()))
+    write_offsets(str(tmp_path / HIGH_WATERMARKS), {("t", 0, TOPIC_ID): 1})
+    broker = Broker(tmp_path, nursery)
+    broker.reads(1, 0)
+    broker.replicas.disk_failed = Mock()
+    monkeypatch.setattr("brokerdemo.broker.replicas.replica_manager.write_offsets", Mock(side_effect=OSError("full")))
+    broker.replicas.remove("t", 0)
+    assert (log_directories(tmp_path), broker.replicas.disk_failed.call_count) == ([tmp_path / "t-0"], 1)
