@@ -51,6 +51,7 @@ class Degradation:
         if self._cluster.service.is_ensemble and self._random.random() < 0.5:
             name = "dead_member"
         kernel.note("history", f"degrades the cluster: {name}")
+        self._ledger.is_degraded = True
         with getattr(self, f"_{name}")(self._some_broker()):
             await self._finish("a move", self._move)
             await self._finish("an election", self._replace_leader)
@@ -60,6 +61,7 @@ class Degradation:
                 nursery.start_soon(self._finish, "a commit and an abort", self._run_transactions)
                 nursery.start_soon(self._expect, "the workload", self._problems_of_workload())
             await self._finish("the deletion of topics", self._delete_topics)
+        self._ledger.is_degraded = False
 
     def _some_broker(self) -> int:
         return self._random.choice((self._stored.master.broker, self._random.choice(list(self._cluster.brokers))))

@@ -75,6 +75,7 @@ class Ledger:
 
     Attributes:
         is_writing: False once the producers are to send no new records.
+        is_degraded: True while a lasting fault may make every request slow.
         logs: The committed records of each partition.
         sent: The names of the records that the idempotent producer has sent to each partition, in order.
         acknowledged_s: When each record was acknowledged, by name.
@@ -89,6 +90,7 @@ class Ledger:
 
     def __init__(self, cluster: Cluster, replication: ReplicationInvariants) -> None:
         self.is_writing = True
+        self.is_degraded = False
         self.logs = replication.logs
         self.sent: dict[Leader, list[bytes]] = defaultdict(list)
         self.acknowledged_s: dict[bytes, float] = {}

@@ -88,8 +88,9 @@ class BillingService:
 
     async def _init_producer(self) -> None:
         self._initialized_s = kernel.now
+        timeout_ms = (4 if self._member.ledger.is_degraded else 2) * self._member.timeout_ms
         request = transactions.InitProducerIdRequest(
-            transactional_id=self._client.name, transaction_timeout_ms=2 * self._member.timeout_ms
+            transactional_id=self._client.name, transaction_timeout_ms=timeout_ms
         )
         self._continue_as(await self._client.call(self._coordinator, transactions.INIT_PRODUCER_ID, request))
 
@@ -143,10 +144,12 @@ class BillingService:
             if not self._uses_v2:
                 await self._client.call(self._coordinator, transactions.ADD_PARTITIONS_TO_TXN, self._add(output))
             for start in range(0, len(invoices), 2):
+                await self._stay_in_group()
                 await self._send(output, invoices[start : start + 2])
         is_clean = await self._write_to_scratch(transaction.name)
         # If its marker is lost, even an aborted transaction's offset can take effect.
         acknowledge = ledger.begin_commit(member.group, Leader(member.topic, number), position, transaction)
+        await self._stay_in_group()
         await self._commit_offset(number, position, transaction.name)
         if ledger.is_writing and kernel.random.random() < 0.2:
             await self._client.think()  # so that faults and other clients often meet an open transaction
@@ -166,6 +169,18 @@ class BillingService:
         if not self._uses_v2 and (self._client.lost_responses > lost_responses or not is_clean):
             # In version 1, a delayed EndTxn would end the next transaction of the same epoch.
             await self._init_producer()
+
+    async def _stay_in_group(self) -> None:
+        """Send a heartbeat if the cluster is degraded, because a transaction can then outlast the member's session.
+
+        Raise `KafkaError` if the assignment has changed, so that the transaction is aborted.
+        """
+        member = self._member
+        if member.ledger.is_degraded:
+            before = member.generation, member.partitions
+            await member.poll()
+            if (member.generation, member.partitions) != before:
+                raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
 
     def _offsets_marker(self, *, is_committed: bool) -> transactions.WritableTxnMarker:
         """Return the marker of version 2 that ends the current transaction in the group's partition of the offsets."""
