@@ -370,6 +370,8 @@ class Startup:
         existed = set()
         for topic in wanted:
             await self._wait_for_other_hosts(topic)
+            # `create` gives up if the service is silent for a second, as it can be while all hosts restart.
+            await self._context.coordination.read_or_last_known(silent_s=math.inf)
             try:
                 await topics.create(self._context, topic.name, topic.partitions, topic.rf)
             except ClusterError as error:
