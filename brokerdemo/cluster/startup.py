@@ -20,7 +20,6 @@ import brokerdemo
 import coordination
 from brokerdemo import znodes
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.cluster_state import Leadership
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.data_directories import up_arguments
 from brokerdemo.cluster.operations import drain, load, topics
@@ -42,6 +41,7 @@ from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.listeners import PLAINTEXT, SECURE_LISTENERS, Address, added_listeners
 from brokerdemo.observe.events import partition_name, some
+from brokerdemo.observe.model.entities import Leadership
 from brokerdemo.plurals import plural
 from coordination.connect_string import host_and_port
 from coordination.exception_groups import first_leaf
@@ -134,7 +134,7 @@ class Startup:
         await self._reserve_topics()
         controller = await self._start_brokers(brokers, since)
         await drain.clean_up(context, options.ids)  # the last supervisor may have ended during a drain
-        topics = await self._create_topics(since)
+        topics = await self._create_topics()
         if self._secure:
             addresses = [host_and_port(*address) for address in self._advertised(options.secure_listener)]
             protocol = security_files.write_client_settings(context.paths.security_dir, addresses, options)
@@ -281,9 +281,9 @@ class Startup:
             async for record in self._context.log.follow(since):
                 if record.event["event"] == "controller_elected":
                     self._marks["elected"] = record.event["t_ns"]
-                    break
-            assert self._context.from_events.controller is not None
-            return self._context.from_events.controller
+                    return self._context.model.state.controller or Leadership(
+                        record.event["broker"], record.event["controller_epoch"]
+                    )
         # The controller may be a broker of another host, so its znode is read.
         async with self._context.coordination.client("up") as zk, zk.watch_data(znodes.MASTER) as changes:
             async for znode in changes:
@@ -365,7 +365,7 @@ class Startup:
                         if len(names or ()) >= topic.rf or await zk.exists(znodes.topic_path(topic.name)):
                             return
 
-    async def _create_topics(self, since: int) -> list[InitialTopic]:
+    async def _create_topics(self) -> list[InitialTopic]:
         wanted = self._options.initial_topics
         existed = set()
         for topic in wanted:
@@ -396,7 +396,7 @@ class Startup:
             async with trio.open_nursery() as nursery:
                 if topic.name in existed and self._context.embedded:
                     nursery.start_soon(self._fail_if_brokers_are_missing, topic.name)
-                await topics.wait_led(self._context, topic.name, partitions, since, Timeout(math.inf))
+                await topics.wait_led(self._context, topic.name, partitions, Timeout(math.inf))
                 nursery.cancel_scope.cancel()
             self._marks["led"] = time.monotonic_ns()
             made.append(entry)

@@ -250,7 +250,8 @@ class Cluster(ClusterObserver):
         Args:
             verb: `"cut"`, `"slow"` or `"disk"`.
             target: The affected process.
-            **args: Further arguments of the control request: `peers`, `one_way`, `delay_ms`, `jitter_ms` or `kind`.
+            **args: Further arguments of the control request: `peers`, `one_way`, `delay_ms`, `jitter_ms`, `kind`,
+                or `for_ms`, after which the fault ends by itself.
 
         Returns:
             One fault for each affected process. The faults are already in effect.
@@ -295,11 +296,7 @@ class Cluster(ClusterObserver):
             NotInTime: If the cluster does not reach the steady state in time.
         """
         within_ms = parse_ms(within)
-        await self._ask("heal")
-        await self.refresh()
-        if not self.external:
-            # This includes the coordination servers, which brokers need in order to register again.
-            await self._ask("resume", targets=["all"], within_ms=within_ms)
+        await self._resume_everything(within_ms=within_ms)
 
         async def look() -> list[str]:
             rows = (await self.refresh()).status.get("brokers", ())
@@ -313,6 +310,14 @@ class Cluster(ClusterObserver):
 
         # Repeat after every event, because the last signal may not have taken effect yet.
         await self._waiter.view(look, since=self._since, within_ms=within_ms)
+
+    async def _resume_everything(self, **options: Any) -> None:
+        """End all network, disk and request faults, and resume the paused processes. Dead brokers stay dead."""
+        await self._ask("heal")
+        await self.refresh()
+        if not self.external:
+            # This includes the coordination servers, which brokers need in order to register again.
+            await self._ask("resume", targets=["all"], **options)
 
     async def recovered(self, fault: Fault, *, within: str = WITHIN) -> Recovery:
         """Wait until new leaders serve every partition that a fault affected.
@@ -401,6 +406,8 @@ class Cluster(ClusterObserver):
             report = await self.timeline(fault.id)
             if "moments" not in report:
                 return unmet(await self.refresh())
+            if metric == "writable_ms" and "not_measured" in report["moments"]:
+                return []
             return [f"the moment when {MOMENTS[metric]}"] if isinstance(of_moments(report)[metric], str) else []
 
         try:
