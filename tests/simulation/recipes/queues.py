@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from coordination.recipes import DelayQueue, LockingQueue, PriorityQueue, Queue
 from tests.simulation.system.kernel import kernel
+from tests.simulation.system.trio_process import until
 
 from .holders import Holders
 from .program import Program
@@ -51,6 +52,8 @@ class Fifo(Workload):
         self._stored: dict[str, Item] = {}  # by path
         self._queues: dict[Program, Queue] = {}
         self._has_existed = False
+        self._refills = 0
+        self._refill_at_s = 0.0
         world.on_commit(self._committed)
 
     def steps(self) -> Iterable[Step]:
@@ -66,11 +69,12 @@ class Fifo(Workload):
         return {}
 
     async def _produce(self, program: Program) -> None:
-        if not any(item.due_s < kernel.now + 1 for item in self._stored.values()):
+        """Offer a few items once the queue is empty, or once it has been empty for an idle period."""
+        if kernel.now >= self._refill_at_s and not any(item.due_s < kernel.now + 1 for item in self._stored.values()):
             for _ in range(self.random.randint(1, BURST_MAX)):
                 with program.impatient():
                     await self._offer(program)
-        for _ in range(3):
+        for _ in range(2):
             await program.linger()
 
     async def _offer(self, program: Program) -> None:
@@ -102,11 +106,11 @@ class Fifo(Workload):
         await self.digest(program)
 
     async def digest(self, program: Program) -> None:
-        """Work on an item. One program is slow, so that the others empty the queue meanwhile."""
-        if program.host == "host 1":
-            await program.rest()
-            await program.rest()
-        elif self.random.random() < 0.3:
+        """Work on an item. One program is slow: it often returns only when the queue has been emptied and refilled."""
+        if program.host == "host 1" and self._stored and self.random.random() < 0.7:
+            refills = self._refills
+            await until(lambda: self._refills > refills or self.world.stage is not Stage.ACTIVE)
+        elif self.random.random() < 0.5:
             await program.rest()
 
     def check_delivery(self, program: Program, value: bytes, seen_zxid: int) -> Item:
@@ -134,12 +138,15 @@ class Fifo(Workload):
                 self.fail("its parent is deleted, which a kazoo or Java program would not expect")
             self._has_existed = True
         elif path.rpartition("/")[0] == self._directory and node is not None:
+            self._refills += len(self._stored) == 1 and 0 < self._refill_at_s <= kernel.now
             item = self._stored[path] = self._items[node.data]
             kernel.situations["an item is put back"] += bool(item.czxid)
             item.czxid = item.czxid or node.czxid
         elif path in self._stored:
             item = self._stored.pop(path)
             item.has_moved, item.deleted_by = True, session_id
+            if not self._stored:
+                self._refill_at_s = kernel.now + self.random.choice((0, 1, 1)) * self.world.parameters.idle_s
         elif claimed := self._stored.get(path.replace("/taken/", "/entries/")):
             claimed.has_moved = True
 
