@@ -1,6 +1,9 @@
 """The identity of a partition. Kafka counterpart: TopicPartition."""
 
-from typing import NamedTuple, Self
+from typing import NamedTuple, Self, TypeAlias
+
+PartitionKey: TypeAlias = tuple[str, int]
+"""A topic's name and a partition's number, as a plain pair or a `TopicPartition`. Equal ones have the same hash."""
 
 
 class TopicPartition(NamedTuple):

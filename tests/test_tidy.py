@@ -33,7 +33,8 @@ LAYERS = {
     "brokerdemo": [
         "durations errors internal_topics listeners plurals topic_partition version znode_value",
         "__init__ kafka znodes",
-        "client controller coordinator judge migrations observe replication",
+        "observe",
+        "client controller coordinator judge migrations replication",
         "prober storage",
         "settings",
         "broker",

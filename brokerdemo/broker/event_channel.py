@@ -15,10 +15,14 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import islice
+from typing import TYPE_CHECKING
 
 import trio
 
 from brokerdemo.observe import logs
+
+if TYPE_CHECKING:
+    from brokerdemo.observe.event_types import BrokerEvent, ControllerEvent
 
 # A supervisor that leaves this many events unread is hung. The broker continues, and drops the oldest events.
 QUEUED_LINES_MAX = 100_000
@@ -34,7 +38,7 @@ class Channel:
     """A broker's connection to its supervisor. Without `fd`, events are only written to the log."""
 
     def __init__(self, broker_id: int, fd: int | None = None) -> None:
-        self._broker_id = broker_id
+        self.broker_id = broker_id
         self._source = f"broker {broker_id}"
         self._socket = socket.socket(fileno=fd) if fd is not None else None
         if self._socket is not None:
@@ -48,16 +52,15 @@ class Channel:
         self.before_emit: Callable[[], None] | None = None
         self.listeners: list[Callable[[dict[str, object]], None]] = []
 
-    def emit(self, event: str, /, **fields: object) -> None:
-        """Stamp an event with the monotonic time and this broker's id, and send it without blocking."""
+    def emit(self, event: "BrokerEvent | ControllerEvent") -> None:
+        """Stamp an event with the monotonic time and its source, and send it without blocking."""
         if self.before_emit is not None:
             self.before_emit()
-        # An event about another broker, such as broker_lost, overrides the field `broker`.
-        fields = {"broker": self._broker_id, **fields}
-        payload = {"event": event, "t_ns": time.monotonic_ns(), "source": self._source, **fields}
+        fields: dict[str, object] = {"broker": self.broker_id, **event}  # for the controller's events that name none
+        name = fields.pop("event")
+        payload = {"event": name, "t_ns": time.monotonic_ns(), "source": self._source, **fields}
         self._send(payload)
-        fields["event"] = event
-        self._unlogged.append(fields)
+        self._unlogged.append(fields | {"event": name})
         self._to_log.set()
         for listener in self.listeners:
             listener(payload)

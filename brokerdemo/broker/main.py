@@ -179,7 +179,10 @@ class Broker:
         self._id = start.broker_id
         self._channel = channel
         self._incarnation = str(uuid.uuid4())
-        self._fence = Fence(lambda reason: channel.emit("broker_fenced", reason=reason), is_off=not start.fences)
+        self._fence = Fence(
+            lambda reason: channel.emit({"event": "broker_fenced", "broker": channel.broker_id, "reason": reason}),
+            is_off=not start.fences,
+        )
         channel.before_emit = self._fence.check
         self._controller_loop: ControllerLoop | None = None
         self._disk_failure = ""
@@ -268,7 +271,7 @@ class Broker:
 
     async def _end_on_stop(self, everything: trio.CancelScope) -> None:
         await self._stop.wait()
-        self._channel.emit("broker_stopping")
+        self._channel.emit({"event": "broker_stopping", "broker": self._channel.broker_id})
         await hand_over(self._apis.session, self.replicas)
         if self._controller_loop is not None:
             self._controller_loop.reason_to_end = "stopping"
@@ -277,7 +280,7 @@ class Broker:
 
     def _on_disk_failure(self, reason: str) -> None:
         if not self._stop.is_set():
-            self._channel.emit("disk_failed", reason=reason)
+            self._channel.emit({"event": "disk_failed", "broker": self._channel.broker_id, "reason": reason})
             self._disk_failure = reason
             self._stop.set()
 
@@ -296,7 +299,7 @@ class Broker:
                 self._channel.log("warning", "coordination_unreachable", reason=str(first_leaf(group)))
             except* coordination.SessionExpiredError:
                 self._fence.fence("the session expired")
-                self._channel.emit("session_expired")
+                self._channel.emit({"event": "session_expired", "broker": self._channel.broker_id})
             except* _BlockedError as group:
                 self._channel.log("warning", "session_given_up", reason=str(first_leaf(group)))
             except* (IdTakenError, OtherClusterError) as group:
@@ -332,15 +335,18 @@ class Broker:
             self.replicas.registered(registration.epoch)
             self._fence.attach(zk)
             self._channel.emit(
-                "broker_registered",
-                zxid=registration.epoch,
-                incarnation=self._incarnation,
-                host=self._worker.host,
-                port=self._start.port,
-                secure_port=self._start.secure_port,
-                listener_ports=self._start.listener_ports,
-                replaced=registration.replaced,
-                session_timeout_ms=zk.session_timeout_ms,
+                {
+                    "event": "broker_registered",
+                    "broker": self._channel.broker_id,
+                    "zxid": registration.epoch,
+                    "incarnation": self._incarnation,
+                    "host": self._worker.host,
+                    "port": self._start.port,
+                    "secure_port": self._start.secure_port,
+                    "listener_ports": self._start.listener_ports,
+                    "replaced": registration.replaced,
+                    "session_timeout_ms": zk.session_timeout_ms,
+                }
             )
             await self._registered(zk, registration.epoch)
 
@@ -372,7 +378,7 @@ class Broker:
         path = znodes.worker_path(self._id)
 
         def unfenced() -> None:
-            self._channel.emit("broker_unfenced", zxid=epoch)
+            self._channel.emit({"event": "broker_unfenced", "broker": self._channel.broker_id, "zxid": epoch})
             self.metadata.notify()  # wake the requests that were held while the broker was fenced
 
         self._apis.session = self._topics.session = self.replicas.cleaner.session = zk
@@ -410,7 +416,13 @@ class Broker:
             try:
                 await zk.set_session_timeout(new.get(SESSION_TIMEOUT_MS))
                 # The server may grant a different timeout than the one requested.
-                self._channel.emit("session_timeout_changed", session_timeout_ms=zk.session_timeout_ms)
+                self._channel.emit(
+                    {
+                        "event": "session_timeout_changed",
+                        "broker": self._channel.broker_id,
+                        "session_timeout_ms": zk.session_timeout_ms,
+                    }
+                )
             except OUTCOME_UNKNOWN as error:
                 # The client requests the new timeout again when it reconnects.
                 self._channel.log("warning", "setting_applied_late", reason=str(error))

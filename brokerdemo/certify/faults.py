@@ -17,7 +17,7 @@ from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.observation.topic_reader import connected
 from brokerdemo.harness.observation.view import Fault as InjectedFault
 from brokerdemo.judge.records import SentBatch
-from brokerdemo.kafka.request_log_entry import TopicPartition
+from brokerdemo.topic_partition import PartitionKey
 
 REJECTED_S = 3.0
 WITHIN = "60s"
@@ -28,13 +28,13 @@ WITHIN = "60s"
 class Used:
     """The partitions and the coordinator that the program uses, which determine the target of a fault."""
 
-    partition: TopicPartition
+    partition: PartitionKey
     """The partition that the program last wrote to, or last read from if it does not write."""
     coordinator: int
     """The broker that coordinates the program's consumer group, or -1 if it has no group."""
     weakest_write: SentBatch | None
     """The program's last batch with `acks=0` or `acks=1`, or else its last batch; None if it has written nothing."""
-    inputs: tuple[TopicPartition, ...] = ()
+    inputs: tuple[PartitionKey, ...] = ()
     """The partitions that the program reads, except those in the same topic as `partition`."""
 
     @property

@@ -7,12 +7,13 @@ import typer
 from brokerdemo.cli import kafka_admin, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.consume import begin_at
-from brokerdemo.client.admin import AdminClient, GroupDescription, Member, TopicPartition
+from brokerdemo.client.admin import AdminClient, GroupDescription, Member
 from brokerdemo.client.consumer import Begin, Place
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.api.list_offsets import EARLIEST, LATEST
 from brokerdemo.observe.events import partition_name
 from brokerdemo.plurals import plural
+from brokerdemo.topic_partition import PartitionKey
 
 Name = Annotated[str, typer.Argument(metavar="GROUP", help="Consumer group id.", show_default=False)]
 LIST = "brokerdemo groups list"
@@ -57,7 +58,7 @@ def describe(
     revoke or receive.
     """
 
-    async def work(admin: AdminClient) -> tuple[GroupDescription, dict[TopicPartition, int]]:
+    async def work(admin: AdminClient) -> tuple[GroupDescription, dict[PartitionKey, int]]:
         group = await admin.group(name)
         read = {*group.offsets, *(partition for member in group.members for partition in member.partitions)}
         _, known = await admin.cluster()
@@ -150,7 +151,7 @@ def reset_offsets(
     begin = begin_at("--to", to)
     again = opt.command("groups", "reset-offsets", name, "--to", to)
 
-    async def work(admin: AdminClient) -> dict[TopicPartition, int]:
+    async def work(admin: AdminClient) -> dict[PartitionKey, int]:
         groups = {group.group_id for group in await admin.groups()}
         group = await admin.group(name) if name in groups else None
         if group is not None and group.members:
@@ -175,7 +176,7 @@ def reset_offsets(
         screen.print_table(("TOPIC", "PARTITION", "OFFSET"), rows, right=(1, 2))
 
 
-async def _places(admin: AdminClient, partitions: list[TopicPartition], begin: Begin) -> dict[TopicPartition, int]:
+async def _places(admin: AdminClient, partitions: list[PartitionKey], begin: Begin) -> dict[PartitionKey, int]:
     """Resolve a position to an offset in each partition, clamped to the log's start and end offsets."""
     first = await admin.offsets(dict.fromkeys(partitions, EARLIEST))
     end = await admin.offsets(dict.fromkeys(partitions, LATEST))

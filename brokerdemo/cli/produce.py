@@ -214,22 +214,22 @@ class _Run:
             producer.add(partition, record, now_ns)
 
     def _report(self, report: Report) -> None:
-        fields = report.fields
-        where = f"{self._topic}/{fields['partition']}"
-        if report.event == "write_failed":
+        event = report.event
+        where = f"{self._topic}/{event['partition']}"
+        if event["event"] == "write_failed":
             raise ClusterError(
                 Code.USAGE,
-                f"broker {fields['broker']} rejected {plural(fields['records'], 'record')} for {where}",
-                ErrorCode[fields["error"]].message,
+                f"broker {event['broker']} rejected {plural(event['records'], 'record')} for {where}",
+                ErrorCode[event["error"]].message,
                 "earlier lines of the input have been written",
             )
-        if report.event == "writes_refused":
+        if event["event"] == "writes_refused":
             screen.warn(f"{where}: too few replicas are in sync; retrying")
-        elif fields["partition"] in self._acknowledged:
+        elif event["event"] == "first_ack" and event["partition"] in self._acknowledged:
             screen.say(
-                f"{where}: broker {fields['broker']} accepts writes; the records waited {fields['waited_ms']:.0f} ms"
+                f"{where}: broker {event['broker']} accepts writes; the records waited {event['waited_ms']:.0f} ms"
             )
-        self._acknowledged.add(fields["partition"])
+        self._acknowledged.add(event["partition"])
 
     def finish(self, *, as_json: bool) -> None:
         """Report what was written. Raise ClusterError if some records were not acknowledged."""

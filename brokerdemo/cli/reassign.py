@@ -14,7 +14,7 @@ import typer
 from brokerdemo.cli import kafka_admin, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.brokers import warn_of_lost_records
-from brokerdemo.client.admin import AdminClient, TopicPartition
+from brokerdemo.client.admin import AdminClient
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.health import brokers_are, returning_brokers
 from brokerdemo.cluster.up_options import parse_broker_ids
@@ -27,6 +27,7 @@ from brokerdemo.kafka.api.reassignments import OngoingPartitionReassignment
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.observe.events import partition_name, some
 from brokerdemo.plurals import plural
+from brokerdemo.topic_partition import PartitionKey
 from coordination.text_files import TextFileError, decode, parse_json, read_bytes, read_stream
 
 if TYPE_CHECKING:
@@ -122,7 +123,7 @@ def plan(
         screen.say("nothing to move: replicas and leaders are spread evenly already")
 
 
-def read_plan(content: bytes, name: str = "stdin") -> dict[TopicPartition, list[int] | None]:
+def read_plan(content: bytes, name: str = "stdin") -> dict[PartitionKey, list[int] | None]:
     """Parse a plan into the replica list of each partition. Raise ClusterError, naming the file, if it is invalid."""
     if not content.strip():
         raise ClusterError(Code.USAGE, "the plan is empty", "the command that generates it may have failed", APPLY)
@@ -133,11 +134,11 @@ def read_plan(content: bytes, name: str = "stdin") -> dict[TopicPartition, list[
         raise ClusterError(Code.USAGE, "this is not a plan", why, APPLY) from None
 
 
-def _partitions_in(plan: object) -> dict[TopicPartition, list[int] | None]:
+def _partitions_in(plan: object) -> dict[PartitionKey, list[int] | None]:
     listed = plan.get("partitions") if isinstance(plan, dict) else None
     if not isinstance(listed, list):
         raise ValueError('it has no list "partitions"')
-    found: dict[TopicPartition, list[int] | None] = {}
+    found: dict[PartitionKey, list[int] | None] = {}
     for one in listed:
         where, replicas = _entry(one)
         if where in found:
@@ -146,7 +147,7 @@ def _partitions_in(plan: object) -> dict[TopicPartition, list[int] | None]:
     return found
 
 
-def _entry(one: object) -> tuple[TopicPartition, list[int]]:
+def _entry(one: object) -> tuple[PartitionKey, list[int]]:
     try:
         match one:
             case {"topic": str(topic), "partition": partition, "replicas": [*replicas]}:
@@ -198,7 +199,7 @@ def _limit_ms(within_ms: int | None) -> int | None:
 
 async def _move(
     admin: AdminClient,
-    wanted: Mapping[TopicPartition, list[int] | None],
+    wanted: Mapping[PartitionKey, list[int] | None],
     cannot: str,
     within_ms: int | None,
     *,
@@ -215,7 +216,7 @@ async def _move(
 class _Progress:
     """Follows the reassignment of some partitions, and reports what it is waiting for."""
 
-    def __init__(self, admin: AdminClient, partitions: Collection[TopicPartition], *, is_local: bool) -> None:
+    def __init__(self, admin: AdminClient, partitions: Collection[PartitionKey], *, is_local: bool) -> None:
         self._admin = admin
         self._is_local = is_local
         """True for the selected cluster of this host, whose status says which brokers will return by themselves."""
@@ -310,7 +311,7 @@ def cancel(
     """
     within_ms = opt.duration_ms(within, "--within")
 
-    async def work(admin: AdminClient) -> list[TopicPartition]:
+    async def work(admin: AdminClient) -> list[PartitionKey]:
         chosen = _chosen(partitions, await admin.moving())
         await _move(admin, dict.fromkeys(chosen), "cannot be cancelled", within_ms, is_local=not bootstrap)
         return chosen
@@ -340,7 +341,7 @@ def elect(
     The preferred replica is the first one in a partition's replica list.
     """
 
-    async def work(admin: AdminClient) -> list[TopicPartition]:
+    async def work(admin: AdminClient) -> list[PartitionKey]:
         _, known = await admin.cluster()
         chosen = {where: known[where] for where in _chosen(partitions, known) if known[where].replica_nodes}
         if unclean:
@@ -392,7 +393,7 @@ def _report_lost_records(partitions: list[str], before: "Status | None") -> None
         screen.warn(f"any records that the new leaders lack are given up: {some(unknown)}")
 
 
-def _done(schema: str, partitions: Collection[TopicPartition], what: str, *, as_json: bool) -> None:
+def _done(schema: str, partitions: Collection[PartitionKey], what: str, *, as_json: bool) -> None:
     if as_json:
         screen.emit({"partitions": [partition_name(*one) for one in sorted(partitions)]}, schema=schema)
         return
@@ -402,15 +403,15 @@ def _done(schema: str, partitions: Collection[TopicPartition], what: str, *, as_
         screen.say("nothing to do")
 
 
-def _rejection(rejected: Mapping[TopicPartition, KafkaError], what: str, do: str) -> ClusterError:
+def _rejection(rejected: Mapping[PartitionKey, KafkaError], what: str, do: str) -> ClusterError:
     where, error = next(iter(rejected.items()))
     others = f" (and {len(rejected) - 1} more)" if len(rejected) > 1 else ""
     return kafka_admin.failure(f"{partition_name(*where)}{others} {what}", error, do)
 
 
-def _chosen(words: list[str] | None, known: Collection[TopicPartition]) -> list[TopicPartition]:
+def _chosen(words: list[str] | None, known: Collection[PartitionKey]) -> list[PartitionKey]:
     """Resolve `TOPIC` and `TOPIC/PARTITION` arguments to partitions (default: all). Raise ClusterError if unknown."""
-    chosen: list[TopicPartition] = []
+    chosen: list[PartitionKey] = []
     for word in words or ():
         found = [(topic, number) for topic, number in known if word in (topic, partition_name(topic, number))]
         if not found:

@@ -72,9 +72,9 @@ from brokerdemo.kafka.api.transactions import (
 )
 from brokerdemo.kafka.client_ids import ADMIN_CLIENT_ID
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.topic_partition import PartitionKey
 
 T = TypeVar("T")
-TopicPartition = tuple[str, int]
 
 PATIENCE_S = 10.0
 ANSWER_WITHIN_S = 3.0
@@ -95,9 +95,9 @@ class Member:
     member_id: str
     client_id: str
     host: str
-    partitions: list[TopicPartition]
+    partitions: list[PartitionKey]
     epoch: int | None = None
-    target: list[TopicPartition] | None = None
+    target: list[PartitionKey] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +107,7 @@ class GroupDescription:
     state: str
     protocol: str
     members: list[Member]
-    offsets: dict[TopicPartition, int] = field(default_factory=dict)
+    offsets: dict[PartitionKey, int] = field(default_factory=dict)
     epoch: int | None = None
 
 
@@ -149,7 +149,7 @@ class AdminClient:
 
     # --- topics
 
-    async def cluster(self) -> tuple[MetadataResponse, dict[TopicPartition, MetadataResponsePartition]]:
+    async def cluster(self) -> tuple[MetadataResponse, dict[PartitionKey, MetadataResponsePartition]]:
         """Return the cluster's Metadata response, and its partitions indexed by (topic, partition)."""
 
         async def ask() -> MetadataResponse:
@@ -165,10 +165,10 @@ class AdminClient:
         (result,) = (await self._ask_any(CREATE_PARTITIONS, request, CHANGED_WITHIN_S)).results
         _check(result.error_code, result.error_message)
 
-    async def offsets(self, timestamps: Mapping[TopicPartition, int]) -> dict[TopicPartition, int]:
+    async def offsets(self, timestamps: Mapping[PartitionKey, int]) -> dict[PartitionKey, int]:
         """Return each partition's offset for a timestamp in ms, EARLIEST or LATEST; -1 if there is no such record."""
 
-        async def ask() -> dict[TopicPartition, int]:
+        async def ask() -> dict[PartitionKey, int]:
             _, partitions = await self.cluster()
             by_leader: dict[int, dict[str, list[ListOffsetsPartition]]] = defaultdict(lambda: defaultdict(list))
             for (topic, number), timestamp in timestamps.items():
@@ -176,7 +176,7 @@ class AdminClient:
                     raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no partition {topic}/{number}")
                 asked = ListOffsetsPartition(partition_index=number, timestamp=timestamp)
                 by_leader[partitions[topic, number].leader_id][topic].append(asked)
-            found: dict[TopicPartition, int] = {}
+            found: dict[PartitionKey, int] = {}
             for leader, topics in by_leader.items():
                 request = ListOffsetsRequest(topics=[ListOffsetsTopic(name=t, partitions=p) for t, p in topics.items()])
                 response = await (await self._connections.to_broker(leader)).request(LIST_OFFSETS, request)
@@ -216,7 +216,7 @@ class AdminClient:
 
         return await self._patiently(ask, answer_within_s)
 
-    async def move(self, replicas: Mapping[TopicPartition, list[int] | None]) -> dict[TopicPartition, KafkaError]:
+    async def move(self, replicas: Mapping[PartitionKey, list[int] | None]) -> dict[PartitionKey, KafkaError]:
         """Start reassigning partitions to the given replicas; None cancels. Return the errors of those that failed."""
         topics: dict[str, list[ReassignablePartition]] = defaultdict(list)
         for (topic, number), wanted in replicas.items():
@@ -233,14 +233,14 @@ class AdminClient:
             if one.error_code
         }
 
-    async def moving(self) -> dict[TopicPartition, OngoingPartitionReassignment]:
+    async def moving(self) -> dict[PartitionKey, OngoingPartitionReassignment]:
         """Return the reassignments in progress, by partition."""
         response = await self.ask(LIST_PARTITION_REASSIGNMENTS, ListPartitionReassignmentsRequest())
         return {(topic.name, one.partition_index): one for topic in response.topics for one in topic.partitions}
 
     async def elect(
-        self, partitions: Iterable[TopicPartition] | None, *, unclean: bool = False
-    ) -> dict[TopicPartition, KafkaError | None]:
+        self, partitions: Iterable[PartitionKey] | None, *, unclean: bool = False
+    ) -> dict[PartitionKey, KafkaError | None]:
         """Run preferred or `unclean` leader elections, and return each partition's error or None.
 
         If `partitions` is None, elect a leader for every partition that needs one.
@@ -354,7 +354,7 @@ class AdminClient:
 
         return await self._ask_coordinator(name, ask)
 
-    async def commit(self, group: str, offsets: Mapping[TopicPartition, int]) -> None:
+    async def commit(self, group: str, offsets: Mapping[PartitionKey, int]) -> None:
         """Commit offsets for an empty group. Raise `KafkaError` with UNKNOWN_MEMBER_ID if it has members."""
         topics: dict[str, list[OffsetCommitRequestPartition]] = defaultdict(list)
         for (topic, number), offset in offsets.items():
@@ -447,7 +447,7 @@ async def _describe(coordinator: Connection, name: str) -> GroupDescription | No
     return GroupDescription(classic.group_state, classic.protocol_data, members)
 
 
-def _parts(assignment: DescribedAssignment) -> list[TopicPartition]:
+def _parts(assignment: DescribedAssignment) -> list[PartitionKey]:
     return [(topic.topic_name, number) for topic in assignment.topic_partitions for number in topic.partitions]
 
 

@@ -10,7 +10,7 @@ and a long one puts little load on the brokers. Stock clients back off longer; `
 
 from collections import deque
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from brokerdemo.client.partitions import AskMetadata, Leader, leaders_of, topic_in
 from brokerdemo.durations import NEVER_NS, NS_PER_MS
@@ -20,6 +20,16 @@ from brokerdemo.kafka.api.produce import PartitionProduceResponse
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record
 from brokerdemo.kafka.schema import NO_UUID
+
+if TYPE_CHECKING:
+    from brokerdemo.observe.event_types import (
+        FirstAck,
+        InLeaderEpoch,
+        WriteFailed,
+        WritesRefused,
+        WritesResumed,
+        WritesStalled,
+    )
 
 RETRY_SHARE = 20
 RETRY_MIN_NS = 5 * NS_PER_MS
@@ -69,14 +79,13 @@ class AskProducerId:
 class Report:
     """An event for the producer's user.
 
-    `event` is `first_ack` for the first acknowledgement from a new leader or after a failure, `writes_refused` when too
-    few replicas are in sync, or `write_failed` when records were dropped after a non-retriable error. The prober
-    adds `writes_stalled` and `writes_resumed`.
+    It is `first_ack` for the first acknowledgement from a new leader or after a failure, `writes_refused` when too few
+    replicas are in sync, or `write_failed` when records were dropped after a non-retriable error. The prober adds
+    `writes_stalled` and `writes_resumed`.
     """
 
-    event: str
+    event: "FirstAck | WritesRefused | WriteFailed | WritesStalled | WritesResumed"
     t_ns: int
-    fields: dict[str, Any]
 
 
 Action = Send | AskMetadata | AskProducerId | Report
@@ -190,12 +199,17 @@ class Producer:
         if error in (ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND):
             if not partition.rejected:
                 partition.rejected = True
-                self._report("writes_refused", partition, attempt.leader, now_ns, error=error.name)
+                self._actions.append(
+                    Report({"event": "writes_refused", **self._where(partition, attempt), "error": error.name}, now_ns)
+                )
         elif error in (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE) and batch.count > 1:
             self._split(partition, batch)
         elif not error.retriable:
             # The error is permanent. Drop the batch, and start a new sequence under a new producer id.
-            self._report("write_failed", partition, attempt.leader, now_ns, error=error.name, records=batch.count)
+            where = self._where(partition, attempt)
+            self._actions.append(
+                Report({"event": "write_failed", **where, "error": error.name, "records": batch.count}, now_ns)
+            )
             partition.batch = None
             partition.producer = None
             partition.sequence = 0
@@ -215,22 +229,15 @@ class Producer:
     def _acknowledged(self, partition: _Partition, attempt: Send, now_ns: int) -> None:
         self.acked += attempt.batch.count
         if partition.acked_by != attempt.leader or partition.failed:
-            self._report(
-                "first_ack",
-                partition,
-                attempt.leader,
-                now_ns,
-                waited_ms=round((now_ns - attempt.batch.due_ns) / NS_PER_MS, 3),
-            )
+            where, waited_ms = self._where(partition, attempt), round((now_ns - attempt.batch.due_ns) / NS_PER_MS, 3)
+            self._actions.append(Report({"event": "first_ack", **where, "waited_ms": waited_ms}, now_ns))
         partition.acked_by = attempt.leader
         partition.batch = partition.attempt = None
         partition.failed = partition.rejected = False
 
-    def _report(self, event: str, partition: _Partition, leader: Leader, now_ns: int, **fields: Any) -> None:
-        where = {"topic": self.topic, "partition": partition.number}
-        self._actions.append(
-            Report(event, now_ns, {**where, "broker": leader.broker, "leader_epoch": leader.epoch, **fields})
-        )
+    def _where(self, partition: _Partition, attempt: Send) -> "InLeaderEpoch":
+        broker, epoch = attempt.leader.broker, attempt.leader.epoch
+        return {"topic": self.topic, "partition": partition.number, "broker": broker, "leader_epoch": epoch}
 
     # --- actions
 

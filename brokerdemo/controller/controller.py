@@ -19,7 +19,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain, islice
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from brokerdemo import znodes
 from brokerdemo.controller import balanced_brokers, elections, placement, replica_moves
@@ -34,14 +34,17 @@ from brokerdemo.controller.model import (
     Plan,
     Set,
     Step,
-    TopicPartition,
     TopicView,
     bundle,
     names,
 )
 from brokerdemo.controller.replica_moves import Moves, ReplicaMoves, Targets, earliest, targets_of
 from brokerdemo.internal_topics import INTERNAL_TOPICS
+from brokerdemo.topic_partition import TopicPartition
 from brokerdemo.znodes import NO_LEADER, ElectionRequest, PartitionState, ReplicaAssignment, TopicRequest
+
+if TYPE_CHECKING:
+    from brokerdemo.observe.event_types import AssignmentPlanned
 
 STEPS_MAX = 2000
 # Up to this many elections are written together, because a second multi would take longer than the elections do.
@@ -87,7 +90,7 @@ class Controller:
         self._seen_since_ms: dict[int, int] = {}
         self._leader_return_ms: int | None = None
         self._replica_moves_ms: int | None = None
-        self.replica_moves = ReplicaMoves()
+        self.replica_moves = ReplicaMoves(broker_id)
 
     def next_deadline(self) -> int | None:
         """Return when the next delay expires and `step` must be called, on the clock of `now_ms`; or None."""
@@ -134,15 +137,16 @@ class Controller:
 
     def _planned(self, writes: _Writes, moves: Moves) -> Fact:
         """Return the event that announces a plan's writes."""
-        fields: dict[str, object] = {
+        planned: AssignmentPlanned = {
+            "event": "assignment_planned",
             "controller_epoch": self.controller_epoch,
             "moves": moves.moves,
             "lower_bound": moves.lower_bound,
             "partitions": names(_partitions_of(writes.steps)),
         }
         if moves.moves:
-            fields |= {"reason": moves.reason, "brokers": list(moves.brokers), "moving": names(moves.targets)}
-        return Fact("assignment_planned", fields)
+            planned |= {"reason": moves.reason, "brokers": list(moves.brokers), "moving": names(moves.targets)}
+        return planned
 
     # --- registered brokers
 
@@ -170,9 +174,13 @@ class Controller:
         self._seen = live
         # Only the supervisor knows the cause (death certificate, timeout or stop), but only the controller
         # can detect a quick restart.
-        fields = {"controller_epoch": self.controller_epoch}
         return [
-            Fact("broker_lost", {"broker": broker, **fields, "by": "bounced" if lost[broker] else "unknown"})
+            {
+                "event": "broker_lost",
+                "broker": broker,
+                "controller_epoch": self.controller_epoch,
+                "by": "bounced" if lost[broker] else "unknown",
+            }
             for broker in sorted(lost)
         ]
 
@@ -252,16 +260,26 @@ class Controller:
         *,
         is_unclean: bool = False,
     ) -> Step:
-        fields = {"topic": where.topic, "partition": where.partition, "leader_epoch": new.leader_epoch}
-        fields["controller_epoch"] = self.controller_epoch
-        facts: tuple[Fact, ...] = ()
+        (topic, partition), epoch = where, self.controller_epoch
+        facts: list[Fact] = []
+        # fmt: off
         if new.leader == NO_LEADER:
-            facts = (Fact("partition_offline", {**fields, "isr": list(new.isr)}),)
+            facts.append({
+                "event": "partition_offline", "topic": topic, "partition": partition, "leader_epoch": new.leader_epoch,
+                "controller_epoch": epoch, "isr": list(new.isr),
+            })
         elif old is not None and set(old.isr) != set(new.isr):
-            facts = (Fact("isr_changed", {**fields, "isr": list(new.isr), "leader": new.leader}),)
+            facts.append({
+                "event": "isr_changed", "topic": topic, "partition": partition, "leader_epoch": new.leader_epoch,
+                "controller_epoch": epoch, "isr": list(new.isr), "leader": new.leader,
+            })
         if is_unclean and old is not None:
-            facts += (Fact("unclean_election", {**fields, "leader": new.leader, "isr": list(old.isr)}),)
-        return Step(operations, facts, ((*where, new.leader, new.leader_epoch),))
+            facts.append({
+                "event": "unclean_election", "topic": topic, "partition": partition, "leader_epoch": new.leader_epoch,
+                "controller_epoch": epoch, "leader": new.leader, "isr": list(old.isr),
+            })
+        # fmt: on
+        return Step(operations, tuple(facts), ((*where, new.leader, new.leader_epoch),))
 
     # --- new topics
 
@@ -346,7 +364,7 @@ class Controller:
             if name in view.topic_configs:
                 last.append(Delete(znodes.topic_config_path(name)))
             last.append(Delete(znodes.delete_topic_path(name)))
-            facts = (Fact("topic_deleted", {"topic": name}),) if topic is not None else ()
+            facts: tuple[Fact, ...] = ({"event": "topic_deleted", "topic": name},) if topic is not None else ()
             yield [*steps, Step(tuple(last), facts)]
             steps = []
 

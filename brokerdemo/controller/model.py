@@ -12,7 +12,7 @@ Kafka counterpart: ControllerContext.
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import TYPE_CHECKING, TypeAlias
 
 from brokerdemo import znodes
 from brokerdemo.znodes import (
@@ -26,17 +26,15 @@ from brokerdemo.znodes import (
     ZnodeValueError,
 )
 
+if TYPE_CHECKING:
+    from brokerdemo.observe.event_types import AssignmentWritten, ConfigRejected, ControllerEvent, IsrChanged
+
 # ZooKeeper's packet limit is 1 MiB (jute.maxbuffer). Using half of it leaves room for the resulting txn.
 MULTI_OPERATIONS_MAX = 500
 MULTI_BYTES_MAX = 512 * 1024
 # Path length, two integers and type of an operation, rounded up.
 OPERATION_OVERHEAD_BYTES = 64
 ANY_VERSION = -1
-
-
-class TopicPartition(NamedTuple):
-    topic: str
-    partition: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,12 +200,8 @@ class Delete:
 Operation = Check | Create | Set | Delete
 
 
-@dataclass(frozen=True, slots=True)
-class Fact:
-    """An event to report: its name in `observe.events`, and its fields."""
-
-    event: str
-    fields: Mapping[str, object] = field(default_factory=dict)
+Fact: TypeAlias = "ControllerEvent | IsrChanged | ConfigRejected"
+"""An event that the controller reports."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -252,17 +246,14 @@ def bundle(steps: Iterable[Step], *, controller_epoch: int, master_epoch_version
 
     def close() -> None:
         operations = tuple(operation for step in batch for operation in step.operations)
-        changes = [list(change) for step in batch for change in step.changes]
-        replicas = [[topic, number, list(ids)] for step in batch for topic, number, ids in step.replicas]
-        written = Fact(
-            "assignment_written",
-            {
-                "controller_epoch": controller_epoch,
-                "partitions": names(where for step in batch for where in step.partitions),
-                "changes": changes,
-                **({"replicas": replicas} if replicas else {}),
-            },
-        )
+        written: AssignmentWritten = {
+            "event": "assignment_written",
+            "controller_epoch": controller_epoch,
+            "partitions": names(where for step in batch for where in step.partitions),
+            "changes": [change for step in batch for change in step.changes],
+        }
+        if replicas := [(topic, number, list(ids)) for step in batch for topic, number, ids in step.replicas]:
+            written["replicas"] = replicas
         facts = tuple(fact for step in batch for fact in step.facts)
         multis.append(Multi((fence, *operations), (written, *facts)))
 

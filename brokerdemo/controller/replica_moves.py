@@ -146,7 +146,8 @@ class Decision:
 class ReplicaMoves:
     """Plans replica moves for one controller. It remembers only when delays began, and what it has reported."""
 
-    def __init__(self) -> None:
+    def __init__(self, controller_id: int) -> None:
+        self._controller_id = controller_id
         self.lost_since_ms: dict[int, int] = {}
         """For each broker that is down and still has replicas, the time when it went down."""
         self._scheduled: dict[int, int] = {}  # for each lost broker, the time for which its moves were announced
@@ -175,7 +176,7 @@ class ReplicaMoves:
                 named = {broker for replicas in requested.targets.values() for broker in replicas}
                 balanced |= {broker: epoch for broker, epoch in view.live.items() if broker in named}
                 return Decision(requested, facts, lost.deadline_ms, balanced)
-            facts += (_rejected(requested),)
+            facts += (_rejected(self._controller_id, requested),)
 
         moves = lost.moves
         if not moves.moves and holders & view.draining.brokers:
@@ -216,10 +217,7 @@ class ReplicaMoves:
                     relieved |= gone
         news = [broker for broker, due_ms in sorted(scheduled.items()) if self._scheduled.get(broker) != due_ms]
         self._scheduled = scheduled
-        facts = tuple(
-            Fact("replica_moves_scheduled", {"broker": b, "in_ms": scheduled[b] - now_ms, "reason": "broker_lost"})
-            for b in news
-        )
+        facts = tuple(_scheduled(broker, scheduled[broker] - now_ms, "broker_lost") for broker in news)
         return Decision(
             Moves(wished, moves, lower_bound, "broker_lost", tuple(sorted(relieved))),
             facts,
@@ -242,8 +240,7 @@ class ReplicaMoves:
             if news:
                 self._rebalance_ms, self._is_rebalance_pending = now_ms + JOIN_DELAY_MS, True
             if now_ms < self._rebalance_ms:
-                fields = {"in_ms": JOIN_DELAY_MS, "reason": "broker_joined"}
-                facts = tuple(Fact("replica_moves_scheduled", {"broker": broker, **fields}) for broker in news)
+                facts = tuple(_scheduled(broker, JOIN_DELAY_MS, "broker_joined") for broker in news)
                 return Decision(facts=facts, deadline_ms=self._rebalance_ms, balanced=balanced)
             if unwritable:
                 plan = _fill_vacancies(unwritable, {broker: racks[broker] for broker in joined})
@@ -255,7 +252,7 @@ class ReplicaMoves:
                 return Decision(moves, balanced=balanced)
 
         # No move is needed. A rebalance that was reported as scheduled is reported as finished.
-        facts = (Fact("replica_moves_finished", {"partitions": []}),) if self._is_rebalance_pending else ()
+        facts = (_finished([]),) if self._is_rebalance_pending else ()
         self._is_rebalance_pending, self._joined = False, frozenset()
         unweighed = balanced_brokers.unweighed_holders(view, shared)
         if not unweighed:
@@ -401,12 +398,25 @@ def spread_evenly(
     return placement.MovePlan(assignments, users.moves + others.moves, users.lower_bound + others.lower_bound)
 
 
-def _rejected(rejection: ZnodeValueError) -> Fact:
+def _scheduled(broker: int, in_ms: int, reason: str) -> Fact:
+    return {"event": "replica_moves_scheduled", "broker": broker, "in_ms": in_ms, "reason": reason}
+
+
+def _finished(partitions: list[str]) -> Fact:
+    return {"event": "replica_moves_finished", "partitions": partitions}
+
+
+def _rejected(controller_id: int, rejection: ZnodeValueError) -> Fact:
     value = rejection.value
     shown = value if isinstance(value, str | int | float | list | dict | bool | None) else repr(value)
-    return Fact(
-        "config_rejected", {"znode": rejection.znode, "key": rejection.key, "value": shown, "reason": rejection.reason}
-    )
+    return {
+        "event": "config_rejected",
+        "broker": controller_id,
+        "znode": rejection.znode,
+        "key": rejection.key,
+        "value": shown,
+        "reason": rejection.reason,
+    }
 
 
 def steps(
@@ -444,7 +454,7 @@ def steps(
         ):
             value = replace(value, grows_to=0)
         if changed or value != topic.topic:
-            facts = (Fact("replica_moves_finished", {"partitions": names(finished)}),) if finished else ()
+            facts = (_finished(names(finished)),) if finished else ()
             write = Set(znodes.topic_path(name), value.encode(), topic.version)
             if len(finished) < len(changed):
                 checks += view.draining.checks

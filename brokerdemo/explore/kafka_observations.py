@@ -20,7 +20,7 @@ from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.records import RETRY_NS, Log
 from brokerdemo.judge.reference import Difference, Reference
 from brokerdemo.kafka.request_faults import INPUT, Action, Point
-from brokerdemo.kafka.request_log_entry import TopicPartition
+from brokerdemo.topic_partition import PartitionKey
 
 QUIET_NS = 400 * NS_PER_MS
 """A program that has done nothing for this long is idle: it has had four polls of the usual 100 ms."""
@@ -57,7 +57,7 @@ class KafkaObservations:
     instalments: list[int]
     linger: Linger = field(default_factory=Linger)
     history: ProgramHistory = field(default_factory=lambda: ProgramHistory(0))
-    logs: Mapping[TopicPartition, Log] = field(default_factory=dict)
+    logs: Mapping[PartitionKey, Log] = field(default_factory=dict)
     compared_ns: int = 0
     """The time just before `logs` were read. Later writes may be missing from them."""
     findings: Findings = field(default_factory=Findings)
@@ -242,7 +242,7 @@ class KafkaObservations:
         return self.plan.has_feed_command and len(self.offers.accepted) < self.records_fed
 
     @property
-    def _input_ends(self) -> dict[TopicPartition, int]:
+    def _input_ends(self) -> dict[PartitionKey, int]:
         if self.plan.has_feed_command:
             topics = self.input_topics
             return {partition: end for partition, end in self.history.fed_ends.items() if partition[0] in topics}

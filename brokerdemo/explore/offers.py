@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from brokerdemo.judge.matching import TopicRecord
-from brokerdemo.kafka.request_log_entry import TopicPartition
+from brokerdemo.topic_partition import PartitionKey
 
 FEED_COMMAND = "--feed-command"
 """Stands in for the topic of an input that was not written to Kafka. No topic of a run has this name."""
@@ -19,7 +19,7 @@ def offered_records(contents: Iterable[tuple[bytes | None, bytes]]) -> list[Topi
 class Acceptance(NamedTuple):
     offered_ns: int
     accepted_ns: int
-    ends: Mapping[TopicPartition, int]
+    ends: Mapping[PartitionKey, int]
     """The new end offset of each partition to which the command has written for this record."""
 
 
@@ -33,13 +33,13 @@ class Offers:
     """The output of the command, if its latest offer has failed."""
     offered_ns: int = 0
     """When the latest offer began."""
-    _ends: dict[TopicPartition, int] = field(default_factory=dict)
+    _ends: dict[PartitionKey, int] = field(default_factory=dict)
 
     def refuse(self, output: str) -> None:
         self.repeated.add(len(self.accepted))
         self.refusal = output
 
-    def accept(self, now_ns: int, ends: Mapping[TopicPartition, int]) -> None:
+    def accept(self, now_ns: int, ends: Mapping[PartitionKey, int]) -> None:
         """Record that the command has exited with 0. `ends` are the end offsets of all that it has written so far."""
         advanced = {partition: end for partition, end in ends.items() if end != self._ends.get(partition)}
         self.accepted.append(Acceptance(self.offered_ns, now_ns, advanced))

@@ -14,7 +14,7 @@ from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.matching import Matcher, Matching, TopicRecord, UnknownFieldError
 from brokerdemo.judge.reads import Group
 from brokerdemo.judge.records import RETRY_NS, Log, SentBatch
-from brokerdemo.kafka.request_log_entry import TopicPartition
+from brokerdemo.topic_partition import PartitionKey
 
 
 class WrongExpectationError(ValueError):
@@ -96,7 +96,7 @@ def compare(
     expectation: Expectation,
     matchers: Mapping[str, Matcher],
     history: ProgramHistory,
-    logs: Mapping[TopicPartition, Log],
+    logs: Mapping[PartitionKey, Log],
     until_ns: int,
 ) -> Comparison:
     """Check that each input committed by `until_ns` had a safe output in time. Raises `WrongExpectationError`."""
@@ -146,7 +146,7 @@ def compare_commits(
     return best
 
 
-def outputs_in(topic: str, history: ProgramHistory, logs: Mapping[TopicPartition, Log]) -> dict[TopicRecord, Output]:
+def outputs_in(topic: str, history: ProgramHistory, logs: Mapping[PartitionKey, Log]) -> dict[TopicRecord, Output]:
     """Return the records of a topic with the time at which each was safe, which is infinite in an open transaction."""
     outputs: dict[TopicRecord, Output] = {}
     for partition, log in sorted(logs.items()):

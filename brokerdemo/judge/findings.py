@@ -17,8 +17,8 @@ from brokerdemo.judge.history import Activity, ProgramHistory
 from brokerdemo.judge.matching import Matcher, Matching, TopicRecord
 from brokerdemo.judge.records import Log, SentBatch
 from brokerdemo.judge.reference import Difference, Reference
-from brokerdemo.kafka.request_log_entry import TopicPartition
 from brokerdemo.plurals import plural
+from brokerdemo.topic_partition import PartitionKey
 
 RECORDS_SHOWN = 3
 RECORDS_IN_JSON = 10
@@ -149,9 +149,7 @@ class Judge:
         written = {topic for topic, _ in self.history.writes.partitions}
         return expected | written | {key[0] for group in self.history.reads.groups.values() for key in group.cursors}
 
-    def findings(
-        self, logs: Mapping[TopicPartition, Log], until_ns: int, pending: Sequence[SentBatch] = ()
-    ) -> Findings:
+    def findings(self, logs: Mapping[PartitionKey, Log], until_ns: int, pending: Sequence[SentBatch] = ()) -> Findings:
         """Return the losses up to `until_ns`, except those passed to `mark_reported`.
 
         `logs` must have been read after `until_ns`. The batches in `pending` may still be retried, so they do not count
@@ -195,7 +193,7 @@ class Judge:
         findings.stored_twice_by_retries = max(0, by_retries - self._stored_twice_by_retries)
         return findings
 
-    def _compare(self, expectation: Expectation, logs: Mapping[TopicPartition, Log], until_ns: int) -> Comparison:
+    def _compare(self, expectation: Expectation, logs: Mapping[PartitionKey, Log], until_ns: int) -> Comparison:
         matchers = self._matchers.setdefault(expectation, defaultdict(partial(Matcher, expectation.id_field)))
         comparison = compare(expectation, matchers, self.history, logs, until_ns)
         if comparison.gone and sum(matcher.reconsider() for matcher in matchers.values()):
@@ -203,7 +201,7 @@ class Judge:
         return comparison
 
     def _compare_with_clean_runs(
-        self, references: Sequence[Reference], logs: Mapping[TopicPartition, Log], until_ns: int, findings: Findings
+        self, references: Sequence[Reference], logs: Mapping[PartitionKey, Log], until_ns: int, findings: Findings
     ) -> None:
         history = self.history
         outputs = {topic: outputs_in(topic, history, logs) for topic, _ in sorted(history.writes.partitions)}

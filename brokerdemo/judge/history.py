@@ -14,7 +14,8 @@ from brokerdemo.judge.libraries import Client, Library
 from brokerdemo.judge.reads import Cursor, Group, Member, Reads
 from brokerdemo.judge.records import SentBatch, Writes
 from brokerdemo.kafka.client_ids import is_internal_client
-from brokerdemo.kafka.request_log_entry import LogEntry, PartitionResult, TopicPartition
+from brokerdemo.kafka.request_log_entry import LogEntry, PartitionResult
+from brokerdemo.topic_partition import PartitionKey
 
 ALIVE_NS = 3 * NS_PER_S
 """If a program wrote or fetched within this time before a fault, it must do so again after the fault.
@@ -37,7 +38,7 @@ class Wait:
     """An interval during which a record was waiting to be written to a partition, or to be read from it."""
 
     verb: str
-    partition: TopicPartition
+    partition: PartitionKey
     begin_ns: int
     end_ns: int
     is_over: bool = True
@@ -112,13 +113,13 @@ class ProgramHistory:
 
         The coordinator waits for the other members to rejoin, and gives up on a dead one after a session timeout.
         """
-        self.positions: dict[TopicPartition, int] = {}
+        self.positions: dict[PartitionKey, int] = {}
         """The next fetch offset in each partition that the program has fetched from since it was last started."""
-        self.fed_ends: dict[TopicPartition, int] = {}
+        self.fed_ends: dict[PartitionKey, int] = {}
         """The offset after the last record that our own clients have written to each partition."""
-        self._fed_records: dict[tuple[str, TopicPartition], int] = {}
+        self._fed_records: dict[tuple[str, PartitionKey], int] = {}
         """The size of the latest batch that each connection of our own clients has sent to a partition."""
-        self.last_read: TopicPartition | None = None
+        self.last_read: PartitionKey | None = None
         self.requests: deque[LogEntry] = deque(maxlen=100_000)
         self.strike: LogEntry | None = None
         """The first request that triggered a request fault."""
@@ -140,12 +141,12 @@ class ProgramHistory:
         self._dead_connections: set[tuple[int, str]] = set()
         self._sets_timestamps: set[str] = set()
         """The clients that set their own record timestamps, which therefore do not show when a record was created."""
-        self._previous: dict[tuple[str, TopicPartition], SentBatch] = {}
-        self._first_sent_ns: dict[tuple[TopicPartition, int], int] = {}
+        self._previous: dict[tuple[str, PartitionKey], SentBatch] = {}
+        self._first_sent_ns: dict[tuple[PartitionKey, int], int] = {}
         self._writing = Recurrence()
-        self._fetching: defaultdict[TopicPartition, Recurrence] = defaultdict(Recurrence)
+        self._fetching: defaultdict[PartitionKey, Recurrence] = defaultdict(Recurrence)
         self._expects_writes = False
-        self._expected_fetches: list[TopicPartition] = []
+        self._expected_fetches: list[PartitionKey] = []
         self._expects_commits = False
 
     # --- requests
@@ -293,7 +294,7 @@ class ProgramHistory:
         commits_ns = (t_ns for group in self.reads.groups.values() for t_ns in group.commits_ns)
         return sorted(t_ns for t_ns in commits_ns if begin_ns <= t_ns < end_ns)
 
-    def has_committed(self, inputs: Mapping[TopicPartition, int]) -> bool:
+    def has_committed(self, inputs: Mapping[PartitionKey, int]) -> bool:
         """Return whether the running program has committed its input up to these offsets.
 
         If it also consumes a topic that it writes, such as a repartition topic of Kafka Streams, it must have committed
@@ -423,7 +424,7 @@ class ProgramHistory:
         any other program only has to fetch again.
         """
         missing = []
-        judged_by_commits: set[TopicPartition] = set()
+        judged_by_commits: set[PartitionKey] = set()
         if commits and self._expects_commits:
             groups = [group for group in self.groups if group.committed_topics]
             # Ignore groups whose members had all left, unless there is no other group.
@@ -444,7 +445,7 @@ class ProgramHistory:
             missing.append(f"to write to {_names({batch.partition for batch in unsettled})}")
         return missing
 
-    def _commit_targets(self, group: Group, since_ns: int) -> Iterator[tuple[TopicPartition, int]]:
+    def _commit_targets(self, group: Group, since_ns: int) -> Iterator[tuple[PartitionKey, int]]:
         """Yield each partition of the group with records written after `since_ns`, and the first such offset."""
         topics = group.committed_topics
         for partition, cursor in group.cursors.items():
@@ -458,7 +459,7 @@ def _has_ended(group: Group, fault_ns: int) -> bool:
     return bool(group.members) and group.last_ns < fault_ns and all(one.has_left for one in group.members.values())
 
 
-def _is_behind(group: Group, targets: dict[TopicPartition, int], since_ns: int) -> bool:
+def _is_behind(group: Group, targets: dict[PartitionKey, int], since_ns: int) -> bool:
     """Return whether a group has yet to resume its work, which it shows by committing the offsets in `targets`.
 
     A group with a large backlog may need long to reach them. So it also counts as resumed once it has been committing
@@ -476,5 +477,5 @@ def _is_behind(group: Group, targets: dict[TopicPartition, int], since_ns: int) 
     return len(behind) < len(targets) and any(not commits_ns[partition] for partition in behind)
 
 
-def _names(partitions: Iterable[TopicPartition]) -> str:
+def _names(partitions: Iterable[PartitionKey]) -> str:
     return ", ".join(f"{topic}/{number}" for topic, number in sorted(partitions))

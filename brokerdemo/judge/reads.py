@@ -14,7 +14,8 @@ from itertools import chain
 from typing import NamedTuple
 
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.kafka.request_log_entry import LogEntry, PartitionResult, ProducerEpoch, TopicPartition
+from brokerdemo.kafka.request_log_entry import LogEntry, PartitionResult, ProducerEpoch
+from brokerdemo.topic_partition import PartitionKey
 
 Range = tuple[int, int]
 
@@ -113,7 +114,7 @@ class Group:
     producer_ids: set[int] = field(default_factory=set)
     """The ids of the transactional producers that commit this group's offsets."""
     members: dict[str, Member] = field(default_factory=dict)
-    cursors: defaultdict[TopicPartition, Cursor] = field(default_factory=lambda: defaultdict(Cursor))
+    cursors: defaultdict[PartitionKey, Cursor] = field(default_factory=lambda: defaultdict(Cursor))
     commits_ns: list[int] = field(default_factory=list)
     """The times of all commit requests outside transactions."""
     rebalances_ns: list[int] = field(default_factory=list)
@@ -136,13 +137,13 @@ class Reads:
         """When a group last committed a higher offset."""
         self.assigned_ns = 0
         """When a member last received its assignment."""
-        self._ungrouped: defaultdict[tuple[str, TopicPartition], Cursor] = defaultdict(Cursor)
-        self._by_connection: dict[tuple[int, str, TopicPartition], Cursor] = {}
-        self._about_to_fetch: defaultdict[tuple[str, TopicPartition], dict[str, int]] = defaultdict(dict)
+        self._ungrouped: defaultdict[tuple[str, PartitionKey], Cursor] = defaultdict(Cursor)
+        self._by_connection: dict[tuple[int, str, PartitionKey], Cursor] = {}
+        self._about_to_fetch: defaultdict[tuple[str, PartitionKey], dict[str, int]] = defaultdict(dict)
         """By client id and partition: the groups that have just requested their offset, and the offset returned."""
-        self._received: defaultdict[tuple[str, TopicPartition], OffsetRanges] = defaultdict(OffsetRanges)
+        self._received: defaultdict[tuple[str, PartitionKey], OffsetRanges] = defaultdict(OffsetRanges)
         self._in_transaction: defaultdict[ProducerEpoch, list[LogEntry]] = defaultdict(list)
-        self._written: defaultdict[TopicPartition, list[tuple[int, int]]] = defaultdict(list)
+        self._written: defaultdict[PartitionKey, list[tuple[int, int]]] = defaultdict(list)
         """For each partition, the base offset and acknowledgement time of every batch, including the feed's."""
 
     @property
@@ -151,20 +152,20 @@ class Reads:
 
     # --- what there is to read
 
-    def written(self, partition: TopicPartition, offset: int, t_ns: int) -> None:
+    def written(self, partition: PartitionKey, offset: int, t_ns: int) -> None:
         insort(self._written[partition], (offset, t_ns))
 
-    def written_ns(self, partition: TopicPartition, offset: int) -> int:
+    def written_ns(self, partition: PartitionKey, offset: int) -> int:
         """Return when the batch with this offset was acknowledged; 0 if that was before the history began."""
         index = bisect_right(self._written[partition], offset, key=lambda batch: batch[0])
         return self._written[partition][index - 1][1] if index else 0
 
-    def first_written_after(self, partition: TopicPartition, t_ns: int) -> int | None:
+    def first_written_after(self, partition: PartitionKey, t_ns: int) -> int | None:
         """Return the offset of the first batch that was acknowledged after this time."""
         index = bisect_right(self._written[partition], t_ns, key=lambda batch: batch[1])
         return self._written[partition][index][0] if index < len(self._written[partition]) else None
 
-    def waiting_since_ns(self, partition: TopicPartition, offset: int) -> int | None:
+    def waiting_since_ns(self, partition: PartitionKey, offset: int) -> int | None:
         """Return when the first batch at or after this offset was acknowledged."""
         index = bisect_right(self._written[partition], (offset, -1))
         return self._written[partition][index][1] if index < len(self._written[partition]) else None
@@ -240,7 +241,7 @@ class Reads:
         cursor.asked, cursor.end, cursor.fetched_ns = max(offset, cursor.asked), max(end, cursor.end), t_ns
         return end - offset - len(markers), again, waited_since_ns
 
-    def _cursor(self, entry: LogEntry, partition: TopicPartition, offset: int) -> Cursor:
+    def _cursor(self, entry: LogEntry, partition: PartitionKey, offset: int) -> Cursor:
         """Return the cursor of the consumer group, or groupless client, that most likely sent a fetch."""
         client_id, connection = entry.client_id, (entry.broker, entry.client, partition)
         starting = self._about_to_fetch[client_id, partition]
@@ -299,13 +300,13 @@ class Reads:
 
     # --- conclusions
 
-    def unread_since_ns(self, partition: TopicPartition) -> int | None:
+    def unread_since_ns(self, partition: PartitionKey) -> int | None:
         """Return since when a record has been waiting for the idle readers of a partition, or None if no record is."""
         cursors = [cursor for key, cursor in self._by_connection.items() if key[2] == partition]
         written_ns = self.waiting_since_ns(partition, max(cursor.end for cursor in cursors))
         return written_ns and max([written_ns, *(cursor.delivered_ns for cursor in cursors)])
 
-    def skipped(self, group: Group, partition: TopicPartition) -> list[Range]:
+    def skipped(self, group: Group, partition: PartitionKey) -> list[Range]:
         """Return the offsets that a group has moved past although no fetch returned them."""
         cursor = group.cursors[partition]
         if cursor.start is None or not (group.members or cursor.commits):

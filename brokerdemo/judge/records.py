@@ -18,7 +18,8 @@ from brokerdemo.durations import NS_PER_S
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.record_batch import BatchHeader, Buffer
-from brokerdemo.kafka.request_log_entry import Batch, LogEntry, PartitionResult, ProducerEpoch, TopicPartition
+from brokerdemo.kafka.request_log_entry import Batch, LogEntry, PartitionResult, ProducerEpoch
+from brokerdemo.topic_partition import PartitionKey
 
 Signature = tuple[int, int, int, int, int]
 """The header fields that a broker never rewrites: producer id, epoch, sequence, number of offsets, base timestamp."""
@@ -39,7 +40,7 @@ def _signature(header: BatchHeader) -> Signature:
 class SentBatch:
     """A record batch that a client sent, together with its retries and the broker's response."""
 
-    partition: TopicPartition
+    partition: PartitionKey
     client_id: str
     acks: int
     fields: Batch
@@ -101,7 +102,7 @@ class SentBatch:
 class StoredBatch:
     """A batch in the log of a partition. Its records are parsed once, when they are first needed."""
 
-    partition: TopicPartition
+    partition: PartitionKey
     header: BatchHeader
     data: bytes
 
@@ -117,7 +118,7 @@ class Log:
     """
 
     def __init__(
-        self, partition: TopicPartition, segments: Iterable[Buffer], start: int = 0, previous: "Log | None" = None
+        self, partition: PartitionKey, segments: Iterable[Buffer], start: int = 0, previous: "Log | None" = None
     ) -> None:
         self._segments: list[tuple[bytes, list[StoredBatch]]] = []
         parsed = iter(previous._segments if previous else ())
@@ -184,14 +185,14 @@ class Writes:
 
     def __init__(self) -> None:
         self.batches: list[SentBatch] = []
-        self.partitions: set[TopicPartition] = set()
-        self._by_signature: defaultdict[tuple[TopicPartition, Signature], list[SentBatch]] = defaultdict(list)
+        self.partitions: set[PartitionKey] = set()
+        self._by_signature: defaultdict[tuple[PartitionKey, Signature], list[SentBatch]] = defaultdict(list)
         self._by_sequence: dict[tuple[object, ...], SentBatch] = {}
-        self._by_request: dict[tuple[tuple[int, str, int], TopicPartition], SentBatch] = {}
+        self._by_request: dict[tuple[tuple[int, str, int], PartitionKey], SentBatch] = {}
         self._by_content: defaultdict[tuple[str, int], list[SentBatch]] = defaultdict(list)
         self._accepted_by_id: defaultdict[int, list[SentBatch]] = defaultdict(list)
         self.last_sent_ns = 0
-        self.last_acked_ns: dict[TopicPartition, int] = {}
+        self.last_acked_ns: dict[PartitionKey, int] = {}
         self._open: dict[SentBatch, None] = {}
         """Batches that no broker has acknowledged, in the order in which they were sent."""
         self._in_transaction: defaultdict[ProducerEpoch | None, list[SentBatch]] = defaultdict(list)
@@ -258,11 +259,11 @@ class Writes:
         for batch in self.unsettled(now_ns):
             del self._open[batch]
 
-    def origin(self, partition: TopicPartition, header: BatchHeader) -> SentBatch | None:
+    def origin(self, partition: PartitionKey, header: BatchHeader) -> SentBatch | None:
         """Return the sent batch that was stored with this header, or None if no client under test sent it."""
         return max(self._stored_as(partition, header), key=lambda one: one.offset == header.base_offset, default=None)
 
-    def _stored_as(self, partition: TopicPartition, header: BatchHeader) -> list[SentBatch]:
+    def _stored_as(self, partition: PartitionKey, header: BatchHeader) -> list[SentBatch]:
         return [one for one in self._by_signature.get((partition, _signature(header)), ()) if one.is_stored_as(header)]
 
     def reuses_sequence(self, batch: SentBatch) -> bool:
@@ -293,7 +294,7 @@ class Writes:
 
     # --- comparison with the logs
 
-    def lost(self, logs: Mapping[TopicPartition, Log], until_ns: int) -> Iterator[SentBatch]:
+    def lost(self, logs: Mapping[PartitionKey, Log], until_ns: int) -> Iterator[SentBatch]:
         """Yield the batches that a leader had accepted by `until_ns` and that are missing from the log."""
         for batch in self.batches:
             if (log := logs.get(batch.partition)) is None:
@@ -303,14 +304,14 @@ class Writes:
             if not batch.acks and batch.sent_ns[0] <= until_ns and not log.has(batch):
                 yield batch
 
-    def given_up(self, logs: Mapping[TopicPartition, Log], pending: Iterable[SentBatch]) -> Iterator[SentBatch]:
+    def given_up(self, logs: Mapping[PartitionKey, Log], pending: Iterable[SentBatch]) -> Iterator[SentBatch]:
         """Yield the batches that were never stored, reduced to the records that were not written again.
 
         Each record is yielded once, even if it was sent in several batches. The batches in `pending` are skipped
         because they may still succeed.
         """
         skipped = set(pending)
-        yielded: defaultdict[TopicPartition, Counter[int]] = defaultdict(Counter)
+        yielded: defaultdict[PartitionKey, Counter[int]] = defaultdict(Counter)
         for batch in self._open:
             if batch.partition not in logs or batch in skipped or logs[batch.partition].has(batch):
                 continue
@@ -344,7 +345,7 @@ class Writes:
                     before.add(content)
         return after - before
 
-    def stored_twice(self, partition: TopicPartition, log: Log) -> Iterator[tuple[SentBatch, int]]:
+    def stored_twice(self, partition: PartitionKey, log: Log) -> Iterator[tuple[SentBatch, int]]:
         """Yield each batch that stored duplicates of earlier records, with the number of duplicates."""
         unacknowledged, copies = Counter[int](), Counter[tuple[Signature, int]]()
         if partition not in self.partitions:

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, Self
 
 from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.topic_partition import PartitionKey
 
-TopicPartition = tuple[str, int]
 ProducerEpoch = tuple[int, int]
 
 
@@ -53,7 +53,7 @@ class PartitionResult(NamedTuple):
     """The group whose offset an OffsetFetch returned."""
 
     @property
-    def key(self) -> TopicPartition:
+    def key(self) -> PartitionKey:
         return self.topic, self.partition
 
 
@@ -86,7 +86,7 @@ class LogEntry:
     committed: tuple[PartitionResult, ...] = ()
     positions: tuple[PartitionResult, ...] = ()
     """The committed offsets that an OffsetFetch returned; -1 for none."""
-    latest: tuple[TopicPartition, ...] = ()
+    latest: tuple[PartitionKey, ...] = ()
     """The partitions whose end offset a ListOffsets request asked for."""
 
     group: str = ""

@@ -58,6 +58,15 @@ class CoordinationLeader(TypedDict):
     """For a leader that was elected after a fault: the time from the fault to its election."""
 
 
+class InLeaderEpoch(Attributable):
+    """The fields that several events share: a partition, a broker, and the leader epoch in which it acts."""
+
+    broker: int
+    topic: str
+    partition: int
+    leader_epoch: int
+
+
 class Conditions(TypedDict):
     """The circumstances that influence the times measured for a fault."""
 

@@ -28,7 +28,7 @@ import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, TypedDict, cast
+from typing import Any, TypedDict
 
 import trio
 
@@ -198,8 +198,8 @@ class Prober:
             self._nursery.start_soon(self._check, request["since_ns"], request["within_ms"] / 1000, request["about"])
 
     def _emit(self, report: Report) -> None:
-        event = {"event": report.event, "t_ns": report.t_ns, "source": CLIENT_ID, **report.fields}
-        self._send(cast("ProberEvent", event))
+        report.event["t_ns"], report.event["source"] = report.t_ns, CLIENT_ID
+        self._send(report.event)
 
     async def _grow(self, partitions: int) -> None:
         """Add partitions to the prober's topic and write to them. Retry for as long as a fault prevents that."""

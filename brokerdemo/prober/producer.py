@@ -162,11 +162,18 @@ class ScheduledProducer(Producer):
         since_ns = partition.waiting_since_ns
         if since_ns is not None and len(partition.due) >= OVERLOADED_RECORDS:
             since_ns = max(since_ns, self.histories[number].newest_ns)  # only a lack of progress counts
-        is_stalled = since_ns is not None and now_ns - since_ns > STALL_NS
-        if is_stalled != (number in self._stalled):
-            self._stalled ^= {number}
-            fields = {"topic": self.topic, "partition": number, **({"since_ns": since_ns} if is_stalled else {})}
-            self._reports.append(Report("writes_stalled" if is_stalled else "writes_resumed", now_ns, fields))
+        if since_ns is not None and now_ns - since_ns > STALL_NS:
+            if number not in self._stalled:
+                self._stalled.add(number)
+                self._reports.append(
+                    Report(
+                        {"event": "writes_stalled", "topic": self.topic, "partition": number, "since_ns": since_ns},
+                        now_ns,
+                    )
+                )
+        elif number in self._stalled:
+            self._stalled.remove(number)
+            self._reports.append(Report({"event": "writes_resumed", "topic": self.topic, "partition": number}, now_ns))
 
     def _write(self, partition: int, due_ns: int) -> None:
         self._written[partition] += 1

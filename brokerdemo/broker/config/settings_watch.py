@@ -133,24 +133,45 @@ class ConfigWatch:
         """Apply the valid settings in one version of a znode, and report the outcome in events."""
         if self._live.answered.get(znode) == stat.mzxid:
             return  # a new session rereads versions that were already processed
-        fields = {"znode": znode, "version": stat.version, "mzxid": stat.mzxid}
+
+        def reject(key: str, shown: object, reason: str) -> None:
+            self._channel.emit(
+                {
+                    "event": "config_rejected",
+                    "broker": self._channel.broker_id,
+                    "znode": znode,
+                    "version": stat.version,
+                    "mzxid": stat.mzxid,
+                    "key": key,
+                    "value": shown,
+                    "reason": reason,
+                }
+            )
+
         try:
             # An empty znode, as left by `create` without a value, is valid and has no settings.
             config = Config.decode(value, znode).config if value else {}
         except ZnodeValueError as error:
             self._live.answered[znode] = stat.mzxid
             shown = error.value if isinstance(error.value, str | int | float) else repr(error.value)
-            self._channel.emit("config_rejected", **fields, key=error.key, value=shown, reason=error.reason)
+            reject(error.key, shown, error.reason)
             return
         values, rejected = _validate(scope, config, self._live.start, last_valid=self._live.znodes.get(znode, {}))
         for setting in rejected:
-            self._channel.emit(
-                "config_rejected", **fields, key=setting.name, value=setting.value, reason=setting.reason
-            )
+            reject(setting.name, setting.value, setting.reason)
         changed = await self._put(znode, values)
         self._live.answered[znode] = stat.mzxid
         if config or stat.version > 0:  # do not report the empty /config/cluster of a new cluster
-            self._channel.emit("config_applied", **fields, changed=changed)
+            self._channel.emit(
+                {
+                    "event": "config_applied",
+                    "broker": self._channel.broker_id,
+                    "znode": znode,
+                    "version": stat.version,
+                    "mzxid": stat.mzxid,
+                    "changed": changed,
+                }
+            )
 
     async def _revert(self, znode: str) -> None:
         """Remove the settings of a znode that does not exist. Do nothing if this broker has never seen the znode."""
@@ -158,7 +179,15 @@ class ConfigWatch:
             return
         changed = await self._put(znode, {})
         self._live.znodes.pop(znode, None)
-        self._channel.emit("config_applied", znode=znode, version=-1, changed=changed)
+        self._channel.emit(
+            {
+                "event": "config_applied",
+                "broker": self._channel.broker_id,
+                "znode": znode,
+                "version": -1,
+                "changed": changed,
+            }
+        )
 
     async def _put(self, znode: str, values: dict[str, Value]) -> dict[str, object]:
         """Put one znode's settings into effect. Return the settings that changed, with None for a removed one."""

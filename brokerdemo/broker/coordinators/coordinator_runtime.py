@@ -18,7 +18,6 @@ import trio
 from brokerdemo.broker.replicas.replica import Replica
 from brokerdemo.broker.replicas.replica_manager import ReplicaManager
 from brokerdemo.broker.timers import Timer, Timers, monotonic_ms
-from brokerdemo.controller.model import TopicPartition
 from brokerdemo.coordinator.records import StoredState, is_storable
 from brokerdemo.internal_topics import partition_of
 from brokerdemo.kafka.api.produce import ACKS_ALL
@@ -26,6 +25,7 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, Record, TxnMarker, batches, build
 from brokerdemo.replication.partition import Acknowledge, Role
 from brokerdemo.storage.partition_log import Appended
+from brokerdemo.topic_partition import TopicPartition
 
 # How much is read or written before yielding to other tasks.
 READ_BYTES = BATCH_BYTES = 64 * 1024

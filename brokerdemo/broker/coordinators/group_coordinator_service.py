@@ -117,8 +117,16 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
         if group_id in shard.unheard:
             shard.unheard.discard(group_id)
             group = shard.groups[group_id]
-            fields = {"group": group_id, "protocol": group.type_name, "members": len(group.members)}
-            self._replicas.channel.emit("group_resumed", **fields)
+            channel = self._replicas.channel
+            channel.emit(
+                {
+                    "event": "group_resumed",
+                    "broker": channel.broker_id,
+                    "group": group_id,
+                    "protocol": group.type_name,
+                    "members": len(group.members),
+                }
+            )
 
     def _note_standstill(self, shard: GroupMetadataManager, group: AnyGroup) -> None:
         """Track how long some of the group's partitions have no consumer, and emit `group_stood_still` afterwards."""
@@ -128,8 +136,16 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
         elif group.stands_still:
             shard.still_since_ms.setdefault(group.group_id, now_ms)
         elif (since_ms := shard.still_since_ms.pop(group.group_id, now_ms)) < now_ms:
-            fields = {"group": group.group_id, "protocol": group.type_name, "ms": now_ms - since_ms}
-            self._replicas.channel.emit("group_stood_still", **fields)
+            channel = self._replicas.channel
+            channel.emit(
+                {
+                    "event": "group_stood_still",
+                    "broker": channel.broker_id,
+                    "group": group.group_id,
+                    "protocol": group.type_name,
+                    "ms": now_ms - since_ms,
+                }
+            )
 
     def _written(self, shard: GroupMetadataManager, group: AnyGroup, write: Write, error: ErrorCode) -> None:
         write.done(error, monotonic_ms())

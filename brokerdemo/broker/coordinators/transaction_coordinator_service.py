@@ -40,9 +40,9 @@ from brokerdemo.kafka.api.transactions import (
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.transaction_versions import V2, V2_SINCE
 from brokerdemo.settings.definitions import TRANSACTION_VERSION, TRANSACTIONAL_ID_EXPIRATION_MS
+from brokerdemo.topic_partition import PartitionKey
 from brokerdemo.znodes import ProducerIdBlock
 
-TopicPartition = tuple[str, int]
 # A new leader rejects requests for a few milliseconds, until it has seen its own election.
 RETRY_FIRST_S = 0.005
 RETRY_MAX_S = 0.2
@@ -194,7 +194,7 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
         left = set(stored.partitions)
         pause_s = RETRY_FIRST_S
         while left and self._log_of(shard) is not None:
-            by_leader: dict[int, set[TopicPartition]] = {}
+            by_leader: dict[int, set[PartitionKey]] = {}
             for where in left:
                 partition = self._metadata.partition(*where)
                 by_leader.setdefault(partition.leader if partition is not None else -1, set()).add(where)
@@ -214,8 +214,8 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
         shard: TransactionStateManager,
         stored: Stored,
         leader: int,
-        partitions: set[TopicPartition],
-        left: set[TopicPartition],
+        partitions: set[PartitionKey],
+        left: set[PartitionKey],
     ) -> None:
         """Send WriteTxnMarkers to one leader, and remove the partitions that succeeded from `left`."""
         log = self._log_of(shard)
@@ -243,6 +243,6 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
                     if one.error_code in MARKED:
                         left.discard((topic_result.name, one.partition_index))
 
-    def _awaits_election(self, where: TopicPartition) -> bool:
+    def _awaits_election(self, where: PartitionKey) -> bool:
         partition = self._metadata.partition(*where)
         return partition is not None and self._metadata.awaits_election(partition)

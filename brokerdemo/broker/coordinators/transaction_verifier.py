@@ -13,7 +13,7 @@ from collections.abc import Iterator
 import trio
 
 from brokerdemo.broker.coordinators.broker_requests import BrokerRequests
-from brokerdemo.broker.coordinators.transaction_coordinator_service import TopicPartition, TransactionCoordinatorService
+from brokerdemo.broker.coordinators.transaction_coordinator_service import TransactionCoordinatorService
 from brokerdemo.broker.metadata.metadata_cache import is_current_epoch
 from brokerdemo.broker.replicas.replica import Replica, Replicas
 from brokerdemo.coordinator.transaction import NO_PRODUCER, Producer, State, by_topic
@@ -31,6 +31,7 @@ from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import HEADER_BYTES, NO_PRODUCER_EPOCH, CorruptBatchError, read_header
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.kafka.transaction_versions import ABORTABLE_SINCE, V2, V2_SINCE, transaction_version
+from brokerdemo.topic_partition import PartitionKey
 
 # How long a request waits for a coordinator that fails over. An attempt that has begun is not cut short, because on a
 # slow link every attempt would be.
@@ -55,11 +56,11 @@ class TransactionVerifier:
         self._metadata = replicas.metadata
         self._brokers = brokers
 
-    def is_open(self, producer: Producer, where: TopicPartition) -> bool:
+    def is_open(self, producer: Producer, where: PartitionKey) -> bool:
         """Return True if the partition's log has an open transaction of this producer, which was already verified."""
         return self.open_epoch(producer.id, where) == producer.epoch >= 0
 
-    def open_epoch(self, producer_id: int, where: TopicPartition) -> int:
+    def open_epoch(self, producer_id: int, where: PartitionKey) -> int:
         """Return the producer epoch of the transaction that is open in a partition's log, or -1."""
         replica = self._replicas.replicas.get(where)
         known = replica.log.producers.producers.get(producer_id) if replica is not None else None
@@ -74,7 +75,7 @@ class TransactionVerifier:
 
         If one batch needs it, all are verified, because the transaction can end in any partition during the wait.
         """
-        partitions: dict[Producer, set[TopicPartition]] = {}
+        partitions: dict[Producer, set[PartitionKey]] = {}
         if self.has_doubts(request.body):
             for producer, where in _transactional_writes(request.body):
                 partitions.setdefault(producer, set()).add(where)
@@ -84,7 +85,7 @@ class TransactionVerifier:
                 return error
         return ErrorCode.NONE
 
-    async def verify(self, request: Request, producer: Producer, partitions: set[TopicPartition]) -> ErrorCode:
+    async def verify(self, request: Request, producer: Producer, partitions: set[PartitionKey]) -> ErrorCode:
         """Return NONE if the producer may write to these partitions. The caller must then append without awaiting.
 
         Return INVALID_PRODUCER_EPOCH if the producer was fenced, INVALID_TXN_STATE or TRANSACTION_ABORTABLE if no
@@ -128,7 +129,7 @@ class TransactionVerifier:
         for _ in range(2):  # the coordinator answers the repetition only when it has written the markers
             await self._brokers.ask_leader(partition.leader, [log], END_TXN, abort, V2_SINCE[END_TXN.name])
 
-    def _last_markers(self, producer: Producer, partitions: set[TopicPartition]) -> list[tuple[Replica | None, int]]:
+    def _last_markers(self, producer: Producer, partitions: set[PartitionKey]) -> list[tuple[Replica | None, int]]:
         """Return each partition's replica and the offset of the producer's last marker in it.
 
         `verify` compares the results to detect that the transaction ended, or the topic was recreated, while it waited.
@@ -139,7 +140,7 @@ class TransactionVerifier:
             (replica, -1 if one is None else one.marker_offset) for replica, one in zip(replicas, known, strict=True)
         ]
 
-    async def _ask(self, request: Request, producer: Producer, partitions: set[TopicPartition]) -> ErrorCode | None:
+    async def _ask(self, request: Request, producer: Producer, partitions: set[PartitionKey]) -> ErrorCode | None:
         """Return the coordinator's verdict, or None if it must be asked again.
 
         An error is fatal to the transaction. It counts only if the coordinator is confirmed to be current, because one
@@ -157,7 +158,7 @@ class TransactionVerifier:
         return None
 
     async def _add(
-        self, coordinator: int, log: TopicPartition, write: Request, producer: Producer, partitions: set[TopicPartition]
+        self, coordinator: int, log: PartitionKey, write: Request, producer: Producer, partitions: set[PartitionKey]
     ) -> ErrorCode | None:
         """Add those of the partitions to the transaction that this broker has. The append rejects the others."""
         local = by_topic(where for where in partitions if where in self._replicas.replicas)
@@ -176,7 +177,7 @@ class TransactionVerifier:
         return _RESULT_OF_ADDING.get(response.results_by_topic[0].results_by_partition[0].partition_error_code)
 
     async def _describe(
-        self, coordinator: int, log: TopicPartition, write: Request, producer: Producer, partitions: set[TopicPartition]
+        self, coordinator: int, log: PartitionKey, write: Request, producer: Producer, partitions: set[PartitionKey]
     ) -> ErrorCode | None:
         """Check that the producer's transaction is open and contains the partitions."""
         request = DescribeTransactionsRequest(transactional_ids=[write.body.transactional_id])
@@ -197,7 +198,7 @@ class TransactionVerifier:
         return ErrorCode.TRANSACTION_ABORTABLE if is_understood else ErrorCode.INVALID_TXN_STATE
 
 
-def _transactional_writes(body: ProduceRequest) -> Iterator[tuple[Producer, TopicPartition]]:
+def _transactional_writes(body: ProduceRequest) -> Iterator[tuple[Producer, PartitionKey]]:
     for topic in body.topic_data if body.transactional_id is not None else ():
         for data in topic.partition_data:
             if data.records is None or len(data.records) < HEADER_BYTES:

@@ -16,6 +16,7 @@ import time
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import replace
 from functools import partial
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -30,9 +31,12 @@ from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata.controller_context import ControllerContext, translate
 from brokerdemo.broker.reassignment.lost_brokers import LostBrokers
 from brokerdemo.controller.controller import FEW_PARTITIONS, Controller
-from brokerdemo.controller.model import Fact, Multi, Set
+from brokerdemo.controller.model import Multi, Set
 from brokerdemo.settings.definitions import controller_settings
 from brokerdemo.znodes import PartitionState, Worker, ZnodeValueError
+
+if TYPE_CHECKING:
+    from brokerdemo.observe.event_types import ControllerElected
 
 # A single rejected write means that another client wrote in between. Repeated rejections have a cause that the plan
 # cannot see, such as a foreign znode under a topic being deleted. The loop then logs a warning and retries with
@@ -84,17 +88,28 @@ class ControllerLoop:
         while True:
             epoch, version = await self._election.win()
             await self._fence.until_lifted()
-            fields: dict[str, object] = {}
+            elected: ControllerElected = {
+                "event": "controller_elected",
+                "broker": self._channel.broker_id,
+                "controller_epoch": epoch,
+            }
             if self._election.vacant_since_ns is not None:
-                fields["vacant_ms"] = round((time.monotonic_ns() - self._election.vacant_since_ns) / 1e6, 3)
-            self._channel.emit("controller_elected", controller_epoch=epoch, **fields)
+                elected["vacant_ms"] = round((time.monotonic_ns() - self._election.vacant_since_ns) / 1e6, 3)
+            self._channel.emit(elected)
             self._deposed = ""
             try:
                 await self._be_controller(epoch, version)
             finally:
                 self._context = None
                 reason = self._deposed or self.reason_to_end
-                self._channel.emit("controller_resigned", controller_epoch=epoch, reason=reason)
+                self._channel.emit(
+                    {
+                        "event": "controller_resigned",
+                        "broker": self._channel.broker_id,
+                        "controller_epoch": epoch,
+                        "reason": reason,
+                    }
+                )
             await self._election.resign()
 
     async def _be_controller(self, epoch: int, version: int) -> None:
@@ -241,7 +256,7 @@ class ControllerLoop:
             # clock would then never reach the deadline.
             plan = controller.step(view, round(trio.current_time() * 1000))
             for fact in plan.facts:
-                self._emit(fact)
+                self._channel.emit(fact)
             if not plan.multis:
                 return not self._deposed
             for multi in plan.multis:
@@ -288,18 +303,24 @@ class ControllerLoop:
             self._unread |= {context.read_all_topics: None, context.read_requests: None}
         with self._channel.batch():
             for fact in multi.facts:
-                if fact.event == "assignment_written" and zxid is not None:
-                    fact = Fact(fact.event, {**fact.fields, "zxid": zxid})
-                self._emit(fact)
+                if fact["event"] == "assignment_written" and zxid is not None:
+                    fact = fact | {"zxid": zxid}
+                self._channel.emit(fact)
         if is_large:
             # Otherwise the partitions that this broker now leads would be served last, after all further plans.
             with trio.move_on_after(APPLY_WITHIN_S):
                 await self._applied.wait()
         return True
 
-    def _emit(self, fact: Fact) -> None:
-        self._channel.emit(fact.event, **dict(fact.fields))
-
     def _rejected(self, error: ZnodeValueError) -> None:
         shown = error.value if isinstance(error.value, str | int | float) else repr(error.value)
-        self._channel.emit("config_rejected", znode=error.znode, key=error.key, value=shown, reason=error.reason)
+        self._channel.emit(
+            {
+                "event": "config_rejected",
+                "broker": self._channel.broker_id,
+                "znode": error.znode,
+                "key": error.key,
+                "value": shown,
+                "reason": error.reason,
+            }
+        )

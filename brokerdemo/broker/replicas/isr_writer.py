@@ -138,12 +138,14 @@ class IsrWriter:
         state = change.state
         if state.leader != znodes.NO_LEADER:
             self._manager.channel.emit(
-                "isr_changed",
-                topic=replica.topic,
-                partition=replica.number,
-                isr=list(state.isr),
-                leader=state.leader,
-                leader_epoch=state.leader_epoch,
+                {
+                    "event": "isr_changed",
+                    "topic": replica.topic,
+                    "partition": replica.number,
+                    "isr": list(state.isr),
+                    "leader": state.leader,
+                    "leader_epoch": state.leader_epoch,
+                }
             )
 
     async def _recheck(self, zk: "coordination.Client", write: _Write) -> None:

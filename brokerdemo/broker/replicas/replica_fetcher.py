@@ -394,7 +394,13 @@ class ReplicaFetcher:
         offset = restart_offset(reason, replica.log, data)  # everything before it is committed and deleted
         if replica.log.log_end_offset:  # a new replica has nothing to discard
             self._manager.channel.emit(
-                "log_discarded", topic=replica.topic, partition=replica.number, reason=reason.value
+                {
+                    "event": "log_discarded",
+                    "broker": self._manager.channel.broker_id,
+                    "topic": replica.topic,
+                    "partition": replica.number,
+                    "reason": reason.value,
+                }
             )
         replica.partition.fail_unacknowledged()  # nothing shows that the leader ever had these records
         self._manager.before_shortening(*replica.where, replica.topic_id, offset)

@@ -223,18 +223,34 @@ class ReplicaManager:
         for fetcher in self._fetchers.values():
             if not follows or fetcher.leader != partition.leader:
                 fetcher.remove(replica)
-        fields = {"topic": replica.topic, "partition": replica.number, "leader_epoch": partition.leader_epoch}
         # Drop epochs in which this broker led but wrote nothing: no other replica has them.
         log.leader_epochs.truncate_to(log.log_end_offset)
         if partition.role is Role.LEADER:
             log.leader_epochs.assign(partition.leader_epoch, log.log_end_offset)
-            self.channel.emit("leader_started", **fields)
+            self.channel.emit(
+                {
+                    "event": "leader_started",
+                    "broker": self.channel.broker_id,
+                    "topic": replica.topic,
+                    "partition": replica.number,
+                    "leader_epoch": partition.leader_epoch,
+                }
+            )
         elif partition.role is Role.FOLLOWER:
             if follows:
                 self.fetcher(partition.leader).add(replica)
             else:
                 partition.fail_unacknowledged()  # this broker will not hear what the new leader commits
-            self.channel.emit("follower_started", **fields, leader=partition.leader)
+            self.channel.emit(
+                {
+                    "event": "follower_started",
+                    "broker": self.channel.broker_id,
+                    "topic": replica.topic,
+                    "partition": replica.number,
+                    "leader_epoch": partition.leader_epoch,
+                    "leader": partition.leader,
+                }
+            )
         self._notify_role(replica)
 
     def _notify_role(self, replica: Replica) -> None:

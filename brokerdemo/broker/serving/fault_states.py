@@ -24,7 +24,7 @@ from brokerdemo.kafka.api.group_membership import MemberIdentity
 from brokerdemo.kafka.api.group_offsets import OffsetFetchRequest
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.request_faults import EXPIRED_ID, IMPLICIT_ADDS, REBALANCE_ERRORS, STALE_EPOCH, Action, Point
-from brokerdemo.kafka.request_log_entry import TopicPartition
+from brokerdemo.topic_partition import PartitionKey
 from brokerdemo.znodes import ElectionRequest
 
 ELECTED_WITHIN_S = 5.0
@@ -168,7 +168,7 @@ def _members(apis: KafkaApis, body: Any) -> list[str]:
     return [member for member in (group.members if group else ()) if body.member_id in ("", member)]
 
 
-def _led(apis: KafkaApis, point: Point, body: FetchRequest) -> Iterator[tuple[TopicPartition, Replica, FetchPartition]]:
+def _led(apis: KafkaApis, point: Point, body: FetchRequest) -> Iterator[tuple[PartitionKey, Replica, FetchPartition]]:
     for topic in body.topics:
         for asked in topic.partitions if point.concerns(name := topic_name(apis, topic)) else ():
             if not isinstance(replica := apis.led_replica(name, asked.partition), ErrorCode):
@@ -182,7 +182,7 @@ def _unread(apis: KafkaApis, point: Point, body: FetchRequest) -> Iterator[tuple
             yield replica, asked
 
 
-def _transferable(apis: KafkaApis, point: Point, body: FetchRequest) -> frozenset[TopicPartition]:
+def _transferable(apis: KafkaApis, point: Point, body: FetchRequest) -> frozenset[PartitionKey]:
     """Return the partitions that are fetched with a leader epoch, and have an in-sync follower that could lead."""
     return frozenset(
         partition

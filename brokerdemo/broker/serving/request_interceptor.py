@@ -266,9 +266,16 @@ class _Strike:
         if self.repeats_for is None:
             self.armed.tally.record({**facts._asdict(), "struck": True})
             self.apis.channel.emit(
-                "request_fault_struck", rule=self.armed.name, at=str(point),
-                client_id=facts.client_id, topics=facts.topics, groups=facts.groups,
-            )  # fmt: skip
+                {
+                    "event": "request_fault_struck",
+                    "broker": self.apis.channel.broker_id,
+                    "rule": self.armed.name,
+                    "at": str(point),
+                    "client_id": facts.client_id,
+                    "topics": facts.topics,
+                    "groups": facts.groups,
+                }
+            )
 
     def _reject(self) -> None:
         """Bring about the state that the error describes, if any, and respond with the error."""

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from operator import attrgetter
 
-from brokerdemo.coordinator.group.members import NO_PARTITIONS, Partitions, TopicPartition
+from brokerdemo.coordinator.group.members import NO_PARTITIONS, Partitions, TopicIdPartition
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +28,7 @@ def assign_range(members: Iterable[Subscriber], partition_counts: Mapping[bytes,
     """
     # Sort by instance id where there is one, so that a restarted static member keeps its position.
     order = sorted(members, key=lambda one: (one.instance_id is None, one.instance_id or one.member_id))
-    assigned: dict[str, set[TopicPartition]] = {one.member_id: set() for one in order}
+    assigned: dict[str, set[TopicIdPartition]] = {one.member_id: set() for one in order}
     for topic, count in partition_counts.items():
         readers = [one for one in order if topic in one.topics]
         begin = 0

@@ -17,7 +17,7 @@ from brokerdemo.coordinator.group.members import (
     ConsumerMember,
     MemberState,
     Partitions,
-    TopicPartition,
+    TopicIdPartition,
     by_topic,
     partitions_of,
 )
@@ -205,14 +205,14 @@ class ConsumerGroup(ConsumerState):
         instance_id: str | None,
         epoch: int,
         now_ms: int,
-        partitions: Collection[TopicPartition] = (),
+        partitions: Collection[TopicIdPartition] = (),
     ) -> ErrorCode:
         if epoch < 0 and not self.members:
             return ErrorCode.NONE  # a client with manual assignment may commit only while the group is empty
         return self._epoch_error(member_id, epoch, partitions)
 
     def txn_commit_error(
-        self, member_id: str, instance_id: str | None, epoch: int, partitions: Collection[TopicPartition] = ()
+        self, member_id: str, instance_id: str | None, epoch: int, partitions: Collection[TopicIdPartition] = ()
     ) -> ErrorCode:
         if epoch < 0 and not member_id and instance_id is None:
             return ErrorCode.NONE
@@ -229,7 +229,7 @@ class ConsumerGroup(ConsumerState):
             return ErrorCode.NONE
         return self._epoch_error(member_id or "", epoch)
 
-    def _epoch_error(self, member_id: str, epoch: int, partitions: Collection[TopicPartition] = ()) -> ErrorCode:
+    def _epoch_error(self, member_id: str, epoch: int, partitions: Collection[TopicIdPartition] = ()) -> ErrorCode:
         member = self.members.get(member_id)
         if member is None:
             return ErrorCode.UNKNOWN_MEMBER_ID

@@ -17,7 +17,7 @@ from brokerdemo.coordinator.group.members import (
     NO_PARTITIONS,
     ConsumerMember,
     Partitions,
-    TopicPartition,
+    TopicIdPartition,
     by_topic,
     partitions_of,
 )
@@ -82,7 +82,7 @@ class ConsumerState(Group[ConsumerMember]):
     targets: dict[str, Partitions] = field(default_factory=dict)
     topics: dict[str, tuple[bytes, int]] = field(default_factory=dict)  # id and partition count of subscribed topics
     matches: dict[str, list[str]] = field(default_factory=dict)  # topics by regular expression
-    owners: dict[TopicPartition, str] = field(default_factory=dict)
+    owners: dict[TopicIdPartition, str] = field(default_factory=dict)
     _tested: dict[str, set[str]] = field(default_factory=dict)  # for each regex, the topic names already tested
     _changes: Changes = field(default_factory=list)
     _unstored: list[tuple[Respond, Any, Callable[[ErrorCode], Any]]] | None = None  # responses awaiting a write

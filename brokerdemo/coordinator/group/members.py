@@ -129,9 +129,9 @@ class ClassicMember:
         )
 
 
-TopicPartition = tuple[bytes, int]
+TopicIdPartition = tuple[bytes, int]
 """A partition, identified by topic id and partition number."""
-Partitions = frozenset[TopicPartition]
+Partitions = frozenset[TopicIdPartition]
 NO_PARTITIONS: Partitions = frozenset()
 
 
@@ -172,7 +172,7 @@ class ConsumerMember:
     state: MemberState = MemberState.STABLE
     assigned: Partitions = NO_PARTITIONS
     revoking: Partitions = NO_PARTITIONS
-    assignment_epochs: Mapping[TopicPartition, int] = field(default_factory=dict)
+    assignment_epochs: Mapping[TopicIdPartition, int] = field(default_factory=dict)
 
     @property
     def owned(self) -> Partitions:
@@ -187,7 +187,7 @@ class ConsumerMember:
         """The fields that `assignment_value` stores, in a form that is cheap to compare."""
         return self.epoch, self.previous_epoch, self.state, self.assigned, self.revoking, self.assignment_epochs
 
-    def may_commit(self, epoch: int, partitions: Collection[TopicPartition]) -> bool:
+    def may_commit(self, epoch: int, partitions: Collection[TopicIdPartition]) -> bool:
         """Return True if the member may commit offsets for `partitions` with the member epoch `epoch`.
 
         A commit can race with the heartbeat that increments the epoch. An earlier epoch is therefore valid for
@@ -211,7 +211,7 @@ class ConsumerMember:
         )
 
     def reconciled(
-        self, target_epoch: int, target: Partitions, owners: Mapping[TopicPartition, str], reported: Partitions | None
+        self, target_epoch: int, target: Partitions, owners: Mapping[TopicIdPartition, str], reported: Partitions | None
     ) -> "ConsumerMember":
         """Return the member one step closer to its target, or the same member if it must wait or has reached it.
 

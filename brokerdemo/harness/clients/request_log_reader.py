@@ -14,7 +14,7 @@ from brokerdemo.judge.expectations import Expectation, WrongExpectationError
 from brokerdemo.judge.findings import Findings, Judge
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.records import Log, SentBatch
-from brokerdemo.kafka.request_log_entry import TopicPartition
+from brokerdemo.topic_partition import PartitionKey
 
 POLL_S = 0.05
 OUTPUT_WITHIN_S = 1.5
@@ -36,7 +36,7 @@ class RequestLogs:
         self.history = ProgramHistory(time.time_ns() - time.monotonic_ns(), start_ns)
         self.judge = Judge(self.history, expectations)
         self._cluster = cluster
-        self._logs: dict[TopicPartition, Log] = {}
+        self._logs: dict[PartitionKey, Log] = {}
         self._tail = RequestLogTail(cluster.place, positions, copy)
 
     def read(self) -> None:
@@ -68,7 +68,7 @@ class RequestLogs:
         self.history.note_open_waits(findings.given_up, until_ns, runs=runs)
         return findings
 
-    async def partition_logs(self) -> dict[TopicPartition, Log]:
+    async def partition_logs(self) -> dict[PartitionKey, Log]:
         """Read the logs of the partitions that the clients have used, and bring the history up to date with them."""
         await self._cluster.refresh()
         self.read()
@@ -85,7 +85,7 @@ class RequestLogs:
             do = "name the topic that the service writes, then the one that it reads: invoices=orders"
             raise ClusterError(Code.USAGE, str(error), "", do) from None
 
-    def _partition_logs(self, topics: Collection[str]) -> dict[TopicPartition, Log]:
+    def _partition_logs(self, topics: Collection[str]) -> dict[PartitionKey, Log]:
         """Read every partition of the given topics from its leader's data directory."""
         view = self._cluster.view
         return {
@@ -96,7 +96,7 @@ class RequestLogs:
         }
 
 
-def _log(partition: TopicPartition, data_dir: Path, previous: Log | None) -> Log:
+def _log(partition: PartitionKey, data_dir: Path, previous: Log | None) -> Log:
     while True:
         paths = sorted((data_dir / "{}-{}".format(*partition)).glob("*.log"))
         with suppress(FileNotFoundError):  # retention or compaction has just replaced a segment

@@ -16,7 +16,7 @@ from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.records import OWN_CLIENT_ID
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import Record
-from brokerdemo.kafka.request_log_entry import TopicPartition
+from brokerdemo.topic_partition import PartitionKey
 
 RETRY_S = 0.05
 
@@ -53,9 +53,9 @@ async def read_all(bootstrap: Iterable[Address], topic: str) -> list[tuple[int, 
     return records
 
 
-async def committed_offsets(bootstrap: Iterable[Address], group: str) -> dict[TopicPartition, int]:
+async def committed_offsets(bootstrap: Iterable[Address], group: str) -> dict[PartitionKey, int]:
     """Return the offsets that a group has committed, or an empty dict if the group does not exist."""
-    offsets: dict[TopicPartition, int] = {}
+    offsets: dict[PartitionKey, int] = {}
     async with connected(bootstrap) as (connections, _):
         try:
             offsets = (await AdminClient(connections).group(group)).offsets

@@ -27,7 +27,7 @@ async def test_no_event_is_lost_or_reordered_when_the_supervisor_reads_slowly() 
     with theirs:
         channel = Channel(3, ours.detach())
         for number in range(EVENTS):
-            channel.emit("mark", label=number)
+            channel.emit({"event": "mark", "label": number})
         heard = b""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(channel.drain)
@@ -52,10 +52,10 @@ async def test_an_event_from_before_emit_comes_first() -> None:
         def before() -> None:
             if not fenced:
                 fenced.append(True)
-                channel.emit("broker_fenced", reason="paused")
+                channel.emit({"event": "broker_fenced", "reason": "paused"})
 
         channel.before_emit = before
-        channel.emit("leader_started", topic="t", partition=0, leader_epoch=1)
+        channel.emit({"event": "leader_started", "topic": "t", "partition": 0, "leader_epoch": 1})
         channel.certificate(7, b"\x01\x02")
         said = lines(theirs.recv(1 << 16))
         channel.close()
@@ -68,7 +68,7 @@ async def test_the_password_is_in_no_event_and_no_log(capsys: pytest.CaptureFixt
     heard: list[dict[str, object]] = []
     channel.listeners.append(heard.append)
     channel.certificate(7, b"\xab\xcd\xef")
-    channel.emit("broker_registered", zxid=1, incarnation="i")
+    channel.emit({"event": "broker_registered", "zxid": 1, "incarnation": "i"})
     channel.flush_log()
     captured = capsys.readouterr()
     assert "abcdef" not in repr(heard) + captured.out + captured.err
@@ -95,8 +95,8 @@ async def test_the_events_of_a_batch_are_sent_together() -> None:
         channel = Channel(3, ours.detach())
         with channel.batch():
             for number in range(10):
-                channel.emit("mark", label=number)
-        channel.emit("mark", label=10)
+                channel.emit({"event": "mark", "label": number})
+        channel.emit({"event": "mark", "label": 10})
         sends = [[one["label"] for one in lines(theirs.recv(1 << 16))] for _ in range(2)]
         channel.close()
     assert sends == [list(range(10)), [10]]
@@ -118,8 +118,8 @@ def test_a_burst_of_events_is_logged_with_one_write_and_in_the_usual_format() ->
         channel.log("info", "mark", label=label)
         for level in ("info", "warning"):
             logs.set_level(level)
-            channel.emit("mark", label=label)
-            channel.emit("mark", label=label)
+            channel.emit({"event": "mark", "label": label})
+            channel.emit({"event": "mark", "label": label})
             channel.flush_log()
     """
     printed = subprocess.check_output([sys.executable, "-c", textwrap.dedent(program)], text=True)

@@ -4,6 +4,7 @@ Tests change the tree as brokers and operators would. It produces the controller
 does not judge whether a plan is correct.
 """
 
+import json
 import random
 from dataclasses import replace
 
@@ -154,8 +155,5 @@ def run_until_idle(
 
 def facts(plans: list[Plan], event: str) -> list[dict[str, object]]:
     """Return the fields of every event named `event` in the plans, in order."""
-    found = []
-    for plan in plans:
-        found += [dict(f.fields) for f in plan.facts if f.event == event]
-        found += [dict(f.fields) for m in plan.multis for f in m.facts if f.event == event]
-    return found
+    found = [fact for plan in plans for part in (plan, *plan.multis) for fact in part.facts if fact["event"] == event]
+    return [json.loads(json.dumps({key: fact[key] for key in fact if key != "event"})) for fact in found]

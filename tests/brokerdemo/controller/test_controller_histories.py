@@ -52,7 +52,7 @@ class Histories(RuleBasedStateMachine):
     def rest(self) -> None:
         for _ in range(STEPS_MAX):
             plan = self.controller.step(self.tree.view(self.version, self.settings), self.now_ms)
-            planned = [f.fields for f in plan.facts if f.event == "assignment_planned"]
+            planned = [f for f in plan.facts if f["event"] == "assignment_planned"]
             assert all(f["moves"] == f["lower_bound"] for f in planned), "no more moves than necessary"
             if not plan.multis and not self.tree.catch_up():
                 break

@@ -58,7 +58,8 @@ def told(plan: Plan) -> Iterator[str]:
 
 
 def event(fact: Fact) -> str:
-    return f"event {fact.event} {json.dumps(dict(fact.fields))}"
+    fields = dict(fact)
+    return f"event {fields.pop('event')} {json.dumps(fields)}"
 
 
 def operation(what: Operation) -> str:

@@ -72,7 +72,8 @@ class Script:
 
     def told(self) -> list[tuple[str, int, Any]]:
         self.take()
-        return [(r.event, r.fields["broker"], r.fields.get("waited_ms", r.fields.get("error"))) for r in self.reports]
+        events = [report.event for report in self.reports]
+        return [(one["event"], one["broker"], one.get("waited_ms", one.get("error"))) for one in events]
 
 
 def sequence_of(attempt: Send) -> tuple[int, int, int]:

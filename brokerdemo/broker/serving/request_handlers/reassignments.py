@@ -41,11 +41,10 @@ from brokerdemo.kafka.api.reassignments import (
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
+from brokerdemo.topic_partition import PartitionKey
 from brokerdemo.znodes import NO_LEADER, ElectionRequest, ReplicaAssignment, Topic
 
 SEEN_WITHIN_S = 1.0
-
-TopicPartition = tuple[str, int]
 
 
 @handles(ALTER_PARTITION_REASSIGNMENTS)
@@ -175,8 +174,8 @@ def _rejection(apis: KafkaApis, topic: str, number: int, election_type: int) -> 
 
 
 async def _elect(
-    apis: KafkaApis, due: Iterable[TopicPartition], timeout_s: float, *, unclean: bool
-) -> dict[TopicPartition, KafkaError | None]:
+    apis: KafkaApis, due: Iterable[PartitionKey], timeout_s: float, *, unclean: bool
+) -> dict[PartitionKey, KafkaError | None]:
     """Ask the controller, and wait for the new leaders. Return an error for each partition that has none yet."""
     left = set(due)
 
