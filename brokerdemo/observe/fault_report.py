@@ -127,7 +127,7 @@ class FaultReport(ClientReport, FaultDetails):
     `deletion` (of its znode), `exit` (of a coordination server), or `unknown` if no event shows the cause."""
     stages_ms: dict[str, float | None]
     """When `detected`, `controller`, `reassigned`, `serving` and `first_ack` were reached; null if they were not.
-    `reassigned` is the election of the new leaders."""
+    `reassigned` is the election of the new leaders. It is not final while partitions are `offline`."""
     recovered: bool
     """Whether every affected partition has a leader again. `moments` says whether clients can write."""
     settled: bool

@@ -201,9 +201,9 @@ class BrokerChange(NamedTuple):
     @property
     def is_loss(self) -> bool:
         """True if the broker's registration has ended. A recording may first mention a broker when it is lost."""
-        if self.after and (self.after.is_registered or (self.before is None and self.after.process is Process.STARTING)):
-            return False
-        return self.before is None or self.before.is_registered
+        if self.before is None:
+            return self.after is None or not (self.after.is_registered or self.after.process is Process.STARTING)
+        return self.before.is_registered and not (self.after and self.after.is_registered)
 
 
 class ServerChange(NamedTuple):

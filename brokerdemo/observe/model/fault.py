@@ -51,7 +51,7 @@ from brokerdemo.topic_partition import TopicPartition
 
 SCHEMA: Final = "brokerdemo.fault/1"
 SHARED_MAX: Final = 10
-NEEDS_LOAD: Final = "only writes can show the effect of this fault, and there was no load"
+NEEDS_LOAD: Final = "only writes can show the effect of a slow link or a disk fault, and there was no load"
 
 _E = TypeVar("_E", bound=JSON)
 Stages = Mapping[str, int | None]
@@ -61,6 +61,23 @@ Stages = Mapping[str, int | None]
 def vacant_ns(elected: ControllerElected) -> int:
     """Return when a new controller saw that `/master` was gone."""
     return elected["t_ns"] - round(elected.get("vacant_ms", 0) * NS_PER_MS)
+
+
+def round_trip_ms(injected: FaultInjected) -> int:
+    """Return how much a slow link or disk may delay a request and its response; 0 for other faults."""
+    delay_ms = injected["disk"]["delay_ms"] if "disk" in injected else injected.get("delay_ms", 0)
+    return 2 * (delay_ms + injected.get("jitter_ms", 0))
+
+
+def slows_records(injected: FaultInjected) -> bool:
+    """Return True for a slow link of a broker to clients or to another broker."""
+    peers = injected["peers"] if injected["kind"] == "slow" and "broker" in injected else ()
+    return any(isinstance(peer, int) or peer == "clients" for peer in peers)
+
+
+def _may_stall_writes(injected: FaultInjected) -> bool:
+    is_on_path = slows_records(injected) or ("disk" in injected and "broker" in injected)
+    return is_on_path and round_trip_ms(injected) * NS_PER_MS >= STALL_NS
 
 
 def healed_event(fault: FaultInjected) -> FaultHealed:
@@ -211,7 +228,8 @@ class Fault(ABC):
     def become_writable(self, *, is_probed: bool) -> None:
         """Fix the moment at which clients could write again. No partition may be in an outage."""
         spans = self._outages.since(self.t0_ns)
-        self._is_measured |= is_probed or not self.needs_load
+        is_slowed = any(map(_may_stall_writes, self._state.faults.values()))
+        self._is_measured |= is_probed or not (self.needs_load or is_slowed)
         self.writable_ns = self.t0_ns
         if spans:
             # A client can write only once it has found the new leaders, which `first_ack` shows.

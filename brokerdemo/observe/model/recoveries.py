@@ -18,7 +18,7 @@ from brokerdemo.observe.events import in_display_order, some
 from brokerdemo.observe.fault_kinds import kind_of, processes_name
 from brokerdemo.observe.fault_report import LABELS, STAGES
 from brokerdemo.observe.model.entities import BrokerChange, Change, PartitionChange, Process
-from brokerdemo.observe.model.fault import Fault, Stages, vacant_ns
+from brokerdemo.observe.model.fault import Fault, Stages, round_trip_ms, slows_records, vacant_ns
 from brokerdemo.observe.model.outages import Outages
 from brokerdemo.observe.model.state import State
 from brokerdemo.plurals import noun_for
@@ -52,8 +52,7 @@ def signs_of_deletion(events: Iterable[Event], broker: int, epoch: int | None) -
 
 def _delays_heartbeats(injected: FaultInjected) -> bool:
     """Return True if a slow link or disk delays a round trip by more than the time between two heartbeats."""
-    delay_ms = injected["disk"]["delay_ms"] if "disk" in injected else injected.get("delay_ms", 0)
-    return 2 * (delay_ms + injected.get("jitter_ms", 0)) >= injected.get("session_timeout_ms", 0) / 3
+    return round_trip_ms(injected) >= injected.get("session_timeout_ms", 0) / 3
 
 
 class ServerFault(Fault):
@@ -209,9 +208,7 @@ class BrokerFault(Fault):
     def needs_load(self) -> bool:
         if self.injected["kind"] == "disk":
             return "disk failed" not in self._at
-        return self.injected["kind"] == "slow" and any(
-            isinstance(peer, int) or peer == "clients" for peer in self.injected["peers"]
-        )
+        return slows_records(self.injected)
 
     def _is_certain_despite(self, later: Fault) -> bool:
         is_over = "healed" in self._at and later.target == self.target
@@ -249,6 +246,8 @@ class BrokerFault(Fault):
         """
         key, after, t_ns = change.key, change.after, change.evidence["t_ns"]
         if after is None or after.leader != self._broker or self._broker in self._registered or key in self._moved:
+            return
+        if t_ns > self._at.get("exited", t_ns):  # a later process leads
             return
         known = self.clients.probed if key.topic == PROBER_TOPIC else self._led
         if key in known:
@@ -384,11 +383,16 @@ class BrokerFault(Fault):
             signs = ("certificate", "ended", "lost", *(["vacant"] if self._controller_hit or not ended else []))
             detected = min((self._at[what] for what in signs if what in self._at), default=None)
             if detected is None or elected is None:
-                return detected if ended or self._controller_hit else None, None
+                # A live controller is about to report the loss, and that time counts.
+                return detected if self._controller_hit or (ended and not self._has_live_controller()) else None, None
             return detected, max(detected, elected)
         if self._shuts_down and not self._unwritten:
             lost = min(lost, self._at.get("written", lost))  # it handed over its partitions before it left
         return lost, lost
+
+    def _has_live_controller(self) -> bool:
+        controller = self._state.controller
+        return controller is not None and self._state.broker(controller.broker).state == "live"
 
     def _handed_over(self) -> bool:
         is_written = self._controller_hit and self._shuts_down and bool(self._led) and not self._unwritten

@@ -375,6 +375,10 @@ class State:
             known = known._replace(epoch=event.get("zxid", UNKNOWN_EPOCH), epoch_ns=event["t_ns"], silence=silence)
         self._put_broker(broker, known)
         self._unschedule([broker])
+        for key, partition in list(self.partitions.items()):
+            if partition.leader == broker:  # in a new session, it leads only once the controller has elected it again
+                started = {other: epoch for other, epoch in partition.started.items() if other != broker}
+                self._put_partition(key, partition._replace(started=started))
 
     def _end_registration(self, broker: int) -> None:
         """Record that `/workers/<id>` is gone, unless the broker has just registered again."""

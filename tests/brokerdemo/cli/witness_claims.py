@@ -146,6 +146,8 @@ def _final_values(sequence: Sequence) -> Iterator[str]:
                 one["stages_ms"] | {name: one.get("moments", {}).get(name) for name in ("writable_ms", "replicated_ms")}
                 for one in (report, later.reports[fault])
             )
+            if report["offline"]:  # the report says that the election is incomplete
+                del before["reassigned"]
             if changed := {name: (ms, after[name]) for name, ms in before.items() if ms and after[name] != ms}:
                 yield f"{fault} has changed its values: {changed}"
 

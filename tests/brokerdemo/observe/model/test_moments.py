@@ -371,3 +371,43 @@ def test_a_broker_that_is_added_during_a_fault_is_not_lost() -> None:
     log.fail_over(0, 1, leader=2, isr=[2, 3])
     log.start(1_000, 5)
     assert log.report()["lost_brokers"] == [1]
+
+
+def test_detection_is_reported_once() -> None:
+    log = Log()
+    log.inject(0, "kill", 1)
+    log.add(5, "registration_ended", broker=1, by="certificate")
+    assert log.report()["stages_ms"]["detected"] is None
+    log.lose(10, 1)
+    assert log.report()["stages_ms"]["detected"] == 10
+
+
+def test_a_partition_that_the_restarted_target_leads_is_no_part_of_its_failover() -> None:
+    log = Log()
+    log.fail_over(0, 1, leader=2, isr=[2, 3])
+    log.add(1, "process_exited", process="broker 1", broker=1, pid=2, certainty="proven", expected=False)
+    log.start(1_000, 1)
+    log.add(2_000, "leader_started", 1, topic="new", partition=0, leader_epoch=0)
+    assert log.report()["stages_ms"]["serving"] == 30
+
+
+def test_a_leader_in_a_new_session_serves_only_once_it_is_elected_again() -> None:
+    log = Log()
+    log.inject(0, "cut", "coordination", peers=[1, 2, 3, 4])
+    log.add(1_000, "broker_fenced", 1, reason="")
+    log.heal(9_000, "f1")
+    log.register(9_100, 1)
+    log.check(12_000)
+    assert log.moments()[0] is None
+    log.elect(12_100, 1, [1, 2, 3])
+    log.check(12_200)
+    assert log.moments()[0] == 12_110
+
+
+@pytest.mark.parametrize(("delay_ms", "writable_ms"), [(20, 30), (2_000, None)])
+def test_without_load_a_very_slow_link_hides_the_end_of_a_later_outage(delay_ms: int, writable_ms: int | None) -> None:
+    log = Log()
+    log.inject(-1_000, "slow", 2, peers=["clients"], delay_ms=delay_ms)
+    log.fail_over(0, 1, leader=2, isr=[2, 3])
+    log.check(100)
+    assert log.moments()[0] == writable_ms
