@@ -36,7 +36,8 @@ test-long: $(STAMP)  ## run the checks that are too slow for every commit
 
 # The parts of `make test-long`. Each runs alone as `make test-long-NAME`, and `rest` has all other long tests.
 LONG_PARTS := scenarios explore explore-bugs explore-healthy certify-corpus commands sequences-1 sequences-2 cluster \
-  exercises upgrade last-release older-releases seeds-1 seeds-2 broker-breakages server-breakages rest
+  exercises upgrade last-release older-releases seeds-1 seeds-2 broker-breakages server-breakages \
+  recipe-seeds recipe-breakages rest
 LONG.explore := tests/brokerdemo/explore/
 LONG.explore-bugs := tests/brokerdemo/test_corpora.py -k explore_finds
 LONG.explore-healthy := tests/brokerdemo/test_corpora.py -k explore_passes
@@ -53,6 +54,8 @@ LONG.seeds-1 := tests/simulation/test_simulation.py -k 1000_seeds
 LONG.seeds-2 := tests/simulation/test_simulation.py -k 'not 1000_seeds and not 200_seeds'
 LONG.broker-breakages := tests/simulation/test_simulation.py -k '200_seeds and not servers'
 LONG.server-breakages := tests/simulation/test_simulation.py -k '200_seeds and servers'
+LONG.recipe-seeds := tests/simulation/test_recipe_histories.py -k 2000_seeds
+LONG.recipe-breakages := tests/simulation/test_recipe_histories.py -k 200_seeds
 LONG.rest = tests/ $(patsubst %,--deselect=%,$(sort $(filter tests/%,$(foreach part,$(LONG_PARTS:rest=),$(LONG.$(part))))))
 LONG_WORKERS = $(shell $(PYTHON) -c 'import os; print(os.cpu_count() or 1)')
 test-long-sequences-1: export SEQUENCES = 0:100
@@ -60,6 +63,7 @@ test-long-sequences-2: export SEQUENCES = 100:200
 # A sequence mostly waits, and the simulation uses all cores by itself.
 test-long-sequences-%: LONG_WORKERS = $(WORKERS)
 test-long-seeds-%: LONG_WORKERS = 0
+test-long-recipe-seeds: LONG_WORKERS = 0
 test-long-%-breakages: LONG_WORKERS = 0
 
 test-long-scenarios: $(STAMP)

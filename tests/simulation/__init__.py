@@ -19,6 +19,7 @@ place to start reading.
     clients/                 producers, group members and a transactional service
     faults.py, operations.py what goes wrong, and what an operator does meanwhile
     unclean_election.py      the operation that gives up records on purpose, in a tenth of the seeds
+    degradation.py           the phase in which one fault lasts, in a quarter of the seeds
     impairments.py           the faults that brokers and servers share
     burst.py, moments.py     which of them a seed chooses, and the moments at which it aims them
     stored_state.py          the committed znodes, against which the brokers are checked
@@ -27,5 +28,6 @@ place to start reading.
     breakages.py             bugs that the simulation must find, as a test of the simulation itself
 
 Not simulated: the supervisor, TLS, read-only mode and request faults. A process is paused or killed between two turns
-of its event loop, or between two file operations. Only the disks of the coordination servers take time.
+of its event loop, or between two file operations. Only the disks of the coordination servers, and a broker's slow disk
+in `degradation.py`, take time.
 """
