@@ -105,3 +105,14 @@ def test_a_timeout_returns_the_partial_report(up: Up) -> None:
     without_leader = [p["partition"] for p in found["topics"][0]["partitions"] if p["leader"] < 0]
     assert (led[fault["target"]], len(without_leader)) == (0, fault["degraded"]["offline"])
     assert without_leader
+
+
+def test_a_write_that_stalls_on_a_slow_disk_delays_the_moment_when_clients_can_write(up: Up) -> None:
+    cluster = up(brokers=1, topics=(), session_timeout_ms=20_000)
+    cluster.call("load", rate_per_s=20)
+    cluster.call("disk", targets=1, kind="slow", delay_ms=1_500)
+    stalled = cluster.call("await", event={"event": "writes_stalled"}, since="last-fault", within_ms=30_000)["event"]
+    cluster.call("heal")
+    check = {"event": "partitions_checked", "outages": []}
+    cluster.call("await", event=check, since=stalled["seq"], within_ms=40_000)
+    assert cluster.call("timeline")["moments"]["writable_ms"] > 1_000

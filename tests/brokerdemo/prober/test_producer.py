@@ -276,3 +276,16 @@ def test_the_backlog_is_bounded_and_the_wait_is_still_measured(monkeypatch: pyte
     assert producer.waiting == [50, 50]
     assert producer.skipped == 3_600_001 - 100
     assert producer.waiting_ns(0, 3_600_000 * MS) == 3_600_000 * MS
+
+
+def test_a_write_that_waits_for_more_than_a_second_is_reported_as_a_stall() -> None:
+    script = Script()
+    script.producer.metadata(leaders((1, 0)))
+    attempt = script.sent()
+    assert script.producer.stall_reports(1_000 * MS) == []
+    (stalled,) = script.producer.stall_reports(1_001 * MS)
+    assert stalled.event == {"event": "writes_stalled", "topic": TOPIC, "partition": 0, "since_ns": 0}
+    assert script.producer.stall_reports(1_002 * MS) == []
+    script.answer(attempt, answer(offset=0), after_ms=1_050)
+    script.take()
+    assert [report.event["event"] for report in script.reports] == ["writes_resumed", "first_ack"]
