@@ -343,7 +343,7 @@ class Broker:
                     "host": self._worker.host,
                     "port": self._start.port,
                     "secure_port": self._start.secure_port,
-                    "listener_ports": self._start.listener_ports,
+                    "listener_ports": dict(self._start.listener_ports),
                     "replaced": registration.replaced,
                     "session_timeout_ms": zk.session_timeout_ms,
                 }

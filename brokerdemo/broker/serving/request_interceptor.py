@@ -272,8 +272,8 @@ class _Strike:
                     "rule": self.armed.name,
                     "at": str(point),
                     "client_id": facts.client_id,
-                    "topics": facts.topics,
-                    "groups": facts.groups,
+                    "topics": list(facts.topics),
+                    "groups": list(facts.groups),
                 }
             )
 
