@@ -24,7 +24,7 @@ from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.outage_ends import describe
 from brokerdemo.observe.model.outages import Outages
 from brokerdemo.observe.model.recoveries import fault_of
-from brokerdemo.observe.model.state import State
+from brokerdemo.observe.model.state import State, is_evidence
 
 FAULTS_MAX: Final = 1_000
 HISTORY_MAX: Final = 20_000
@@ -72,6 +72,8 @@ class ClusterModel:
 
     def apply(self, event: Event) -> Update:
         """Update the model with an event, and return what has changed."""
+        if not is_evidence(event):
+            return Update()
         if event["event"] == "cluster_stopping" and self._at_shutdown is None:
             self._at_shutdown = self.ongoing_outages(event["t_ns"])
         update = Update(self.state.apply(event))

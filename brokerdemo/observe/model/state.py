@@ -63,6 +63,11 @@ _ROLES: Final[Mapping[str, ServerRole]] = {"coordination_following": "follower",
 _NEW_BROKER, _NEW_PARTITION = Broker(), Partition()
 
 
+def is_evidence(event: "Event") -> bool:
+    """Return False for an event that a test or a scenario has emitted. It may have any name and any fields."""
+    return event.get("source") != "runner"
+
+
 class State:
     """What is known about a cluster now. Only `apply` and `undo` change it."""
 
@@ -173,6 +178,8 @@ class State:
     def apply(self, event: "Event") -> list[Change]:
         """Update the state with an event, and return what has changed."""
         self._event, self._changes = event, []
+        if not is_evidence(event):
+            return []
         for apply in (
             self._apply_to_partitions,
             self._apply_to_brokers,

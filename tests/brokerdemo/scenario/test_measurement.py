@@ -24,7 +24,7 @@ CHECK = {
     "event": "records_checked", "prober_ns": 1, "lost": 0, "duplicates": 0, "unreadable": 0, "unavailable_ms": 9.0,
     "waiting_ms": None,
 }  # fmt: skip
-INJECTED = {"event": "fault_injected", "fault": "f7"}
+INJECTED = {"event": "fault_injected", "fault": "f7", "kind": "kill", "target": 1}
 NO_LOAD = ClusterError(Code.CONFLICT, "the prober is not running")
 
 
@@ -40,12 +40,12 @@ class ScriptedSupervisor(Supervisor):
         self.checks, self.events = list(checks), list(events)
         self.replies |= {"heal": {}, "resume": {}, "status": deepcopy(STATUS), "timeline": FAULT} | replies
 
-    async def call(self, verb, on_event=None, **arguments):
+    async def reply(self, verb, on_event=None, **arguments):
         if verb == "events" and on_event:
             for seq, event in enumerate(self.events, 1):
                 on_event({"event": {"seq": seq, "t_ns": 0} | event})
         if verb != "check":
-            reply = await super().call(verb, **arguments)
+            reply = await super().reply(verb, **arguments)
         else:
             reply = self.checks.pop(0) if len(self.checks) > 1 else self.checks[0]
         if reply is None:
@@ -119,10 +119,10 @@ async def test_a_run_fails_if_it_cannot_be_healed_or_measured(checks, replies, m
 
 async def test_the_healing_does_not_count_as_the_recovery(autojump_clock):
     class Healing(ScriptedSupervisor):
-        async def call(self, verb, *callback, **arguments):
+        async def reply(self, verb, *callback, **arguments):
             if verb == "heal":
                 self.replies["timeline"] = FAULT | {"moments": moments | {"writable_ms": 5}}
-            return await super().call(verb, *callback, **arguments)
+            return await super().reply(verb, *callback, **arguments)
 
     moments = {"writable_ms": None, "replicated_ms": None, "outages": []}
     run = await measured(Healing([CHECK], [INJECTED], timeline=FAULT | {"moments": moments}), awaited=["f7"])

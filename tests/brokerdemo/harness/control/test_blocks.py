@@ -25,8 +25,8 @@ class Obliging(Supervisor):
         self.replies |= {verb: {"faults": [FAULT]} for verb in ("pause", "resume", "cut", "heal")}
         self.replies |= {"on": {"fault": "r1", "tally": str(tally)}, "strikes": {"faults": []}}
 
-    async def call(self, verb, *callback, **arguments):
-        reply = await super().call(verb, *callback, **arguments)
+    async def reply(self, verb, *callback, **arguments):
+        reply = await super().reply(verb, *callback, **arguments)
         self.verbs.append(verb)
         return reply
 

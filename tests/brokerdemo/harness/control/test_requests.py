@@ -26,7 +26,10 @@ class Supervisor:
         self.replies = {"status": deepcopy(STATUS), "events": {"last_seq": 0}, "timeline": FAULT | {"recovered": False}}
         self.rejected: list[dict[str, Any]] = []
 
-    async def call(self, verb: str, *_: object, **arguments: Any) -> Any:
+    async def call(self, call: Any, *callback: object) -> Any:
+        return await self.reply(call.verb, *callback, **call.arguments)
+
+    async def reply(self, verb: str, *_: object, **arguments: Any) -> Any:
         await trio.lowlevel.checkpoint()
         if verb in self.replies:
             return self.replies[verb]

@@ -411,3 +411,8 @@ def test_without_load_a_very_slow_link_hides_the_end_of_a_later_outage(delay_ms:
     log.fail_over(0, 1, leader=2, isr=[2, 3])
     log.check(100)
     assert log.moments()[0] == writable_ms
+
+
+@pytest.mark.parametrize("name", ["broker_lost", "fault_injected", "leader_started"])
+def test_an_event_that_a_test_emits_is_no_evidence(name: str) -> None:
+    assert not Log().model.apply({"event": name, "source": "runner", "t_ns": 1, "seq": 99}).changes
