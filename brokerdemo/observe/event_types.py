@@ -657,7 +657,7 @@ class LogDiscarded(Attributable):
     topic: str
     partition: int
     reason: str
-    """One of the reasons in docs/storage.md, such as `behind_log_start`."""
+    """One of the reasons in docs/durability.md, such as `behind_log_start`."""
 
 
 class IsrChanged(Attributable):

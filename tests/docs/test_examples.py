@@ -25,6 +25,7 @@ RUN_ELSEWHERE = {
     "certify.md": "tests/brokerdemo/certify/test_certify.py",
     "scenarios.md": "tests/brokerdemo/scenario/test_runs.py",
     "discovery.md": "tests/coordination/recipes/test_docs.py",
+    "guarantees.md": "tests/docs/test_examples.py",
     "docker.md": "tests/deploy/test_testcontainers.py",
     "recipes.md": "tests/coordination/recipes/test_docs.py",
 }
@@ -165,3 +166,25 @@ KAFKA_ACCEPTS = {"session": range(6_000, 1_800_001), "transaction": range(1, 900
 def test_clients_in_examples_use_timeouts_that_apache_kafka_accepts(page: str) -> None:
     timeouts = re.findall(r"(session|transaction)[._]timeout[._]ms\"?\s*[:=]\s*\"?([\d_]+)", "".join(blocks(page)))
     assert [(name, ms) for name, ms in timeouts if int(ms) not in KAFKA_ACCEPTS[name]] == []
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_the_experiments_show_the_guarantees(tmp_path: Path) -> None:
+    """Run the page's code in one program, and compare its output with the page's."""
+    path = os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()])
+    environment = os.environ | {"BROKERDEMO_HOME": str(tmp_path), "PATH": path}
+    up = re.search(r"^    (brokerdemo up .*)", PAGES["guarantees.md"], re.MULTILINE)[1]
+    subprocess.run([*up.split(), "-d", "--base-port", "auto"], env=environment, check=True, capture_output=True)
+    try:
+        code = "\n".join(blocks("guarantees.md"))
+        done = subprocess.run(["python", "-c", code], env=environment, capture_output=True, text=True)
+    finally:
+        subprocess.run(["brokerdemo", "down", "--force"], env=environment, capture_output=True)
+    assert "Traceback" not in done.stderr, done.stderr
+
+    def in_round_trips(text: str) -> str:
+        return re.sub(r"(\d+) ms", lambda ms: f"{int(ms[1]) // 600} round trips", text)
+
+    shown = [line for text in blocks("guarantees.md", "text") if "│" not in text for line in text.splitlines()]
+    assert in_round_trips(done.stdout).splitlines() == list(map(in_round_trips, shown))
