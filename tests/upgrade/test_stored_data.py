@@ -12,7 +12,7 @@ from .stored_data import STORED, Run, addresses_of, found
 
 ARCHIVES = sorted(path.name.partition(".")[0] for path in STORED.glob("*.tar.xz"))
 # `make test` opens the oldest znodes, the last broker directory that needs a migration, and the newest data.
-QUICK = ("41f4bd1-kill", "d5367be-kill", "9cb20d55-kill")
+QUICK = ("41f4bd1-kill", "d5367be-kill", "6fd3b7f9-kill")
 
 
 @pytest.fixture
