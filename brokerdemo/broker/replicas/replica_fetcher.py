@@ -397,7 +397,7 @@ class ReplicaFetcher:
                 "log_discarded", topic=replica.topic, partition=replica.number, reason=reason.value
             )
         replica.partition.fail_unacknowledged()  # nothing shows that the leader ever had these records
-        self._manager.before_shortening(*replica.where, replica.topic_id, offset)
+        self._manager.before_shortening(*replica.where, replica.topic_id)  # it is empty before it gets its new start
         replica.log.restart_at(offset)
         self._manager.copied(replica, offset)
         return True

@@ -24,6 +24,7 @@ from brokerdemo.kafka.api.fetch import (
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.kafka.server_connection import ServedApis, ServerConnection
+from brokerdemo.storage.log_directory import HIGH_WATERMARKS, read_offsets, write_offsets
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.znodes import PartitionState, ReplicaAssignment, Worker
@@ -173,6 +174,7 @@ async def test_a_follower_counts_what_came_before_a_damaged_batch(follow) -> Non
 
 async def test_a_follower_reports_why_it_discards_its_log(follow, tmp_path: Path) -> None:
     append(PartitionLog.open(tmp_path, "t", 0, TOPIC_ID, LogSettings()))
+    write_offsets(str(tmp_path / HIGH_WATERMARKS), {("t", 0, TOPIC_ID): 1})
     discard = PartitionData(partition_index=0, high_watermark=9, log_start_offset=7, discard_reason="left_over")
     discard.diverging_epoch = EpochEndOffset(epoch=-1, end_offset=0)
     events, has_restarted = [], trio.Event()
@@ -188,6 +190,7 @@ async def test_a_follower_reports_why_it_discards_its_log(follow, tmp_path: Path
     with trio.fail_after(20):
         await has_restarted.wait()
     assert [(each["event"], each["topic"], each["reason"]) for each in events] == [("log_discarded", "t", "left_over")]
+    assert 1 not in read_offsets(str(tmp_path / HIGH_WATERMARKS)).values(), "a kill could have left an empty log"
 
 
 async def test_a_follower_lists_only_changed_partitions(follow) -> None:
