@@ -179,6 +179,7 @@ FOUND_BY_TEST = {
     "keeps-unverified-records": _LOG_MODEL,
     "stays-inside-a-batch": _LOG_MODEL,
     "retries-failed-truncation": ("tests/brokerdemo/storage/test_partition_log.py", "failed_truncation"),
+    "keeps-deleted-logs-in-checkpoint": ("tests/brokerdemo/broker/replicas/test_stray_logs.py", "at_once"),
     "opens-logs-before-settings": ("tests/brokerdemo/broker/config/test_settings.py", "no_default_retention"),
 }
 """The breakages that few histories of a cluster reach, each with the file and a keyword of the test that finds it."""
