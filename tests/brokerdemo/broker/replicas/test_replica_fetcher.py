@@ -56,6 +56,7 @@ def follow(tmp_path: Path, nursery: trio.Nursery) -> Callable[..., Awaitable[Rep
         replicas = ReplicaManager(
             1, str(tmp_path), Channel(1), metadata, LiveSettings({}, 1), nursery, may_serve=lambda: True
         )
+        replicas.registered(10)
         state, assignment = PartitionState(2, 3, (2,), 1, {2: 20}), ReplicaAssignment((1, 2))
         for number in range(partitions):
             replicas.become_leader_or_follower("t", TOPIC_ID, number, assignment, state, 0)
