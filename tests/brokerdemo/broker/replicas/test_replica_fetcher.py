@@ -24,6 +24,7 @@ from brokerdemo.kafka.api.fetch import (
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.kafka.server_connection import ServedApis, ServerConnection
+from brokerdemo.storage.log_directory import HIGH_WATERMARKS, read_offsets, write_offsets
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.znodes import PartitionState, ReplicaAssignment, Worker
@@ -55,6 +56,7 @@ def follow(tmp_path: Path, nursery: trio.Nursery) -> Callable[..., Awaitable[Rep
         replicas = ReplicaManager(
             1, str(tmp_path), Channel(1), metadata, LiveSettings({}, 1), nursery, may_serve=lambda: True
         )
+        replicas.registered(10)
         state, assignment = PartitionState(2, 3, (2,), 1, {2: 20}), ReplicaAssignment((1, 2))
         for number in range(partitions):
             replicas.become_leader_or_follower("t", TOPIC_ID, number, assignment, state, 0)
@@ -173,6 +175,7 @@ async def test_a_follower_counts_what_came_before_a_damaged_batch(follow) -> Non
 
 async def test_a_follower_reports_why_it_discards_its_log(follow, tmp_path: Path) -> None:
     append(PartitionLog.open(tmp_path, "t", 0, TOPIC_ID, LogSettings()))
+    write_offsets(str(tmp_path / HIGH_WATERMARKS), {("t", 0, TOPIC_ID): 1})
     discard = PartitionData(partition_index=0, high_watermark=9, log_start_offset=7, discard_reason="left_over")
     discard.diverging_epoch = EpochEndOffset(epoch=-1, end_offset=0)
     events, has_restarted = [], trio.Event()
@@ -188,6 +191,7 @@ async def test_a_follower_reports_why_it_discards_its_log(follow, tmp_path: Path
     with trio.fail_after(20):
         await has_restarted.wait()
     assert [(each["event"], each["topic"], each["reason"]) for each in events] == [("log_discarded", "t", "left_over")]
+    assert 1 not in read_offsets(str(tmp_path / HIGH_WATERMARKS)).values(), "a kill could have left an empty log"
 
 
 async def test_a_follower_lists_only_changed_partitions(follow) -> None:
