@@ -7,7 +7,17 @@ import pytest
 import trio
 
 import coordination
-from coordination.recipes import DelayQueue, Lock, LockingQueue, MasterWorker, PriorityQueue, Queue, ReadWriteLock
+from coordination.recipes import (
+    DelayQueue,
+    DoubleBarrier,
+    Lock,
+    LockingQueue,
+    MasterWorker,
+    PriorityQueue,
+    Queue,
+    ReadWriteLock,
+)
+from coordination.recipes.base import OwnZnode
 from coordination.testing.server import serve
 from tests.coordination.recipes.test_master_worker import read_until
 
@@ -53,6 +63,28 @@ async def test_a_reader_enters_only_beside_readers(
 ) -> None:
     await zk.create(f"{path}/{name}", sequence=True, makepath=True)
     assert await ReadWriteLock(zk, path).read().acquire(timeout_ms=0) is is_shared
+
+
+async def test_a_double_barrier_does_not_wait_for_the_members_of_a_recreated_parent(
+    zk: coordination.Client, path: str
+) -> None:
+    class Overtaken(DoubleBarrier):
+        async def _depart(self, own: OwnZnode) -> None:
+            await super()._depart(own)
+            await zk.delete(path)
+            assert await zk.create(f"{path}/member-", sequence=True, makepath=True) == own.path
+
+    with trio.fail_after(20):
+        async with Overtaken(zk, path, 1):
+            pass
+
+
+async def test_a_round_does_not_start_with_a_member_that_has_just_left(zk: coordination.Client, path: str) -> None:
+    """Another client may already be starting a round that overlaps with it."""
+    gone, own = [await OwnZnode.create(zk, f"{path}/member-", sequence=True) for _ in range(2)]
+    await gone.delete()
+    await DoubleBarrier(zk, path, 2)._start_round(own, [gone.name, own.name], "ready-0-1")
+    assert await zk.children(path) == [own.name]
 
 
 async def test_a_participant_survives_the_deletion_of_its_znodes(zk: coordination.Client, path: str) -> None:

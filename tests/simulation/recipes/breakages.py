@@ -18,7 +18,6 @@ BREAKAGES = {
         {'exactly_once(zk, [Create(directory), Set(directory, b"")])': "zk.ensure_path(directory, container=True)"},
     ),
     "chroot-is-a-container": Breakage(CLIENT, {" and server_path != session.servers.chroot": ""}),
-    "double-barrier-trusts-reused-names": Breakage(BARRIER, {" or listing[1].czxid > own.czxid": ""}),
     # A holder acts after its session may have expired.
     "cut-off-worker-keeps-tasks": Breakage(MASTER_WORKER, {" if self._may_work() else {}": ""}),
     "block-waits-for-expiry": Breakage(STATE, {"self._lifetime_s = lifetime_s": "self._lifetime_s = lambda: math.inf"}),
