@@ -18,6 +18,14 @@ NOTICE_S = 0.005
 WRITES = (opcodes.MULTI, opcodes.CREATE2, opcodes.CREATE_CONTAINER)
 
 
+def cut(world: World, source: str, target: str, duration_s: float) -> None:
+    """Cut a link at this very moment, from any process, and heal it later."""
+    fault = ExitStack()
+    fault.enter_context(world.disturbed())
+    fault.enter_context(impaired(LinkFault(source, target, CUT)))
+    kernel.call_later(duration_s, fault.close)
+
+
 class ProgramFaults(Impairments):
     """The faults of one history. It also aims faults at the writes of calls that are about to be cancelled."""
 
@@ -79,8 +87,5 @@ class ProgramFaults(Impairments):
             scope, program.cancel_at_write = program.cancel_at_write, None
             program.call_soon(scope.cancel)
             ends = self._random.choice(((program.host, ANY_HOST), (ANY_HOST, program.host)))
-            fault = ExitStack()
-            fault.enter_context(self._world.disturbed())
-            fault.enter_context(impaired(LinkFault(*ends, CUT)))
-            kernel.call_later(self._random.uniform(1.1, 1.8) + 6 * self._world.parameters.latency_s, fault.close)
+            cut(self._world, *ends, self._random.uniform(1.1, 1.8) + 6 * self._world.parameters.latency_s)
             kernel.situations["a call is cancelled while its write is held back"] += 1

@@ -19,7 +19,9 @@ from coordination.recipes import (
 from coordination.recipes.lock import Grant, ReadLock
 from coordination.tools import recipe_commands
 from tests.simulation.system.kernel import kernel
+from tests.simulation.system.network import ANY_HOST
 
+from .faults import cut
 from .holders import Holders
 from .program import Program
 from .workload import Step, Workload
@@ -121,6 +123,10 @@ class Commands(Workload):
         program = kernel.current
         with self._holders.holding(program, int(environ["COORDINATION_FENCING_TOKEN"])):
             try:
+                parameters = self.world.parameters
+                if parameters.has_faults and self.world.stage is Stage.ACTIVE and self.random.random() < 0.3:
+                    cut(self.world, program.host, ANY_HOST, 1.5 * parameters.session_s)
+                    await trio.sleep(2 * parameters.session_s)
                 await program.linger()
                 await program.linger()
             except trio.Cancelled:
