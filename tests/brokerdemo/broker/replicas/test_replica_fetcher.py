@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from itertools import pairwise
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -44,10 +45,11 @@ def follow(tmp_path: Path, nursery: trio.Nursery) -> Callable[..., Awaitable[Rep
         async def serve(stream: trio.SocketStream) -> None:
             connections.append(stream)
             connection = ServerConnection(ServedApis([FETCH]))
-            async for data in stream:
-                for request in connection.events(connection.frames.receive(bytes(data))):
-                    if (response := await leader(request.body)) is not None:
-                        await stream.send_all(b"".join(request.frame(response)))
+            with suppress(trio.BrokenResourceError):  # the fetcher may give up on this connection
+                async for data in stream:
+                    for request in connection.events(connection.frames.receive(bytes(data))):
+                        if (response := await leader(request.body)) is not None:
+                            await stream.send_all(b"".join(request.frame(response)))
 
         listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
         nursery.start_soon(trio.serve_listeners, serve, listeners)
