@@ -155,10 +155,10 @@ class Cluster:
         self._nursery.start_soon(running.run)
         return running
 
-    async def up(self, *broker_ids: int) -> None:
+    async def up(self, *broker_ids: int, **options: Any) -> None:
         """Start brokers and wait until each is registered."""
         for broker_id in broker_ids:
-            self.start(broker_id)
+            self.start(broker_id, **options)
         for broker_id in broker_ids:
             await self.brokers[broker_id].events.first(event="broker_registered")
 

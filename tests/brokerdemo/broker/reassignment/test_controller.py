@@ -144,7 +144,7 @@ async def test_an_unreadable_topic_does_not_affect_others(cluster: Any) -> None:
 async def test_a_restart_of_the_coordination_server_moves_nothing(own_cluster: Any, own: Any) -> None:
     """Sessions, registrations and leaders are unchanged after the coordination server is killed and restarted."""
     cluster = own_cluster
-    await cluster.up(1, 2, 3)
+    await cluster.up(1, 2, 3, session_timeout_ms=10_000)  # the restart blocks the brokers' event loop
     await cluster.topic("t", (1, 2, 3), (2, 3, 1))
     await cluster.events.first(event="controller_elected")
     workers = {b: (await cluster.zk.exists(znodes.worker_path(b))).czxid for b in (1, 2, 3)}

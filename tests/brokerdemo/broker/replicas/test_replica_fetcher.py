@@ -1,9 +1,9 @@
 """A follower's replica fetcher, against a leader that the test plays."""
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import replace
 from itertools import pairwise
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
