@@ -172,12 +172,14 @@ def test_cores_import_only_cores() -> None:
     plain_values = (
         "brokerdemo.durations",
         "brokerdemo.internal_topics",
+        "brokerdemo.observe.event_types",
         "brokerdemo.plurals",
+        "brokerdemo.topic_partition",
         "coordination.moved_modules",
     )
     cores = {package for package in LAYER_OF if package in SANS_IO}
     imported = {target for module, target, _ in arrows() if package_of(module) in cores}
-    assert [target for target in imported if package_of(target) not in {*cores, *plain_values}] == []
+    assert [target for target in imported if package_of(target) not in cores and target not in plain_values] == []
 
 
 def test_modules_do_not_import_each_other_in_a_circle() -> None:

@@ -83,7 +83,7 @@ class Broker:
             power_cuts.sync_logs(self.disk.path)
         metadata = MetadataCache()
         metadata.put_topic("t", TOPIC_ID, {0: ASSIGNMENT})
-        channel, nursery = (SimpleNamespace(emit=_ignore, log=_ignore, start_soon=_ignore),) * 2
+        channel, nursery = (SimpleNamespace(broker_id=self.id, emit=_ignore, log=_ignore, start_soon=_ignore),) * 2
         self.manager = ReplicaManager(
             self.id, str(self.disk.path), channel, metadata, self.live, nursery, may_serve=_yes
         )
