@@ -109,11 +109,13 @@ def test_reset_offsets_moves_only_the_chosen_topic_and_describe_shows_the_lag(sh
 
 
 def test_elect_and_rebalance_move_leaders_and_replicas(shell: Shell, tmp_path: Path) -> None:
+    shell("config set cluster auto.leader.rebalance.enable=false")  # or it would elect once the brokers are 10 s old
     shell("topics create mirrored -p 2 -r 2")
     leaders = [one["leader"] for one in partitions(shell, "mirrored")]
     move(shell, tmp_path, "mirrored", *([3 - leader, leader] for leader in leaders))
     assert shell("elect mirrored/0 --json").json["partitions"] == ["mirrored/0"]
     assert partitions(shell, "mirrored")[0]["leader"] == 3 - leaders[0]
+    shell("config unset cluster auto.leader.rebalance.enable")
 
     shell("topics create lopsided -p 8 -r 1")
     move(shell, tmp_path, "lopsided", *[[1]] * 8)
