@@ -61,6 +61,7 @@ class ServerInvariants:
         before_each_call(ensemble_member, "write_epoch", self._saving_epoch)
         before_each_call(EnsembleRole, "_begin", self._beginning_role)
         before_each_call(TxnSnapLog, "begin_snapshot", self._taking_snapshot)
+        before_each_call(QuorumPeer, "__init__", self._starting_peer)
         before_each_call(LeaderElection, "start", self._voting)
         before_each_call(TxnSnapLog, "install_snapshot", self._installing_snapshot)
         before_each_call(TxnLog, "truncate", self._truncating)
@@ -120,6 +121,13 @@ class ServerInvariants:
         snapshot_zxid = kernel.current.disk.newest_snapshot_zxid()
         if 0 <= vote.zxid < self._commits.last_txn(snapshot_zxid):
             kernel.fail(f"{kernel.current.name} votes with {vote.zxid:#x}, but has a snapshot of {snapshot_zxid:#x}")
+
+    def _starting_peer(self, _peer: QuorumPeer, *_arguments: object, snapshot_zxid: int, **_options: object) -> None:
+        """Check the bound of later truncations at a restart, because few histories go on to such a TRUNC."""
+        server = kernel.current
+        newest_zxid = server.disk.newest_snapshot_zxid()
+        if snapshot_zxid < newest_zxid and (server.id, newest_zxid) in self._received_snapshots:
+            kernel.fail(f"{server.name} restarts without knowing of a leader's snapshot of {newest_zxid:#x}")
 
     def _installing_snapshot(self, _store: TxnSnapLog, zxid: int, _content: bytes) -> None:
         self._received_snapshots.add((kernel.current.id, zxid))

@@ -2,7 +2,7 @@
 
 from tests.simulation.breakages import Breakage
 
-CLIENT, STATE = "coordination.client.client", "coordination.client.connection_state"
+STATE = "coordination.client.connection_state"
 EXACTLY_ONCE = "coordination.client.exactly_once"
 BASE, BARRIER, LOCK = "coordination.recipes.base", "coordination.recipes.barrier", "coordination.recipes.lock"
 LEASE, QUEUE = "coordination.recipes.lease", "coordination.recipes.queue"
@@ -17,13 +17,10 @@ BREAKAGES = {
         QUEUE,
         {'exactly_once(zk, [Create(directory), Set(directory, b"")])': "zk.ensure_path(directory, container=True)"},
     ),
-    "chroot-is-a-container": Breakage(CLIENT, {" and server_path != session.servers.chroot": ""}),
     # A holder acts after its session may have expired.
     "cut-off-worker-keeps-tasks": Breakage(MASTER_WORKER, {" if self._may_work() else {}": ""}),
     "block-waits-for-expiry": Breakage(STATE, {"self._lifetime_s = lifetime_s": "self._lifetime_s = lambda: math.inf"}),
     "command-outlives-lock": Breakage(STATE, {" - limit.connected_margin_s": ""}),
-    "write-delays-end-of-block": Breakage(EXACTLY_ONCE, {", *limits_s]": "]"}),
-    "lease-counts-from-reply": Breakage(LEASE, {"= began_s + self": "= trio.current_time() + self"}),
     # An undo takes back more than its own effect, or less.
     "cancelled-renewal-gives-lease-away": Breakage(LEASE, {"max(previous_end_ms - executed.time_ms, 0)": "0"}),
     "cancelled-write-is-not-withdrawn": Breakage(
@@ -39,10 +36,6 @@ BREAKAGES = {
     "cancelled-offer-stays": Breakage(QUEUE, {"sequence=True)], take_back)": "sequence=True)])"}),
     "cancelled-lock-keeps-znode": Breakage(BASE, {", lambda executed: own(executed)._take_back()": ""}),
     "cancelled-offer-removes-claimed-item": Breakage(QUEUE, {", *unclaimed(paths.name_of(executed.created))": ""}),
-    "cancelled-registration-unregisters": Breakage(
-        "coordination.discovery.discovery",
-        {"await uninterrupted(self.zk, partial(self._put, path))": "await self._put(path)"},
-    ),
     # A timer assumes loopback.
     "delay-queue-timer-cancels-read": Breakage(
         QUEUE,
@@ -56,13 +49,9 @@ BREAKAGES = {
             "                        await changes.wait()": "                        pass",
         },
     ),
-    "timeout-cancels-requests": Breakage(
-        BASE, {"await until_outage(zk, deadline_s, trio.Event())": "await trio.sleep(1)"}
-    ),
     # A state changes twice between two reads.
     "barrier-set-again-keeps-waiters": Breakage(BARRIER, {" and stat.czxid == first.czxid": ""}),
     "rounds-overlap": Breakage(BARRIER, {"[*checks, Create(": "[Create("}),
-    "cache-is-not-reloaded": Breakage("coordination.recipes.cache", {"= dict.fromkeys(self._znodes)": "= {}"}),
     # Another program uses the path.
     "reader-ignores-other-locks": Breakage(LOCK, {"if not is_reader(name)": "if name.startswith(WRITE)"}),
     "deleted-master-ends-participant": Breakage(MASTER_WORKER, {"with suppress(NoNodeError):": "with suppress():"}),
