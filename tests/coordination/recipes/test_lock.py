@@ -11,6 +11,8 @@ from coordination.recipes.base import in_order
 from coordination.recipes.election import Election, Stage
 from coordination.recipes.lease import Lease, LeaseExpiredError, free_in_ms, lease_value
 from coordination.recipes.lock import Lock, ReadWriteLock, Semaphore, SimpleLock, last_writer_before, lock_prefix
+from coordination.testing.apache import ask
+from coordination.testing.server import serve
 from tests.coordination.recipes.conftest import ends_with_the_session, grants, until_children
 
 
@@ -243,3 +245,21 @@ async def test_renewing_a_lease_moves_the_deadline_of_its_block(zk: coordination
         deadline_s = trio.current_effective_deadline()
         assert await lease.obtain()
         assert trio.current_effective_deadline() > deadline_s
+
+
+async def test_each_waiter_watches_only_its_predecessor() -> None:
+    def watched() -> set[str]:
+        return {line for line in ask(server.port, "wchp").splitlines() if line.startswith("/lock/")}
+
+    with serve(options=["--4lw", "wchp"]) as server:
+        async with coordination.connect(server.connect) as zk, trio.open_nursery() as nursery:
+            assert await Lock(zk, "/lock").acquire()
+            for waiters in range(1, 5):
+                nursery.start_soon(Lock(zk, "/lock").acquire)
+                await until_children(zk, "/lock", waiters + 1)
+            predecessors = {f"/lock/{name}" for name in in_order(await zk.children("/lock"))[:-1]}
+            with trio.move_on_after(20):
+                while watched() != predecessors:
+                    await zk.sync()  # lets the last waiter's requests pass
+            assert watched() == predecessors
+            nursery.cancel_scope.cancel()
