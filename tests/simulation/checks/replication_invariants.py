@@ -198,6 +198,11 @@ class ReplicationInvariants(Observer):
             process = self._cluster.session_owners[self._stored.sessions[broker_epoch]]
             if process.data_losses < self._cluster.data_losses.get(member, 0):
                 continue
+            if self._cluster.disks[member].write_s and process.is_alive:
+                # A slow write suspends a turn, so the broker may have appended and fetched since it was last stepped.
+                for replica in process.replicas:
+                    if replica.key == key:
+                        self._note_log(member, replica)
             log = self._on_disk[member].get(key, EMPTY)
             if not log.includes(committed) and partition.topic not in self._stored.children(znodes.DELETE_TOPICS):
                 kernel.fail(f"broker {member} is in the ISR of {partition} with {log}, but {committed} is committed")
