@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from coordination.testing.apache import free_ports
 from tests.brokerdemo.cli.conftest import Cli, stop_all_clusters
+from tests.brokerdemo.cluster.test_processes import are_free
 
 UP = "up -d -n 1 --load 0 --topic none --json"
 
@@ -25,7 +25,9 @@ def up(cli: Cli, options: str) -> dict:
 
 
 def test_an_advertised_port_on_which_nothing_listens_is_explained(cli: Cli) -> None:
-    listening, advertised = free_ports(2)
+    # The coordination server takes the port before. Below the ephemeral ports, no connection takes one meanwhile.
+    listening = next(port for port in range(12_100, 14_000, 50) if are_free(range(port - 1, port + 2)))
+    advertised = listening + 1
     (warning,) = up(cli, f"--base-port {listening} --advertise PLAINTEXT://localhost:{advertised}")["warnings"]
     assert f"listens on port {listening}" in warning
     assert warning.endswith(f"--base-port {advertised}")

@@ -62,6 +62,10 @@ class Witness:
             zk.start(timeout=60)
             for path in ("/master", f"/topics/{topic}", *workers, *map(state_path, self.partitions)):
                 zk.DataWatch(path, partial(self._on_znode, path, [0]))
+        with self._lock:
+            for versions in self.znodes.values():
+                if len(versions) > 1:  # the record begins with the values that the watches have found
+                    versions[:2] = [versions[1]._replace(seen=0.0)]
         self._threads = [
             threading.Thread(target=lambda: asyncio.run(self._write())),
             threading.Thread(target=self._read),
