@@ -14,6 +14,7 @@ The other folders make it a Kafka broker:
     coordinators/  runs the group and transaction coordinators
     serving/       accepts connections and handles Kafka's requests
 
+`sample.py` reports the logs and the clients to the dashboard.
 The definitions of the settings are in `brokerdemo.settings`.
 """
 

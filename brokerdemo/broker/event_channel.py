@@ -23,6 +23,7 @@ from brokerdemo.observe import logs
 
 if TYPE_CHECKING:
     from brokerdemo.observe.event_types import BrokerEvent, ControllerEvent
+    from brokerdemo.observe.samples import BrokerSample
 
 # A supervisor that leaves this many events unread is hung. The broker continues, and drops the oldest events.
 QUEUED_LINES_MAX = 100_000
@@ -50,6 +51,8 @@ class Channel:
         self._to_log = trio.Event()
         self._log = logs.get(broker=broker_id)
         self.before_emit: Callable[[], None] | None = None
+        self.take_sample: Callable[[int | None], BrokerSample] | None = None
+        """Returns a sample with at most so many logs. It is None until the broker's components exist."""
         self.listeners: list[Callable[[dict[str, object]], None]] = []
 
     def emit(self, event: "BrokerEvent | ControllerEvent") -> None:
@@ -152,7 +155,7 @@ class Channel:
         logs.info_many(entries)
 
     async def listen(self, stop: trio.Event) -> None:
-        """Read the supervisor's messages, and set `stop` when it requests a shutdown.
+        """Answer the supervisor's requests for samples, and set `stop` when it requests a shutdown.
 
         Exit the process if it has died.
         """
@@ -178,5 +181,8 @@ class Channel:
                 except ValueError:
                     self.log("warning", "channel_line_refused", reason="not JSON")
                     continue
-                if isinstance(asked, dict) and asked.get("do") == "stop":
-                    stop.set()
+                match asked:
+                    case {"do": "stop"}:
+                        stop.set()
+                    case {"do": "sample", "logs_max": logs_max}:
+                        self._send({"sample": self.take_sample and self.take_sample(logs_max)})

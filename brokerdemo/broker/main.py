@@ -58,6 +58,7 @@ from brokerdemo.broker.reassignment.controller_loop import ControllerLoop
 from brokerdemo.broker.replicas.metadata_watch import MetadataWatch
 from brokerdemo.broker.replicas.replica_manager import ReplicaManager
 from brokerdemo.broker.replicas.stray_logs import delete_stray_logs
+from brokerdemo.broker.sample import sample_of
 from brokerdemo.broker.serving import listener
 from brokerdemo.broker.serving.hanging_transactions import HangingTransactions
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
@@ -267,6 +268,7 @@ class Broker:
             timers=self._timers,
             request_log=request_log,
         )
+        self._channel.take_sample = partial(sample_of, self._apis)
         nursery.start_soon(HangingTransactions(self._apis, brokers).run)
 
     async def _end_on_stop(self, everything: trio.CancelScope) -> None:

@@ -1,28 +1,40 @@
 """`brokerdemo groups list|describe|reset-offsets`: consumer groups, like `kafka-consumer-groups`."""
 
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import nullcontext
+from functools import partial
 from typing import Annotated, Any
 
+import trio
 import typer
 
-from brokerdemo.cli import kafka_admin, screen
+from brokerdemo.cli import kafka_admin, kafka_client, screen
 from brokerdemo.cli import shared_options as opt
+from brokerdemo.cli.app import Interrupted
 from brokerdemo.cli.consume import begin_at
 from brokerdemo.client.admin import AdminClient, GroupDescription, Member
 from brokerdemo.client.consumer import Begin, Place
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.api.list_offsets import EARLIEST, LATEST
+from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.observe.events import partition_name
 from brokerdemo.plurals import plural
 from brokerdemo.topic_partition import PartitionKey
 
 Name = Annotated[str, typer.Argument(metavar="GROUP", help="Consumer group id.", show_default=False)]
+Ends = dict[PartitionKey, int]
+"""The high watermark of each partition that a group reads."""
 LIST = "brokerdemo groups list"
+WATCH_EVERY_S = 0.5
 
 
 def add(app: typer.Typer) -> None:
     groups = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
     groups.command("list", epilog=opt.examples("brokerdemo groups list --json"))(list_)
-    groups.command(epilog=opt.examples("brokerdemo groups describe billing"))(describe)
+    groups.command(
+        epilog=opt.examples("brokerdemo groups describe billing", "brokerdemo groups describe billing --watch")
+    )(describe)
     groups.command(
         epilog=opt.examples(
             "brokerdemo groups reset-offsets billing --to beginning",
@@ -50,23 +62,75 @@ def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", a
 
 
 def describe(
-    name: Name, bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False
+    name: Name,
+    bootstrap: opt.Bootstrap = "",
+    client_config: opt.ClientConfig = "",
+    as_json: opt.Json = False,
+    watch: Annotated[bool, typer.Option("--watch", "-w", help="Update the display after each change.")] = False,
 ) -> None:
     """Show a group's offsets, lag and members.
 
     For groups with group.protocol=consumer, also shows the epochs and the partitions that each member has yet to
     revoke or receive.
     """
+    what = f"group {name} cannot be described"
+    if not watch:
+        _show(name, *kafka_admin.ask(bootstrap, client_config, what, LIST, partial(_describe, name)), as_json=as_json)
+        return
+    screen.stop_when_output_ends()
+    redraw = screen.look().interactive and not as_json
+    with screen.alternate_screen() if redraw else nullcontext():
+        kafka_admin.ask(bootstrap, client_config, what, LIST, partial(_watch, name, redraw=redraw, as_json=as_json))
+    raise Interrupted
 
-    async def work(admin: AdminClient) -> tuple[GroupDescription, dict[PartitionKey, int]]:
-        group = await admin.group(name)
-        read = {*group.offsets, *(partition for member in group.members for partition in member.partitions)}
-        _, known = await admin.cluster()
-        return group, await admin.offsets(dict.fromkeys(sorted(read & known.keys()), LATEST))
 
-    group, ends = kafka_admin.ask(bootstrap, client_config, f"group {name} cannot be described", LIST, work)
+async def _describe(name: str, admin: AdminClient) -> tuple[GroupDescription, Ends]:
+    group = await admin.group(name)
+    read = {*group.offsets, *(partition for member in group.members for partition in member.partitions)}
+    _, known = await admin.cluster()
+    return group, await admin.offsets(dict.fromkeys(sorted(read & known.keys()), LATEST))
+
+
+async def _watch(name: str, admin: AdminClient, *, redraw: bool, as_json: bool) -> None:
+    """Show the group whenever it has changed, until Ctrl-C. After the first time, an error only replaces the table."""
+    found: tuple[GroupDescription, Ends] | str = await _describe(name, admin)
+    shown = None
+    async with trio.open_nursery() as nursery:
+        await nursery.start(kafka_client.on_interrupt, nursery.cancel_scope.cancel)
+        while True:
+            if redraw:
+                screen.redraw([found] if isinstance(found, str) else [_summary(name, found[0]), *_tables(*found)])
+            elif found == shown:
+                pass
+            elif isinstance(found, str):
+                screen.warn(found)
+            else:
+                _show(name, *found, as_json=as_json)
+            shown = found
+            await trio.sleep(WATCH_EVERY_S)
+            try:
+                found = await _describe(name, admin)
+            except KafkaError as error:
+                found = f"group {name} cannot be described at the moment: {error}"
+
+
+def _show(name: str, group: GroupDescription, ends: Ends, *, as_json: bool) -> None:
+    if not as_json:
+        screen.say(_summary(name, group))
+        for line in _tables(group, ends):
+            screen.out(line)
+        return
+    members = [
+        {"member": m.member_id, "client": m.client_id, "host": m.host, "epoch": m.epoch} | _moves(m)
+        for m in group.members
+    ]
+    found = {"name": name, "state": group.state, "epoch": group.epoch, "members": members}
+    screen.emit({**found, "partitions": _partitions(group, ends)}, schema="brokerdemo.group/1")
+
+
+def _partitions(group: GroupDescription, ends: Ends) -> list[dict[str, Any]]:
     readers = {partition: member for member in group.members for partition in member.partitions}
-    partitions = [
+    return [
         {
             "topic": topic,
             "partition": partition,
@@ -77,39 +141,39 @@ def describe(
         }
         for (topic, partition), end in sorted(ends.items())
     ]
-    if as_json:
-        members = [
-            {"member": m.member_id, "client": m.client_id, "host": m.host, "epoch": m.epoch} | _moves(m)
-            for m in group.members
-        ]
-        found = {"name": name, "state": group.state, "epoch": group.epoch, "members": members, "partitions": partitions}
-        screen.emit(found, schema="brokerdemo.group/1")
-    else:
-        _print_group(name, group, partitions)
 
 
-def _print_group(name: str, group: GroupDescription, partitions: list[dict[str, Any]]) -> None:
+def _summary(name: str, group: GroupDescription) -> str:
     idle = sum(1 for member in group.members if not member.partitions)
-    members = plural(len(group.members), "member")
     epoch = "" if group.epoch is None else f", epoch {group.epoch}"
     without = f", {idle} without partitions" if idle else ""
-    screen.say(f"group {name}: {group.state.lower()}{epoch}, {members}{without}")
+    return f"group {name}: {group.state.lower()}{epoch}, {plural(len(group.members), 'member')}{without}"
+
+
+def _tables(group: GroupDescription, ends: Ends) -> list[str]:
+    """Format the table of the partitions and, for the consumer protocol, that of the members."""
+    names, tables = _member_names(group.members), []
+    columns = ("topic", "partition", "offset", "end", "lag")
     rows = [
-        (
-            *("-" if p[key] is None else p[key] for key in ("topic", "partition", "offset", "end", "lag")),
-            next((f"{m.client_id} {m.host}" for m in group.members if m.member_id == p["member"]), "-"),
-        )
-        for p in partitions
+        (*("-" if p[key] is None else p[key] for key in columns), names.get(p["member"], "-"))
+        for p in _partitions(group, ends)
     ]
     if rows:
-        screen.print_table(("TOPIC", "PARTITION", "OFFSET", "END", "LAG", "MEMBER"), rows, right=(1, 2, 3, 4))
+        tables += screen.tables((*map(str.upper, columns), "MEMBER"), rows, right=(1, 2, 3, 4))
     if group.epoch is not None and group.members:
-        screen.out("")
         moves = [
-            (f"{m.client_id} {m.host}", m.epoch, *(" ".join(partitions) or "-" for partitions in _moves(m).values()))
+            (names[m.member_id], m.epoch, *(" ".join(partitions) or "-" for partitions in _moves(m).values()))
             for m in group.members
         ]
-        screen.print_table(("MEMBER", "EPOCH", "HAS TO GIVE UP", "WAITS FOR"), moves, right=(1,))
+        tables += screen.tables(("MEMBER", "EPOCH", "HAS TO GIVE UP", "WAITS FOR"), moves, right=(1,))
+    return [line for table in tables for line in ("", *table)][1:]
+
+
+def _member_names(members: Sequence[Member]) -> dict[str, str]:
+    """Name each member by its client id and its host. If others have the same, add the end of its member id."""
+    names = {member.member_id: f"{member.client_id} {member.host}" for member in members}
+    counts = Counter(names.values())
+    return {member: name if counts[name] == 1 else f"{name} ...{member[-6:]}" for member, name in names.items()}
 
 
 def _moves(member: Member) -> dict[str, list[str]]:

@@ -21,7 +21,7 @@ import shlex
 import shutil
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, TextIO
 
@@ -220,6 +220,16 @@ def redraw(lines: Sequence[str]) -> None:
             control("\x1b[K")
             _print(sys.stdout, part)
     control("\x1b[J")
+
+
+@contextmanager
+def alternate_screen() -> Iterator[None]:
+    """Switch to the terminal's alternate screen, without a cursor, for a display that `redraw` updates."""
+    control("\x1b[?1049h\x1b[?25l")
+    try:
+        yield
+    finally:
+        control("\x1b[?25h\x1b[?1049l")
 
 
 def control(sequence: str) -> None:

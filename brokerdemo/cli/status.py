@@ -5,6 +5,7 @@ status, so these fields are read with `get`.
 """
 
 from collections.abc import Sequence
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -24,7 +25,6 @@ if TYPE_CHECKING:
 
 
 _STATE_ROLE = {"live": "good", "suspect": "warn", "fenced": "warn", "paused": "warn", "dead": "bad"}
-_ALTERNATE_SCREEN, _MAIN_SCREEN = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l"
 
 
 def add(app: typer.Typer) -> None:
@@ -92,19 +92,18 @@ def _follow(*, wide: bool, as_json: bool) -> None:
         else:
             _show(found, wide=wide, as_json=as_json)
 
-    if redraw:
-        screen.control(_ALTERNATE_SCREEN)
     try:
-        with client.request(verbs.events(follow=True, since=since)) as answers:
+        with (
+            screen.alternate_screen() if redraw else nullcontext(),
+            client.request(verbs.events(follow=True, since=since)) as answers,
+        ):
             draw()
             for _ in answers:
                 found = client.call(verbs.status())
                 draw()
     finally:
         if redraw:
-            # Restore the terminal and leave the last status on it.
-            screen.control(_MAIN_SCREEN)
-            _show(found, wide=wide, as_json=False)
+            _show(found, wide=wide, as_json=False)  # leave the last status on the terminal
 
 
 def _lines(found: "Status", *, wide: bool) -> list[str]:

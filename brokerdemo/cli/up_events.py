@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 _HIDDEN = {
     "leader_started", "follower_started", "isr_changed", "process_started", "config_written", "assignment_planned",
     "assignment_written", "first_ack", "writes_refused", "write_failed", "fault_unnoticed", "registration_ended",
-    "znodes_read",
+    "znodes_read", "brokers_sampled",
 }  # fmt: skip
 
 

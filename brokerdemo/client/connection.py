@@ -72,25 +72,33 @@ class Connection:
 
         The request uses the newest version that both sides support, up to `newest` or else `api.sent_version`.
         """
-        version = min(api.sent_version if newest is None else newest, self.versions.get(api.key, api.last_version))
         asked = _Asked(api)
+        await self._send(api, body, newest, asked)
+        await asked.over.wait()
+        if asked.response is None:
+            raise ConnectionEnded
+        response: Response = asked.response
+        return response
+
+    async def send(self, api: Api[Request, Any], body: Request) -> None:
+        """Send a request that gets no response: Produce with acks=0. Raise `ConnectionEnded` as `request` does."""
+        await self._send(api, body, None, None)
+
+    async def _send(self, api: Api[Request, Any], body: Request, newest: int | None, asked: _Asked | None) -> None:
+        version = min(api.sent_version if newest is None else newest, self.versions.get(api.key, api.last_version))
         async with self._sending:
             if self.ended:
                 raise ConnectionEnded
-            self._waiting.append(asked)
+            if asked is not None:
+                self._waiting.append(asked)
             try:
-                await self._stream.send_all(self._protocol.request(api, body, version))
+                await self._stream.send_all(self._protocol.request(api, body, version, answered=asked is not None))
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 raise ConnectionEnded from None
             except trio.Cancelled:
                 # The request may be half sent, so the connection cannot be used again.
                 await self.close()
                 raise
-        await asked.over.wait()
-        if asked.response is None:
-            raise ConnectionEnded
-        response: Response = asked.response
-        return response
 
     async def close(self) -> None:
         """Close the connection at once, even in a cancelled scope."""
@@ -140,10 +148,12 @@ class Connections:
     def learn(self, metadata: MetadataResponse) -> None:
         """Update the broker addresses from a Metadata response. Brokers that it omits keep their addresses."""
         for broker in metadata.brokers:
-            address = (broker.host, broker.port)
-            self._by_broker[broker.node_id] = address
-            if address not in self._addresses:
-                self._addresses.append(address)
+            self.learn_address(broker.node_id, (broker.host, broker.port))
+
+    def learn_address(self, broker_id: int, address: Address) -> None:
+        self._by_broker[broker_id] = address
+        if address not in self._addresses:
+            self._addresses.append(address)
 
     async def to_broker(self, broker_id: int) -> Connection:
         """Return the connection to a broker. Raise `ConnectionEnded` if it is unknown or unreachable."""

@@ -1,6 +1,7 @@
 """The trio loops that drive the sans-IO producer and consumer. Each request runs in its own task."""
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 
 import trio
 
@@ -12,10 +13,18 @@ from brokerdemo.client.producer import AskProducerId, Producer, Report, Send
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.kafka.api.fetch import FETCH
 from brokerdemo.kafka.api.list_offsets import LIST_OFFSETS
-from brokerdemo.kafka.api.produce import ACKS_ALL, PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
+from brokerdemo.kafka.api.produce import (
+    ACKS_ALL,
+    ACKS_NONE,
+    PRODUCE,
+    PartitionProduceData,
+    PartitionProduceResponse,
+    ProduceRequest,
+    TopicProduceData,
+)
 from brokerdemo.kafka.api.transactions import INIT_PRODUCER_ID, InitProducerIdRequest
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.kafka.record_batch import Record
+from brokerdemo.kafka.record_batch import NO_PRODUCER_ID, Record
 from brokerdemo.kafka.schema import NO_UUID
 
 PRODUCE_TIMEOUT_MS = 30_000
@@ -26,11 +35,20 @@ Deliver = Callable[[int, Iterator[tuple[int, Record]]], None]
 
 
 class ProducerLoop:
-    """Sends a `Producer`'s requests from tasks in `nursery`, and passes its reports to `report`."""
+    """Sends a `Producer`'s requests from tasks in `nursery`, and passes its reports to `report`.
+
+    As with Kafka's clients, the producer is idempotent only with acks=all.
+    """
 
     def __init__(
-        self, producer: Producer, connections: Connections, nursery: trio.Nursery, report: Callable[[Report], None]
+        self,
+        producer: Producer,
+        connections: Connections,
+        nursery: trio.Nursery,
+        report: Callable[[Report], None],
+        acks: int = ACKS_ALL,
     ) -> None:
+        self._acks = acks
         self._producer = producer
         self._connections = connections
         self._nursery = nursery
@@ -72,10 +90,14 @@ class ProducerLoop:
         batch = attempt.batch
         partition = PartitionProduceData(index=batch.partition, records=memoryview(batch.data))
         topic = TopicProduceData(name=self._producer.topic, partition_data=[partition])
-        request = ProduceRequest(acks=ACKS_ALL, timeout_ms=PRODUCE_TIMEOUT_MS, topic_data=[topic])
+        request = ProduceRequest(acks=self._acks, timeout_ms=PRODUCE_TIMEOUT_MS, topic_data=[topic])
         try:
             connection = await self._connections.to_broker(attempt.leader.broker)
-            response = (await connection.request(PRODUCE, request)).responses[0].partition_responses[0]
+            if self._acks == ACKS_NONE:
+                await connection.send(PRODUCE, request)
+                response = PartitionProduceResponse(index=batch.partition)
+            else:
+                response = (await connection.request(PRODUCE, request)).responses[0].partition_responses[0]
         except ConnectionEnded:
             response = None
         self._producer.produced(attempt, response, time.monotonic_ns())
@@ -90,15 +112,14 @@ class ProducerLoop:
         self._events.set()
 
     async def _ask_producer_id(self) -> None:
-        producer = None
-        try:
-            connection = await self._connections.to_any()
-            request = InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=0, producer_epoch=-1)
-            response = await connection.request(INIT_PRODUCER_ID, request)
-            if response.error_code == ErrorCode.NONE:
-                producer = (response.producer_id, response.producer_epoch)
-        except ConnectionEnded:
-            pass
+        producer = None if self._acks == ACKS_ALL else (NO_PRODUCER_ID, -1)
+        with suppress(ConnectionEnded):
+            if producer is None:
+                connection = await self._connections.to_any()
+                request = InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=0, producer_epoch=-1)
+                response = await connection.request(INIT_PRODUCER_ID, request)
+                if response.error_code == ErrorCode.NONE:
+                    producer = (response.producer_id, response.producer_epoch)
         self._producer.producer_id(producer, time.monotonic_ns())
         self._events.set()
 

@@ -121,6 +121,7 @@ class GroupMember:
         response = await connection.request(FIND_COORDINATOR, request)
         found: Any = response.coordinators[0] if response.coordinators else response
         self._check(found.error_code)
+        connections.learn_address(found.node_id, (found.host, found.port))  # it may have joined just now
         return await connections.to_broker(found.node_id)
 
     # --- joining

@@ -28,10 +28,12 @@ from brokerdemo.cluster.partition_checks import PartitionChecks
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, LocalBrokers
 from brokerdemo.cluster.processes.child import ForkServer
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer, Ensemble
+from brokerdemo.cluster.processes.demo_clients import DemoClients
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.processes.prober import ProberProcess
 from brokerdemo.cluster.rejected_settings import RejectedSettings
 from brokerdemo.cluster.replies import DownReply
+from brokerdemo.cluster.sampler import Sampler
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.cluster.targets import Candidates, Target
 from brokerdemo.cluster.up_options import UpOptions
@@ -82,9 +84,12 @@ class ClusterContext:
         )
         self.remote_brokers = RemoteBrokers(self.brokers)
         self.partition_checks = PartitionChecks(log, self.coordination, self.prober)
+        self.sampler = Sampler(self.brokers)
+        self.demo_clients = DemoClients(self.brokers, paths.state_dir / "demo-clients.log", nursery)
         self.brokers.note_unexpected_exit = self.faults.note_unexpected_exit
         log.listeners += [
             self.partition_checks.listen,
+            self.sampler.listen,
             self.faults.listen,
             self.request_faults.listen,
             lambda event, _update: self.rejected_settings.listen(event),
@@ -195,6 +200,7 @@ class ClusterContext:
         grace_s = 0 if force else grace_s
         await self.faults.heal()  # a broker that is cut off cannot close its session
         await self.prober.stop()  # first, or it would see the shutdown as an outage
+        await self.demo_clients.stop(grace_s=0)
         killed = await self.brokers.stop(list(self.brokers.by_id.values()), grace_s=grace_s, on_stopped=on_stopped)
         for server in self.coordination_servers:
             if await server.stop(grace_s=grace_s):

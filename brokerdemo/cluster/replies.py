@@ -9,6 +9,7 @@ from brokerdemo.observe.event_types import Ack, Controller, Event, FaultDetails,
 from brokerdemo.observe.event_types import PartitionStatus as PartitionStatus
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.entities import BrokerState
+from brokerdemo.observe.samples import DemoClient, Sample
 
 # --- status
 
@@ -459,3 +460,16 @@ class RebalanceReply(TypedDict):
     partitions: dict[str, list[int]]
     """The new replicas of each partition that changed."""
     ms: float
+
+
+# --- the dashboard
+
+
+class TrafficReply(TypedDict):
+    """The processes that the dashboard has started, by client id."""
+
+    demo_clients: dict[str, DemoClient]
+
+
+class SampleReply(Sample, TrafficReply):
+    """The present logs and clients of the cluster."""

@@ -25,8 +25,8 @@ from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket import client, verbs
 from brokerdemo.cluster.control_socket.server import ControlServer, handle, listen
 from brokerdemo.cluster.event_log import EventLog
-from brokerdemo.cluster.operations import brokers, fault_rules, faults, load, settings, status, topics
-from brokerdemo.cluster.operations.conditions import after_timed_outage, unless_coordination_hangs
+from brokerdemo.cluster.operations import brokers, fault_rules, faults, load, settings, status, topics, traffic
+from brokerdemo.cluster.operations.conditions import after_sample, after_timed_outage, unless_coordination_hangs
 from brokerdemo.cluster.processes.child import ForkServer
 from brokerdemo.cluster.processes.fault_table import FaultTable
 from brokerdemo.cluster.replies import UpReply
@@ -61,12 +61,12 @@ HANDLERS = dict([
     handle(verbs.ping, status.ping),
     handle(verbs.status, status.status),
     handle(verbs.targets, faults.targets),
-    handle(verbs.kill, faults.kill),
-    handle(verbs.pause, faults.pause),
+    handle(verbs.kill, after_sample(faults.kill)),
+    handle(verbs.pause, after_sample(faults.pause)),
     handle(verbs.resume, faults.resume),
-    handle(verbs.cut, faults.cut),
-    handle(verbs.slow, faults.slow),
-    handle(verbs.disk, faults.disk),
+    handle(verbs.cut, after_sample(faults.cut)),
+    handle(verbs.slow, after_sample(faults.slow)),
+    handle(verbs.disk, after_sample(faults.disk)),
     handle(verbs.on, fault_rules.on),
     handle(verbs.strikes, fault_rules.strikes),
     handle(verbs.heal, faults.heal),
@@ -89,6 +89,8 @@ HANDLERS = dict([
     handle(verbs.load, load.load),
     handle(verbs.check, load.check),
     handle(verbs.acks, load.acks),
+    handle(verbs.sample, traffic.sample),
+    handle(verbs.traffic, traffic.traffic),
 ])  # fmt: skip
 """The handler for each request of the control socket."""
 
@@ -127,6 +129,7 @@ class Supervisor:
                 nursery.start_soon(self._watch_zygote, forks)
                 nursery.start_soon(log.write)
                 background.start_soon(context.partition_checks.run)
+                background.start_soon(context.sampler.run)
                 nursery.start_soon(self._handle_signals)
                 nursery.start_soon(trio.serve_listeners, server.serve, [listener])
                 nursery.start_soon(self._start, pipe)

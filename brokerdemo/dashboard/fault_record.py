@@ -11,13 +11,16 @@ A replay has one or more parts, called acts. The page plays each act as soon as 
 A replay ends at the latest when the next fault begins.
 """
 
+import math
 from collections.abc import Sequence
+from itertools import islice
 from typing import Any, Final
 
 from brokerdemo.dashboard.captions.target import opening
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.quiz import questions
 from brokerdemo.dashboard.replay import steps
+from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.durations import readable_ms
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.event_types import ClientChecked, Event
@@ -43,15 +46,16 @@ _FIRST_EVENTS: Final = {
 
 
 class FaultRecord:
-    """The faults of one command, the state `before` them, and the events of their replay."""
+    """The faults of one command, the state and the sample from before them, and the events of their replay."""
 
-    def __init__(self, model: ClusterModel, faults: Sequence[Fault], before: State) -> None:
+    def __init__(self, model: ClusterModel, faults: Sequence[Fault], before: State, sampled: SampleValues) -> None:
         injected = faults[0].injected
         self.id = faults[0].id
         self._model = model
         self._faults = faults
         self._ids = set(injected.get("injected_with", [self.id]))
         self._before = before
+        self._sampled = sampled
         self._events: list[Event] = [injected, *injected.get("earlier", ())]
         self._end_ns: int | None = None
         """The time at which the replay ends, unless another act follows; None while it is growing."""
@@ -79,9 +83,14 @@ class FaultRecord:
         if event["event"] == "client_checked" and is_own:
             self._client = event
             self._complete("client")
-        if self._end_ns is not None and (is_check or len(self._acts) > acts):
+        if self._end_ns is not None and (is_check or len(self._acts) > acts or self._is_truncation(event)):
             self._end_ns = max(self._end_ns, event["t_ns"])
         return len(self._acts) > acts
+
+    def _is_truncation(self, event: Event) -> bool:
+        """Return True if a target has truncated its log. That happens only after it has registered again."""
+        is_target = any(fault.target == event.get("broker") for fault in self._faults)
+        return event["event"] == "log_truncated" and is_target and not self._is_followed
 
     def _complete(self, act: str) -> None:
         if act not in self._acts:
@@ -117,7 +126,10 @@ class FaultRecord:
                 self._end_ns = self._model.now_ns
 
     def _shown_events(self) -> list[Event]:
-        return [event for event in self._events if self._end_ns is None or event["t_ns"] <= self._end_ns]
+        """Return the events up to the end of the replay, and the first sample after it, which shows the outcome."""
+        end_ns = math.inf if self._end_ns is None else self._end_ns
+        later = (event for event in self._events if event["t_ns"] > end_ns and event["event"] == "brokers_sampled")
+        return [*(event for event in self._events if event["t_ns"] <= end_ns), *islice(later, 1)]
 
     def _report(self) -> FaultReport:
         return joint_report([self._model.report(fault) for fault in self._faults])
@@ -179,7 +191,7 @@ class FaultRecord:
     def replay(self) -> dict[str, Any]:
         """Return the replay as JSON for the page. `acts_at_s` has the playback time at which each act begins."""
         checks = [one for one in self._events if one["event"] == "records_checked" and one.get("fault") in self._ids]
-        played = steps(self._model, self._faults, self._before, self._shown_events())
+        played = steps(self._model, self._faults, self._before, self._sampled, self._shown_events())
         first_at_s = {step["event"]: step["at_s"] for step in reversed(played) if step["title"]}
         return {
             "fault": self.id,
@@ -187,7 +199,7 @@ class FaultRecord:
             "acks": next((check["acks"] for check in reversed(checks) if check.get("acks")), []),
             "topic": checks[0].get("topic") if checks else PROBER_TOPIC,
             "waited_ms": longest_wait_ms(self._report()),
-            "before": PageState(self._before).values,
+            "before": PageState(self._before).values | self._sampled.values,
             "steps": played,
             "acts_at_s": [first_at_s.get(_FIRST_EVENTS[act], 0.0) for act in self._acts],
         }

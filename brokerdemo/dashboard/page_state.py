@@ -10,15 +10,19 @@ deleted.
     controller          {broker, epoch}                          broker is None if /master does not exist
     broker N            {state, port, session, faults, away}     state: starting, live, paused, stale, fenced or dead
     partition TOPIC/P   {leader, epoch, serving, isr, replicas}  user topics only; leader is -1 if it is offline
+    problems TOPIC/P    {outage, why, counts}                    absent for a healthy partition
+    link A B            {delay_ms, one_way}                      between two processes; delay_ms is None for a cut
     znode PATH          a description of its value
 
 A broker's `session` is None while it sends heartbeats. Otherwise it is {until_ms, timeout_ms}, where `until_ms` is the
 latest monotonic time at which the session expires. `faults` has a label for each of its network and disk faults, by
 fault id. A broker is `away` if it is dead, paused or cut off. It is `stale` if it was replaced, is not fenced, and
 believes that it still leads the partitions in `led`: it has just been resumed, or it is cut from the coordination
-service. A partition's `serving` is false while its new leader is elected but has not taken over yet.
+service. A partition's `serving` is false while its new leader is elected but has not taken over yet. Its
+`outage` is offline, rejecting, waiting or None, and `counts` names Kafka's metrics that would count it.
 """
 
+import math
 from collections.abc import Iterable
 from typing import Any, Final
 
@@ -33,10 +37,12 @@ from brokerdemo.observe.model.entities import (
     Change,
     ConditionChange,
     ControllerChange,
+    Partition,
     PartitionChange,
     Process,
     ServerChange,
 )
+from brokerdemo.observe.model.outages import Cause, cause_of, has_leader
 from brokerdemo.observe.model.state import State
 from brokerdemo.topic_partition import TopicPartition
 
@@ -69,6 +75,7 @@ class PageState:
                     self._show_partition(key)
                 case BrokerChange(broker):
                     self._show_broker(broker)
+                    self._show_problems(key for key, one in self._state.partitions.items() if broker in one.replicas)
                 case ServerChange(name):
                     self._show_server(name)
                 case ControllerChange():
@@ -106,6 +113,25 @@ class PageState:
             self._set(f"znode {znode}", ", ".join(f"{name}={value}" for name, value in settings.items()) or None)
         for broker in state.brokers:
             self._show_broker(broker)
+        self._show_problems(state.partitions)
+        self._show_links()
+
+    def _show_links(self) -> None:
+        """Show the worst fault of each link."""
+        links: Values = dict.fromkeys(key for key in self.values if key.startswith("link "))
+        faults = [fault for fault in self._state.faults.values() if "peers" in fault]
+        for fault in sorted(faults, key=lambda fault: fault.get("delay_ms", math.inf)):
+            for peer in fault["peers"]:
+                ends = " ".join(sorted(map(str, (fault["target"], peer))))
+                links[f"link {ends}"] = {"delay_ms": fault.get("delay_ms"), "one_way": fault["direction"] != "both"}
+        for key, link in links.items():
+            self._set(key, link)
+
+    def _show_problems(self, keys: Iterable[TopicPartition]) -> None:
+        for key in keys:
+            if key.topic not in OWN_TOPICS:
+                partition = self._state.partitions.get(key)
+                self._set(f"problems {key}", partition and _problems_of(self._state, key, partition))
 
     def _show_controller(self) -> None:
         controller, epoch = self._state.controller, self._state.controller_epoch
@@ -151,11 +177,29 @@ class PageState:
             who = "no leader" if leader == NO_LEADER else f"leader {leader}"
             text = f"{who}, epoch {epoch}, isr {','.join(map(str, sorted(isr)))}"
         self._set(f"partition {key}", shown)
+        self._show_problems([key])
         self._set(f"znode /topics/{key.topic}/partitions/{key.partition}/state", text)
 
 
 def _ms(t_ns: int) -> float:
     return round(t_ns / NS_PER_MS, 3)
+
+
+def _problems_of(state: State, key: TopicPartition, partition: Partition) -> Values | None:
+    cause, min_isr = cause_of(state, key, partition), state.min_isr(key, partition)
+    if cause is Cause.TAKING_OVER:
+        cause = None  # `serving` shows that
+    is_led = bool(partition.isr) and has_leader(state, partition)
+    metrics = {
+        "OfflinePartitionsCount": cause is not None and cause.effect == "offline",
+        "UnderMinIsrPartitionCount": is_led and len(partition.isr) < min_isr,
+        "UnderReplicatedPartitions": is_led and len(partition.isr) < len(partition.original or partition.replicas),
+        "ReassigningPartitions": is_led and partition.moving,
+    }
+    counts = [name for name, is_counted in metrics.items() if is_counted]
+    if cause is None:
+        return {"outage": None, "why": "", "counts": counts} if counts else None
+    return {"outage": cause.effect, "why": cause.why.format(min_isr=min_isr), "counts": counts}
 
 
 def _state_of(broker: Broker) -> str:

@@ -12,6 +12,7 @@ from typing import Any, Final, cast
 
 from brokerdemo.dashboard.fault_record import FaultRecord
 from brokerdemo.dashboard.page_state import PageState, Values
+from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.observe.event_types import Event
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
@@ -29,6 +30,7 @@ class Recording:
 
     def __init__(self, events: Iterable[JSON] = ()) -> None:
         self._model = ClusterModel()
+        self._sampled = SampleValues()
         self._records: dict[str, FaultRecord] = {}
         self._latest: FaultRecord | None = None
         self.last_seq = 0
@@ -60,13 +62,15 @@ class Recording:
         if event["event"] == "fault_injected" and event["fault"] == event.get("injected_with", [event["fault"]])[0]:
             before = model.state_before(event["t_ns"]) if "znode" in event else model.state.copy()
         update = model.apply(event)
+        self._sampled.apply(event)
         changed = {fault.injected.get("injected_with", [name])[0] for name, fault in update.touched.items()}
         # An event belongs to the latest fault, or to the one that it names. So the work for an event does not grow.
         for record in {self._latest, self._find(event.get("fault", ""))}:
             if record is not None and record.feed(event):
                 changed.add(record.id)
         if before is not None and event["fault"] in model.faults:
-            self._records[event["fault"]] = self._latest = FaultRecord(model, model.latest, before)
+            sampled = self._sampled.at_fault(event["t_ns"])
+            self._records[event["fault"]] = self._latest = FaultRecord(model, model.latest, before, sampled)
             if len(self._records) > FAULTS_MAX:
                 changed.add(self._records.pop(next(iter(self._records))).id)
         return update, changed

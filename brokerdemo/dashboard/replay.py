@@ -1,7 +1,7 @@
 """Builds the replay of the faults of one command: their events in causal order, and their captions.
 
 The page plays the steps about a hundred times slower than real time. `at_s` is a step's time in the playback: a caption
-stays long enough to be read, and a long wait, such as for a session to expire, is shortened.
+stays long enough to be read, a wait for a session to expire is played in real time, and a longer wait is skipped.
 
 A new leader may take over before the controller learns that its write was committed, so the write is moved before its
 effects. Changes of leader and the events of the fault get a caption; other events only update the displayed state.
@@ -16,18 +16,26 @@ from brokerdemo.dashboard.captions.reassignment import ReassignmentCaptions
 from brokerdemo.dashboard.captions.target import TargetCaptions, opening
 from brokerdemo.dashboard.captions.text import GLANCE_S, READING_S, Caption, some_names
 from brokerdemo.dashboard.page_state import PageState
+from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.events import partition_of
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.joint_report import joint_report
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.entities import Change, PartitionChange
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.state import State
+from brokerdemo.plurals import plural
 
 SLOWER: Final = 100
-WAIT_MAX_S: Final = 4.0
-"""The maximum playback time between two captions. Longer waits are compressed to it."""
+WAIT_MAX_S: Final = 1.5
+"""The maximum playback time between two captions, apart from long waits."""
+LONG_WAIT_MS: Final = 400
+SKIP_S: Final = 0.7
+"""The playback time of a long wait in which nothing happens. The page says that it skips it."""
+FAST_FORWARD_S: Final = 0.2
+"""The playback time of a long wait between two samples."""
 
 _LABELS: Final = {
     "fault_injected": "fault",
@@ -49,6 +57,7 @@ _LABELS: Final = {
     "coordination_started": "back",
     "coordination_resumed": "serving",
     "fault_healed": "healed",
+    "log_truncated": "truncated",
     "session_expired": "refused",
     "broker_registered": "back",
     "records_checked": "check",
@@ -61,29 +70,43 @@ _LABELS: Final = {
 """The label of each event on the replay's time axis."""
 
 
-def steps(model: ClusterModel, faults: Sequence[Fault], before: State, events: Iterable[Event]) -> list[dict[str, Any]]:
-    """Return the steps of a replay, given the state `before` the faults and the events since then."""
+def steps(
+    model: ClusterModel, faults: Sequence[Fault], before: State, sampled: SampleValues, events: Iterable[Event]
+) -> list[dict[str, Any]]:
+    """Return the steps of a replay, given the state and the sample from before the faults, and the events since."""
+    sampled = sampled.copy()
     state, at_s, last_ms, waited_s = before.copy(), 0.0, 0.0, 0.0
     page, ordered = PageState(state), list(_in_order(events, faults))
     captions = _Captions(faults, [model.report(fault) for fault in faults], state, [event for _, event in ordered])
     replay: list[dict[str, Any]] = []
     for t_ns, event in ordered:
+        is_expiring = any(broker.silence for broker in state.brokers.values())
         changed = state.apply(event)
         is_earlier = event["t_ns"] < faults[0].t0_ns  # it has only arrived after the fault
         caption = None if is_earlier else captions.caption_of(event, changed)
-        changes, ms = page.update(changed), faults[0].ms(t_ns)
+        changes, ms = page.update(changed) | sampled.apply(event), faults[0].ms(t_ns)
         if caption is None and not changes:
             continue
         if replay and event["event"] == "fault_injected" and t_ns == faults[0].t0_ns:
             replay[0]["changes"] |= changes  # the opening caption is about all processes
             continue
-        wait_s = min((ms - last_ms) * SLOWER / 1000, WAIT_MAX_S - waited_s)
-        at_s, last_ms, waited_s = at_s + wait_s, ms, 0.0 if caption else waited_s + wait_s
+        wait_ms, skipped_ms = ms - last_ms, 0.0
+        if wait_ms < LONG_WAIT_MS:
+            wait_s = min(wait_ms * SLOWER / 1000, WAIT_MAX_S - waited_s)
+            waited_s += wait_s
+        elif is_expiring:
+            wait_s = min(wait_ms / 1000, WAIT_MAX_S)
+        elif event["event"] == "brokers_sampled":
+            wait_s = FAST_FORWARD_S
+        else:
+            wait_s, skipped_ms = SKIP_S, round(wait_ms, 1)
+        at_s, last_ms, waited_s = at_s + wait_s, ms, 0.0 if caption else waited_s
         title, detail, stands_s = caption or ("", "", 0.0)
         replay.append(
             {
                 "ms": round(ms, 1),
                 "at_s": round(at_s, 3),
+                "skipped_ms": skipped_ms,
                 "stands_s": stands_s,
                 "title": title,
                 "detail": detail,
@@ -175,6 +198,7 @@ class _Captions:
         if any(isinstance(fault.target, str) for fault in faults):
             self._subjects.append(ElectionCaptions(state.voters()))
         self._titles: set[str] = set()
+        self._has_truncation = False
         self._led = set(report["led"] if report["moved"] else ())
 
     def caption_of(self, event: Event, changes: Sequence[Change]) -> Caption | None:
@@ -186,8 +210,16 @@ class _Captions:
         captions = [self._about_target(target, event) for target in self._targets]
         captions.append(self._failover.caption_of(event, changes))
         captions += [subject.caption_of(event) for subject in self._subjects]
-        moved = self._about_moved_leaders(changes)
-        return next(filter(None, captions), moved)
+        captions += [self._about_moved_leaders(changes), self._about_truncation(event)]
+        return next(filter(None, captions), None)
+
+    def _about_truncation(self, event: Event) -> Caption | None:
+        if event["event"] != "log_truncated" or event["topic"] in OWN_TOPICS:
+            return None
+        records = plural(event["to_offset"] - event["from_offset"], "record")
+        detail = f"It removes {records} from offset {event['from_offset']} on, which the leader does not have."
+        stands_s, self._has_truncation = GLANCE_S if self._has_truncation else READING_S, True
+        return Caption(f"Broker {event['broker']} truncates {partition_of(event)}.", detail, stands_s)
 
     def _about_moved_leaders(self, changes: Sequence[Change]) -> Caption | None:
         """Return a caption for changes of leader that are no part of the failover, such as after a reassignment."""

@@ -6,7 +6,7 @@ trigger them:
 * The server listens on loopback and accepts only loopback names in the Host header, which prevents DNS rebinding.
 * A command needs the token. The token is in the fragment of the printed link, which browsers do not send.
 * A command from another origin is rejected. No response permits CORS, and no GET request has a side effect.
-* Only a fixed list of commands is accepted, and their target must be a broker id or a coordination server.
+* Only a fixed list of commands is accepted, and their target must be a broker, a coordination server or a demo client.
 * An address that is shared with other hosts is read-only, even with the token.
 """
 
@@ -17,9 +17,7 @@ import re
 import secrets
 import signal
 import socket
-import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
@@ -38,13 +36,9 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.cluster.control_socket.client import AsyncControlClient
-from brokerdemo.cluster.replies import Status
-from brokerdemo.dashboard.headline import headline
-from brokerdemo.dashboard.recording import PAGE, Recording, page_with
+from brokerdemo.dashboard.feed import Feed
+from brokerdemo.dashboard.recording import PAGE, page_with
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.event_types import Ack, Event
 from brokerdemo.observe.fault_kinds import KINDS, ControlRequest
 
 DEFAULT_PORT: Final = 18080
@@ -56,7 +50,9 @@ COMMANDS: Final = {
     "resume": ControlRequest("resume", {"wait": False}),
     **{name: kind.request for name, kind in KINDS.items() if kind.request},
 }
-"""The commands that the page may send, besides `heal`, and the request on the control socket for each."""
+"""The faults that the page may inject, and the request on the control socket for each."""
+TRAFFIC: Final = "traffic "
+"""The prefix of the commands for the demo clients, such as `traffic kill`. The supervisor checks the rest."""
 POLICY: Final = (
     b"default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; "
     b"frame-ancestors 'none'; base-uri 'none'; form-action 'none'"
@@ -68,154 +64,6 @@ HEADERS: Final = (
     (b"referrer-policy", b"no-referrer"),
     (b"x-content-type-options", b"nosniff"),
 )
-COALESCE_S: Final = 0.03
-HEARTBEAT_S: Final = 2.0
-ACKS_EVERY_S: Final = 0.25
-ACKS_WINDOW_NS: Final = 20_000_000_000
-STATUS_EVERY_S: Final = 0.25
-STATUS_EVERY_MAX_S: Final = 2.0
-PAUSE_PER_STATUS: Final = 10
-"""A slow `status` request is followed by a pause this many times as long, so that the supervisor stays responsive."""
-STATUS_WITHIN_S: Final = 10.0
-RECHECK_S: Final = 0.3
-"""How often the feed checks whether a stopped cluster has been started again. There is no notification for that."""
-
-
-class Viewer:
-    """The pending updates for one open page.
-
-    Only the latest value of each key is kept, so a page that reads slowly gets fewer messages but never a stale state.
-    """
-
-    def __init__(self) -> None:
-        self._pending: dict[str, Any] = {}
-        self._wake = trio.Event()
-
-    def notify(self, **message: Any) -> None:
-        """Add fields to the next message. `changes` and `causes` are merged; `values` discards all that is pending."""
-        if "values" in message:
-            self._pending.clear()
-        for name in ("changes", "causes"):
-            if name in message:
-                message[name] = self._pending.get(name, {}) | message[name]
-        self._pending |= message
-        self._wake.set()
-
-    async def next_message(self) -> dict[str, Any]:
-        """Wait for the next message to the page. After two seconds without an update, return a heartbeat."""
-        with trio.move_on_after(HEARTBEAT_S):
-            await self._wake.wait()
-            await trio.sleep(COALESCE_S)
-        self._wake = trio.Event()
-        message, self._pending = self._pending, {}
-        return {"now_ms": time.monotonic_ns() / 1e6, **message}
-
-
-class Feed:
-    """Follows a cluster's events and forwards the changes to all open pages. It survives restarts of the cluster."""
-
-    def __init__(self, cluster: str) -> None:
-        self.place = state_dir.layout(cluster)
-        self.client = AsyncControlClient(self.place.socket_path)
-        self.recording = Recording()
-        self._status: Status | None = None
-        self._viewers: set[Viewer] = set()
-        self._has_viewers = trio.Event()
-
-    @contextmanager
-    def viewer(self) -> Iterator[Viewer]:
-        """Register a `Viewer` for an open page during a `with` block. Its first message has the complete state."""
-        viewer = Viewer()
-        viewer.notify(values=self._values())
-        self._viewers.add(viewer)
-        self._has_viewers.set()
-        try:
-            yield viewer
-        finally:
-            self._viewers.discard(viewer)
-            if not self._viewers:
-                self._has_viewers = trio.Event()
-                self._status = None  # it is not polled any more
-
-    def _values(self) -> dict[str, Any]:
-        values = self.recording.values
-        buttons = {name: kind.button for name, kind in KINDS.items() if kind.button}
-        return {**values, "headline": headline(values, self._status), "fault_kinds": buttons}
-
-    def _notify(self, **message: Any) -> None:
-        for viewer in self._viewers:
-            viewer.notify(**message)
-
-    async def run(self, *, until_down: bool = False) -> None:
-        """Follow the cluster until cancelled. With `until_down`, return once the cluster has stopped."""
-        self.recording = Recording(state_dir.recorded_events(self.place))
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._count_acks)
-            nursery.start_soon(self._poll_status)
-            while True:
-                while await self._is_up():
-                    self.recording = Recording(state_dir.recorded_events(self.place))
-                    with suppress(ClusterError):  # the cluster is stopped, or this reader fell behind
-                        await self._follow()
-                self._status = None
-                if self.recording.stopped():
-                    self._notify(values=self._values())
-                if until_down:
-                    await trio.sleep(2 * COALESCE_S)  # give open pages time to receive the final state
-                    nursery.cancel_scope.cancel()
-                await trio.sleep(RECHECK_S)
-
-    async def _is_up(self) -> bool:
-        """Return True if the supervisor responds.
-
-        Testing the cluster's lock instead could make a concurrent `up` fail.
-        """
-        try:
-            await self.client.call(verbs.ping())
-        except ClusterError:
-            return False
-        return True
-
-    async def _follow(self) -> None:
-        async with self.client.request(verbs.events(follow=True, since=self.recording.last_seq)) as answers:
-            self._notify(values=self._values())
-            async for answer in answers:
-                event: Event = answer["event"]
-                changes = self.recording.apply(event)
-                if changes and self._viewers:
-                    if "cluster" in changes:
-                        changes["headline"] = headline(changes, self._status)
-                    causes = {key: event["event"] for key in changes if key.startswith("znode ")}
-                    self._notify(changes=changes, causes=causes)
-
-    async def _poll_status(self) -> None:
-        """Poll the supervisor's status while any page is open, and send the headline.
-
-        Each `status` reads the znodes, so changes that caused no event reach the page as `znodes_read`.
-        """
-        while True:
-            await self._has_viewers.wait()
-            began_s, status = trio.current_time(), None
-            with suppress(ClusterError), trio.move_on_after(STATUS_WITHIN_S):
-                status = await self.client.call(verbs.status())
-            if self._viewers:
-                self._status = status
-                self._notify(changes={"headline": headline(self.recording.values, status)})
-            pause_s = PAUSE_PER_STATUS * (trio.current_time() - began_s)
-            await trio.sleep(min(max(pause_s, STATUS_EVERY_S), STATUS_EVERY_MAX_S))
-
-    async def _count_acks(self) -> None:
-        """Poll the prober's recent acknowledgements and send them to the viewers, while any page is open."""
-        while True:
-            await self._has_viewers.wait()
-            since_ns = time.monotonic_ns() - ACKS_WINDOW_NS
-            partitions: list[list[Ack]] = []
-            with suppress(ClusterError):
-                partitions = (await self.client.call(verbs.acks(since_ns=since_ns)))["partitions"]
-            prober = self._status.get("prober") if self._status else None
-            topic = prober["topic"] if prober else PROBER_TOPIC
-            self._notify(acks={"since_ms": since_ns / 1e6, "topic": topic, "partitions": partitions})
-            await trio.sleep(ACKS_EVERY_S)
 
 
 class _Headers:
@@ -268,10 +116,12 @@ class _Routes:
             verb, target = str(asked["verb"]), str(asked["target"])
         except (ValueError, KeyError, TypeError, RecursionError):
             return _error(400, "a command is {verb, target}")
-        if not TARGET.fullmatch(target) or verb not in {"heal", *COMMANDS}:
+        if not verb.startswith(TRAFFIC) and not (TARGET.fullmatch(target) and verb in {"heal", *COMMANDS}):
             return _error(400, "there is no such command")
         try:
-            if verb == "heal":
+            if verb.startswith(TRAFFIC):
+                await self._feed.client.call(verbs.traffic(action=verb.removeprefix(TRAFFIC), target=target))
+            elif verb == "heal":
                 faults = self._feed.recording.values.get(f"broker {target}", {}).get("faults", {})
                 await self._feed.client.call(verbs.heal(faults=list(faults)))
             else:

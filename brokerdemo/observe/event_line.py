@@ -182,6 +182,9 @@ def _about_partitions(e: "Event") -> str | None:
             return f"broker {e['broker']} leads {partition_of(e)} at leader epoch {e['leader_epoch']}"
         case "follower_started":
             return f"broker {e['broker']} follows {partition_of(e)} at leader epoch {e['leader_epoch']}"
+        case "log_truncated":
+            offsets = f"offsets {e['from_offset']} to {e['to_offset'] - 1}"
+            return f"broker {e['broker']} removes {offsets} of {partition_of(e)}, which the leader does not have"
         case "log_discarded":
             return f"broker {e['broker']} copies {partition_of(e)} again: {e['reason']}"
         case "isr_changed":
@@ -209,6 +212,9 @@ def _about_partitions(e: "Event") -> str | None:
 
 def _about_clients(e: "Event") -> str | None:
     match e["event"]:
+        case "brokers_sampled":
+            logs = plural(sum(len(one["partitions"]) for one in e["logs"]), "log")
+            return f"{logs}, {plural(len(e['groups']), 'group')}, {plural(len(e['producers']), 'producer')}"
         case "first_ack":
             first = f"the first one after {e['waited_ms']:.1f} ms"
             return f"broker {e['broker']} acknowledges writes to {partition_of(e)}, {first}"

@@ -12,6 +12,8 @@ Readers must ignore events and fields that they do not know.
 
 from typing import Any, Final, Literal, NotRequired, TypeAlias, TypedDict, get_args
 
+from brokerdemo.observe.samples import Sample
+
 
 class Stamped(TypedDict):
     """The fields of every event in the stream. They are absent only until the event has been emitted."""
@@ -427,6 +429,15 @@ class ZnodesRead(Attributable):
     """Null for a partition that does not exist."""
 
 
+class BrokersSampled(Stamped, Sample):
+    """The supervisor has asked the brokers for their logs, consumer groups and producers, for a fault's replay.
+
+    It has the logs of at most 50 partitions. `t_ns` is when the supervisor asked.
+    """
+
+    event: Literal["brokers_sampled"]
+
+
 class RecordsGivenUp(Attributable):
     """An unclean election, or the deletion of a broker's data, has given up records that no other replica has."""
 
@@ -636,6 +647,8 @@ class LeaderStarted(Inferable):
     topic: str
     partition: int
     leader_epoch: int
+    log_end_offset: NotRequired[int]
+    high_watermark: NotRequired[int]
 
 
 class FollowerStarted(Attributable):
@@ -647,6 +660,22 @@ class FollowerStarted(Attributable):
     partition: int
     leader_epoch: int
     leader: NotRequired[int]
+    log_end_offset: NotRequired[int]
+    high_watermark: NotRequired[int]
+
+
+class LogTruncated(Attributable):
+    """A follower has removed the records at the end of its log that its leader does not have."""
+
+    event: Literal["log_truncated"]
+    broker: int
+    topic: str
+    partition: int
+    from_offset: int
+    """The offset of the first removed record, which is the new log end offset."""
+    to_offset: int
+    """The previous log end offset."""
+    high_watermark: int
 
 
 class LogDiscarded(Attributable):
@@ -1000,6 +1029,7 @@ SupervisorEvent: TypeAlias = (
     | CoordinationStarted | CoordinationSuspended | CoordinationResumed | CoordinationTakenOver
     | FaultInjected | RequestFaultArmed | RequestFaultDisarmed | FaultHealed | FaultUnnoticed | FaultRecovered
     | PartitionsChecked | ZnodesRead | RecordsGivenUp | RegistrationEnded | SessionClosed | ConfigWritten | TopicCreated
+    | BrokersSampled
 )  # fmt: skip
 ElectionEvent: TypeAlias = (
     CoordinationLooking | CoordinationVoted | CoordinationLeading | CoordinationFollowing | CoordinationObserving
@@ -1007,7 +1037,7 @@ ElectionEvent: TypeAlias = (
 BrokerEvent: TypeAlias = (
     BrokerRegistered | SessionTimeoutChanged | BrokerFenced | BrokerUnfenced | SessionExpired | DiskFailed
     | BrokerStopping | ControllerElected | ControllerResigned | LeaderStarted | FollowerStarted | IsrChanged
-    | LogDiscarded
+    | LogTruncated | LogDiscarded
     | GroupResumed | GroupStoodStill | ConfigApplied | ConfigRejected | RequestFaultStruck
 )  # fmt: skip
 ControllerEvent: TypeAlias = (

@@ -226,8 +226,10 @@ def _moments(fault: FaultReport) -> dict[str, str]:
         else:
             replicated += f"; replicas move {due_ms / 1000:.0f} s after the fault"
     writable = when("writable", moments["writable_ms"], "no outage was seen")
+    may_be_needed = not keeps_leaders and not fault["recovered"] and fault["healed_ms"] is None
+    unneeded = "not needed so far" if may_be_needed else "not needed"
     return {
-        SERVING: when("serving", stages["serving"], "") if is_replaced and not keeps_leaders else "not needed",
+        SERVING: when("serving", stages["serving"], "") if is_replaced and not keeps_leaders else unneeded,
         WRITABLE: "not judged" if "not_measured" in moments else writable,
         REPLICATED: replicated,
     }

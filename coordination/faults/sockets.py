@@ -250,8 +250,9 @@ class Network:
         self._thread: threading.Thread | None = None
 
     def dial_as(self, process: int | str) -> None:
-        """Make outgoing connections identify this process as `process`. The prober counts as an external client."""
-        self.source = source(process) if process != "prober" else None
+        """Make outgoing connections identify this process as a broker or a server. Any other is a client."""
+        is_member = isinstance(process, int) or process.startswith("coordination")
+        self.source = source(process) if is_member else None
 
     def link(self, peer: int | str) -> Link:
         """Return the current faults of the link to `peer`."""

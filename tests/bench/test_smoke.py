@@ -1,6 +1,7 @@
 """Each benchmark runs and prints its result. The figures do not matter here."""
 
 import json
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -8,6 +9,7 @@ import pytest
 
 from bench import (
     coordination,
+    dashboard,
     failover,
     kafka_codec,
     load,
@@ -136,3 +138,10 @@ def test_replies_are_counted_by_their_lengths() -> None:
 @pytest.mark.parametrize(("values", "percent", "expected"), [([3, 1, 2], 50, 2), ([1], 99, 1), (range(1000), 99, 990)])
 def test_percentile(values: list[float], percent: float, expected: float) -> None:
     assert load.percentile(values, percent) == expected
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not shutil.which("chromium"), reason="there is no browser: apt install chromium")
+def test_dashboard(capsys: pytest.CaptureFixture[str]) -> None:
+    assert dashboard.main(["--tiny"]) == 0
+    assert "with a page" in capsys.readouterr().out

@@ -97,7 +97,8 @@ class BrokerProcess(TrioProcess):
             data_dir=str(self.disk.path),
             rack=f"rack-{broker_id % 2}" if cluster.parameters.has_racks else "",
         )
-        self.broker = Broker(start, _TracedChannel(self, cluster))
+        self.channel = _TracedChannel(self, cluster)
+        self.broker = Broker(start, self.channel)
 
     @property
     def replicas(self) -> list[Replica]:

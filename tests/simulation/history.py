@@ -18,6 +18,7 @@ from .checks.marker_invariants import MarkerInvariants
 from .checks.records import check_records
 from .checks.replication_invariants import ReplicationInvariants
 from .checks.response_invariants import ResponseInvariants
+from .checks.sample_invariants import SampleInvariants
 from .checks.storage_invariants import StorageInvariants
 from .checks.znode_invariants import ZnodeInvariants
 from .clients.client import Client
@@ -63,7 +64,7 @@ class History:
         replication = ReplicationInvariants(cluster)
         cluster.observers += [replication, StorageInvariants(replication), ResponseInvariants(cluster, replication)]
         cluster.observers += [MarkerInvariants(cluster, replication), ZnodeInvariants(cluster)]
-        cluster.observers += [FenceInvariants(cluster), Situations(), self._moments]
+        cluster.observers += [FenceInvariants(cluster), SampleInvariants(), Situations(), self._moments]
         self._ledger = Ledger(cluster, replication)
         self._workload = Workload(cluster, self._ledger)
         self._faults = Faults(cluster, self._workload)

@@ -375,16 +375,27 @@ class ReplicaFetcher:
         leader = EpochEnd(diverging_epoch.epoch, diverging_epoch.end_offset)
         own = EpochEnd(*log.leader_epochs.end_offset_for(leader.epoch, log.log_end_offset))
         offset = truncation_offset(leader, own, log.log_end_offset)
-        fields = {"topic": replica.topic, "partition": replica.number, "from_offset": offset}
+        channel, end_offset = self._manager.channel, log.log_end_offset
         if offset < partition.high_watermark:
             # Only after an unclean election, or when every in-sync replica has lost these records.
-            self._manager.channel.log("error", "committed_records_lost", **fields, leader=self.leader)
-        else:
-            self._manager.channel.log("info", "log_truncated", **fields, to_offset=log.log_end_offset)
+            fields = {"topic": replica.topic, "partition": replica.number, "from_offset": offset}
+            channel.log("error", "committed_records_lost", **fields, leader=self.leader)
         if not self._discard_if_necessary(replica, data):
             self._manager.before_shortening(*replica.where, replica.topic_id, offset)
             log.truncate_to(offset)
             self._manager.copied(replica, partition.high_watermark)
+            if log.log_end_offset < end_offset:
+                channel.emit(
+                    {
+                        "event": "log_truncated",
+                        "broker": channel.broker_id,
+                        "topic": replica.topic,
+                        "partition": replica.number,
+                        "from_offset": log.log_end_offset,
+                        "to_offset": end_offset,
+                        "high_watermark": partition.high_watermark,
+                    }
+                )
 
     def _discard_if_necessary(self, replica: Replica, data: PartitionData) -> bool:
         """Discard the replica's records if the response calls for that, and return True if it does."""

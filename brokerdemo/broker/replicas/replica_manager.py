@@ -234,6 +234,8 @@ class ReplicaManager:
                     "topic": replica.topic,
                     "partition": replica.number,
                     "leader_epoch": partition.leader_epoch,
+                    "log_end_offset": log.log_end_offset,
+                    "high_watermark": partition.high_watermark,
                 }
             )
         elif partition.role is Role.FOLLOWER:
@@ -248,6 +250,8 @@ class ReplicaManager:
                     "topic": replica.topic,
                     "partition": replica.number,
                     "leader_epoch": partition.leader_epoch,
+                    "log_end_offset": log.log_end_offset,
+                    "high_watermark": partition.high_watermark,
                     "leader": partition.leader,
                 }
             )

@@ -44,7 +44,7 @@ _MORE = getattr(socket, "MSG_MORE", 0)
 class PendingResponse:
     """A slot in a connection's response queue. The request's handler fills it, immediately or later."""
 
-    __slots__ = ("connection", "end_wait", "frame", "intercept", "request")
+    __slots__ = ("connection", "end_wait", "frame", "intercept", "on_answer", "request")
 
     def __init__(self, connection: "Connection", request: Request | None) -> None:
         self.connection = connection
@@ -54,6 +54,8 @@ class PendingResponse:
         """If set, called when a later request arrives on the connection, to end this request's wait early."""
         self.intercept: Callable[[Any], None] | None = None
         """If set by an injected request fault, called once with the response instead of sending it to the client."""
+        self.on_answer: Callable[[Any], None] | None = None
+        """If set, called with the response that the client gets, which a request fault may have changed."""
 
     @property
     def client_host(self) -> str:
@@ -69,6 +71,9 @@ class PendingResponse:
         assert self.request is not None
         if self.intercept is None:
             self.complete(self.request.frame(response))
+            if self.on_answer is not None:
+                on_answer, self.on_answer = self.on_answer, None
+                on_answer(response)
         else:
             intercept, self.intercept, self.end_wait = self.intercept, None, None
             intercept(response)

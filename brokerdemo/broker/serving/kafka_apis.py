@@ -25,6 +25,7 @@ from brokerdemo.broker.metadata.metadata_cache import MetadataCache
 from brokerdemo.broker.replicas.replica import Replica
 from brokerdemo.broker.replicas.replica_manager import ReplicaManager
 from brokerdemo.broker.serving.connection import PendingResponse
+from brokerdemo.broker.serving.producer_activity import ProducerActivity
 from brokerdemo.broker.serving.request_log import RequestLog
 from brokerdemo.broker.timers import Timers, monotonic_ms
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
@@ -96,6 +97,7 @@ class KafkaApis:
     session: "coordination.Client | None" = None
     producer_ids: ProducerIds = field(default_factory=ProducerIds)
     rejected: RejectedBatches = field(default_factory=partial(RejectedBatches, monotonic_ms))
+    producer_activity: ProducerActivity = field(default_factory=ProducerActivity)
     produces: InOrder = field(default_factory=InOrder)
     commits: InOrder = field(default_factory=InOrder)
     sasl_users: Collection[str] = ()

@@ -38,6 +38,16 @@ async def wait_for_state(
     return await wait_until(context.log, read_and_check, timeout, find_obstacle, pause_s=pause_s)
 
 
+def after_sample(handler: Handler[Reply]) -> Handler[Reply]:
+    """Wrap the handler of a fault so that the logs and clients are sampled first, for the fault's replay."""
+
+    async def sampled(context: ClusterContext, request: Request) -> Reply:
+        await context.sampler.before_fault()
+        return await handler(context, request)
+
+    return sampled
+
+
 def unless_coordination_hangs(handler: Handler[Reply]) -> Handler[Reply]:
     """Wrap a handler so that it fails with UNHEALTHY instead of hanging if the coordination service does not respond.
 

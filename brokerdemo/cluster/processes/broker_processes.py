@@ -10,11 +10,12 @@ timeout. Certificates are kept in memory only, dropped after use, and never logg
 
 import json
 import shutil
+import socket
 import sys
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, cast
@@ -30,6 +31,7 @@ from brokerdemo.cluster.processes.host import log_tail
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import Event, FaultInjected, LostBy, ProcessExited
 from brokerdemo.observe.fault_kinds import LOSE_DISK, kind_of, lasting_fault
+from brokerdemo.observe.samples import BrokerSample
 from brokerdemo.settings.startup import StartSettings
 
 RETRY_AFTER_S = 0.2
@@ -38,8 +40,9 @@ RETRY_AFTER_S = 0.2
 class _Run:
     """The state of one incarnation of a broker."""
 
-    def __init__(self, child: Child) -> None:
+    def __init__(self, child: Child, channel: socket.socket) -> None:
         self.child = child
+        self.channel = channel
         self.certificate: tuple[int, coordination.Secret] | None = None
         """The id and password of the broker's session; None once the supervisor has begun to close that session."""
         self.closing = False
@@ -131,7 +134,7 @@ class LocalBroker(Process):
             "broker", self.broker_id, {**self.options, "port": self.port}, self.stderr_log
         )
         self._previous = self._run if self._run is not None and not self._run.loss_reported else None
-        run = self._run = _Run(child)
+        run = self._run = _Run(child, channel)
         self.child = child
         self.registered_ns = None
         self._brokers.log.emit(
@@ -243,6 +246,12 @@ class LocalBroker(Process):
 
     # --- the broker's event channel
 
+    def request_sample(self, logs_max: int | None) -> None:
+        """Ask the broker's process for a sample, which `LocalBrokers.receive_sample` will get."""
+        if self._run is not None:
+            with suppress(OSError):  # the process has just exited
+                self._run.channel.send(json.dumps({"do": "sample", "logs_max": logs_max}).encode() + b"\n")
+
     def _handle_line(self, run: _Run, nursery: Background, line: bytes) -> None:
         try:
             message = json.loads(line)
@@ -252,6 +261,9 @@ class LocalBroker(Process):
                 run.certificate = int(certificate["session_id"]), password
                 if not run.child.alive:  # it died before this line was read
                     nursery.start_soon(self._close_session, run)
+                return
+            if "sample" in message:
+                self._brokers.receive_sample(self.broker_id, message["sample"])
                 return
             event = cast("Event", {**message, "event": str(message["event"]), "t_ns": int(message["t_ns"])})
         except (ValueError, KeyError, TypeError):
@@ -287,6 +299,8 @@ class LocalBrokers:
 
         It records the fault before a controller can report the broker as lost.
         """
+        self.receive_sample: Callable[[int, BrokerSample | None], None]
+        """A callback set by `Sampler`, which gets a broker's id and its sample."""
         self.service_up = trio.Event()
 
     @property

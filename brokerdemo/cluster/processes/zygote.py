@@ -277,6 +277,12 @@ def _prober(options: dict[str, Any], fds: list[int]) -> int:
     return run(ProberOptions(**options, channel_fd=channel))
 
 
+def _demo_client(options: dict[str, Any], _fds: list[int]) -> int:
+    from brokerdemo.client.demo_clients import DemoOptions, run
+
+    return run(DemoOptions(**options))
+
+
 def _apply_request_faults(rules: Any) -> None:
     from brokerdemo.broker.serving import request_interceptor  # `_load` has imported it
 
@@ -293,5 +299,6 @@ FAULTS: dict[str, Callable[[Any], None]] = {
 _KINDS: dict[str, Callable[[dict[str, Any], list[int]], int]] = {
     "broker": _broker,
     "coordination": _coordination_server,
+    "demo client": _demo_client,
     "prober": _prober,
 }

@@ -522,6 +522,9 @@ class ClassicGroup(Group[ClassicMember]):
             members=[member.described(protocol) for member in self.members.values()],
         )
 
+    def partitions_of(self, member: ClassicMember) -> list[tuple[str, int]]:
+        return member.partitions()[1] if self.protocol_type == "consumer" else []
+
     def subscriptions(self) -> Iterator[str]:
         """Yield the topics that members subscribe to. Only groups of protocol type "consumer" reveal them."""
         if self.protocol_type == "consumer":

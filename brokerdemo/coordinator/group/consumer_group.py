@@ -285,6 +285,10 @@ class ConsumerGroup(ConsumerState):
     def is_stored(self) -> bool:
         return self.epoch > 0
 
+    def partitions_of(self, member: ConsumerMember) -> list[tuple[str, int]]:
+        names = {topic_id: name for name, (topic_id, _) in self.topics.items()}
+        return [(names[topic_id], number) for topic_id, number in member.owned if topic_id in names]
+
     def subscriptions(self) -> Iterator[str]:
         for member in self.members.values():
             yield from self._topics_of(member)

@@ -193,3 +193,7 @@ class Group(ABC, Generic[Member]):
     @abstractmethod
     def subscriptions(self) -> Iterator[str]:
         """Yield the topics that members subscribe to. Only groups of protocol type "consumer" reveal them."""
+
+    @abstractmethod
+    def partitions_of(self, member: Member) -> Collection[tuple[str, int]]:
+        """Return the partitions that a member owns now, including those that it has yet to revoke."""

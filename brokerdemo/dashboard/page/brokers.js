@@ -1,33 +1,41 @@
-// Draws the cluster as a table with a column for each broker and a row for each partition, and animates leader changes.
+// Draws the cluster as a table with a column for each broker and a row for each partition (`rows.js`).
 //
 // The ring around a broker's id shows its session: full while heartbeats arrive, and draining when they stop.
-// A crown marks the controller, a blue disc a leader, and a green square an in-sync replica.
+// A crown marks the controller. The last column belongs to the selected consumer group.
 "use strict";
 
 const CROWN = "M20 8L18 -6l8 6l6 -9l6 9l8 -6l-2 14z";
 const RING = 2 * Math.PI * 27;
 const ROWS_MAX = 6; // a longer table has lower rows, and scrolls
-const ROLES = {
-  leader: "leader",
-  next: "takes over",
-  stale: "thinks it leads",
-  lost: "leader, unavailable",
-  sync: "in sync",
-  stuck: "in sync, gone",
-  behind: "not in sync",
-  down: "gone",
+const LEGEND = {
+  "token leader": "leader",
+  "log behind": "not in sync",
+  watermark: "high watermark (HW)",
+  uncommitted: "not readable yet",
+  consumed: "committed offset",
+};
+const COUNTS = {
+  OfflinePartitionsCount: "offline",
+  UnderMinIsrPartitionCount: "below min ISR",
+  UnderReplicatedPartitions: "under-replicated",
+  ReassigningPartitions: "moving",
 };
 const STATES = { live: "live", starting: "starts", paused: "hangs", stale: "leads?", fenced: "fenced", dead: "dead" };
 
 class Brokers {
-  /** The buttons call `act(verb, target)`. If `act` is null, no buttons are shown. */
-  constructor(section, act) {
+  /** The buttons call `act(verb, target)`; without `act` there are none. A partition's name calls `select(name)`. */
+  constructor(section, act, select) {
     this.act = act;
+    this.select = select;
     this.table = element("table", { class: "partitions" });
     this.buttons = element("div", { class: "buttons", hidden: !act });
-    this.legend = Object.keys(ROLES).map((role) =>
-      element("span", {}, element("i", { class: `token ${role}` }), ROLES[role]),
-    );
+    this.counts = element("p", { class: "counts" });
+    this.legend = Object.entries(LEGEND).map(([kind, text]) => element("span", {}, element("i", { class: kind }), text));
+    // Of a thousand partitions, only the logs on the screen are drawn.
+    this.observer = new IntersectionObserver((entries) => {
+      for (const { target, isIntersecting } of entries) target.row.isVisible = isIntersecting;
+      this.drawLogs(this.values, this.group);
+    });
     section.append(
       element(
         "h2",
@@ -41,6 +49,7 @@ class Brokers {
         this.table,
         this.buttons,
       ),
+      this.counts,
     );
     this.rowsMax = Infinity;
     if (act) section.append(this.buildMore());
@@ -70,9 +79,9 @@ class Brokers {
     this.more.showModal();
   }
 
-  /** Draw the state at `nowMs` on the events' clock. If not all partitions fit, show those in `first` at the top.
-   * During a `replay` the legend does not change. */
-  draw(values, nowMs, first = new Set(), replay = null) {
+  /** Draw the state at `nowMs` on the events' clock, with the consumer `group` and the `selected` partition, by name.
+   * If not all partitions fit, show those in `first` at the top. */
+  draw(values, nowMs, { group, selected, first = new Set() }) {
     this.kinds = values.fault_kinds ?? this.kinds; // a replay's values do not include them
     const brokers = keysOf(values, "broker ").map(Number);
     const all = keysOf(values, "partition ");
@@ -80,40 +89,62 @@ class Brokers {
     this.table.parentNode.classList.toggle("long", isLong);
     if (isLong) all.sort((a, b) => first.has(b) - first.has(a));
     const partitions = all.slice(0, this.rowsMax);
-    const shapeNow = JSON.stringify([brokers, partitions, all.length, replay?.fault, replay?.steps.length]);
-    if (shapeNow !== this.shape) {
-      this.build(brokers, partitions, all.length);
-      this.roles = replay && rolesIn(replay, partitions);
-    }
+    const shapeNow = JSON.stringify([brokers, partitions, all.length, group !== undefined]);
+    if (shapeNow !== this.shape) this.build(brokers, partitions, all.length, group !== undefined);
     this.shape = shapeNow;
     for (const id of brokers) this.drawBroker(id, values);
-    for (const name of partitions) this.drawPartition(name, values, first.has(name));
-    const shown = this.roles ?? new Set([...this.cells.values()].map((cell) => cell.dataset.role));
-    Object.keys(ROLES).forEach((role, number) => (this.legend[number].hidden = !shown.has(role)));
+    for (const row of this.rows) row.drawRoles(values, first.has(row.name), row.name === selected);
+    this.links.replaceChildren(...linksOf(values, brokers));
+    this.drawCounts(all, values);
+    this.drawLogs(values, group);
     this.tick(nowMs);
   }
 
-  build(brokers, partitions, count) {
+  /** Draw what changes with each record: the logs and the consumer group. */
+  drawLogs(values, name) {
+    [this.values, this.group] = [values, name];
+    const group = values[`group ${name}`];
+    const rows = this.rows.filter((row) => row.isVisible && `partition ${row.name}` in values);
+    for (const row of rows) row.drawLogs(values, group);
+    this.legend.at(-1).hidden = !group;
+    setText(this.groupName, name ?? "");
+    setText(this.groupState, group ? stateOfGroup(group, values) : "");
+    this.groupState.classList.toggle("unstable", this.groupState.textContent !== "Stable");
+  }
+
+  /** Count the partitions that have each problem, under the name of Kafka's metric. */
+  drawCounts(partitions, values) {
+    const names = partitions.flatMap((name) => values[`problems ${name}`]?.counts ?? []);
+    const counts = Object.entries(COUNTS).map(([metric, text]) => {
+      const count = names.filter((name) => name === metric).length;
+      return count && element("span", {}, element("b", {}, `${count} ${text}`), " ", element("code", {}, metric));
+    });
+    this.counts.replaceChildren(...counts.filter(Boolean));
+  }
+
+  build(brokers, partitions, count, hasGroup) {
     this.heads = new Map(brokers.map((id) => [id, this.buildHead(id)]));
-    this.cells = new Map();
-    this.leaders = new Map();
-    this.epochs = new Map(partitions.map((name) => [name, element("span", { class: "epoch" })]));
+    this.rows = partitions.map((name) => new PartitionRow(name, brokers, hasGroup, this.select));
+    this.observer.disconnect();
+    this.rows.forEach((row, number) => {
+      row.isVisible = number < ROWS_MAX;
+      if (number >= ROWS_MAX) this.observer.observe(row.line);
+    });
+    [this.groupName, this.groupState] = [element("b", { class: "name" }), element("span", { class: "state" })];
+    this.links = element("div", { class: "links" });
     const heads = [...this.heads.values()];
     const corner = count > partitions.length ? `${partitions.length} of ${count} partitions` : "";
-    const rows = partitions.map((name) => {
-      const cells = brokers.map((id) => {
-        const cell = element("td", {}, element("span", { class: "token" }), element("span", { class: "hidden" }));
-        this.cells.set(`${name} ${id}`, cell);
-        return cell;
-      });
-      return element("tr", {}, element("th", { scope: "row" }, name, " ", this.epochs.get(name)), ...cells);
-    });
-    this.table.parentNode.classList.toggle("many", brokers.length > 5);
+    const columns = element("small", {}, element("span", {}, "owner"), element("span", {}, "lag"));
+    const group = hasGroup && element("th", { scope: "col", class: "consumer" }, this.groupName, this.groupState, columns);
+    const { classList, style } = this.table.parentNode;
+    classList.toggle("many", brokers.length > 5);
+    classList.toggle("with-group", hasGroup);
     document.body.classList.toggle("many-brokers", brokers.length > 5);
-    this.table.parentNode.style.setProperty("--brokers", brokers.length);
+    style.setProperty("--brokers", brokers.length);
+    const names = element("td", {}, corner, this.links);
     this.table.replaceChildren(
-      element("thead", {}, element("tr", {}, element("td", {}, corner), ...heads.map((part) => part.head))),
-      element("tbody", {}, ...rows),
+      element("thead", {}, element("tr", {}, names, ...heads.map((part) => part.head), group)),
+      element("tbody", {}, ...this.rows.map((row) => row.line)),
     );
     if (this.act) this.buttons.replaceChildren(...heads.map((part) => part.buttons));
   }
@@ -163,38 +194,6 @@ class Brokers {
     if (hadFocus) buttons.lastChild.focus(); // never focus "Kill": a repeated key press must be harmless
   }
 
-  drawPartition(name, values, isMoving) {
-    for (const id of this.heads.keys()) {
-      const role = roleOf(id, name, values);
-      const cell = this.cells.get(`${name} ${id}`);
-      if (cell.dataset.role === role) continue;
-      cell.dataset.role = role;
-      cell.firstChild.className = `token ${role}`;
-      setText(cell.lastChild, ROLES[role] ?? "");
-    }
-    const { leader, epoch } = values[`partition ${name}`];
-    setText(this.epochs.get(name), epoch < 0 ? "" : `epoch ${epoch}`);
-    this.epochs.get(name).closest("tr").classList.toggle("moving", isMoving);
-    const before = this.leaders.get(name);
-    if (leader < 0) return;
-    this.leaders.set(name, leader);
-    if (before !== undefined && before !== leader) this.move(name, before, leader);
-  }
-
-  /** Animate a partition's leader mark from the old leader's column to the new leader's. */
-  move(name, from, to) {
-    const [old, now] = [this.cells.get(`${name} ${from}`), this.cells.get(`${name} ${to}`)];
-    if (!old || !now || still.matches) return;
-    const way = old.getBoundingClientRect().left - now.getBoundingClientRect().left;
-    now.firstChild.animate(
-      [
-        { transform: `translateX(${way}px)`, zIndex: 1 },
-        { transform: "none", zIndex: 1 },
-      ],
-      { duration: 700, easing: "cubic-bezier(.3, 0, .2, 1)" },
-    );
-  }
-
   /** Redraw the rings of the sessions that are about to expire. */
   tick(nowMs) {
     for (const part of this.heads?.values() ?? []) {
@@ -207,28 +206,4 @@ class Brokers {
       setText(part.state, isRunningDown ? `${(leftMs / 1000).toFixed(1)} s left` : part.stateText);
     }
   }
-}
-
-/** Return a broker's role in a partition as a key of ROLES, if it has one. */
-function roleOf(id, name, values) {
-  const { away: gone, state, led } = values[`broker ${id}`];
-  const partition = values[`partition ${name}`];
-  if (state === "stale" && led.includes(name)) return "stale";
-  if (partition.leader === id) return gone || state === "fenced" ? "lost" : partition.serving ? "leader" : "next";
-  if (partition.isr.includes(id)) return gone ? "stuck" : "sync";
-  if (partition.replicas.includes(id)) return gone ? "down" : "behind";
-  return "";
-}
-
-/** Return the roles that the replicas of these partitions have at any time during a replay. */
-function rolesIn({ before, steps }, partitions) {
-  const values = { ...before };
-  const roles = new Set();
-  for (const { changes } of [{ changes: {} }, ...steps]) {
-    apply(values, changes);
-    const present = partitions.filter((name) => `partition ${name}` in values);
-    for (const id of keysOf(values, "broker ").map(Number))
-      for (const name of present) roles.add(roleOf(id, name, values));
-  }
-  return roles;
 }

@@ -17,7 +17,9 @@ class Ensemble {
   draw(values) {
     const servers = keysOf(values, "server ");
     this.box.hidden = servers.length < 2;
-    const now = JSON.stringify(servers.map((name) => values[`server ${name}`]));
+    const links = keysOf(values, "link coordination:")
+      .map((ends) => [`coordination:${ends}`.split(" "), values[`link coordination:${ends}`].delay_ms]);
+    const now = JSON.stringify([servers.map((name) => values[`server ${name}`]), links]);
     if (this.box.hidden || now === this.drawn) return;
     this.drawn = now;
     const members = servers.map((name, index) => {
@@ -32,6 +34,10 @@ class Ensemble {
     const newest = Math.max(...members.filter(isLooking).map((member) => member.zxid ?? 0));
     this.picture.replaceChildren(
       ...members.filter(takesPart).flatMap((member) => arrow(member, named[member.vote ?? member.leader]) ?? []),
+      ...links.map(([[from, to], delayMs]) => {
+        const d = `M${named[from].x} ${named[from].y}L${named[to].x} ${named[to].y}`;
+        return shape("path", { class: delayMs === null ? "cut" : "slow", d });
+      }),
       ...members.map((member) => this.node(member, newest)),
     );
   }

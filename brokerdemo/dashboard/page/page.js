@@ -9,17 +9,22 @@ const recording = JSON.parse(at("recording")?.textContent ?? null);
 const VERDICT_MS = 2400; // how long the result of a fault is shown before its replay
 const LAST_STEP_MS = 6000; // how long a finished replay stays before the page returns to the live view
 
+const SAMPLED = /^(log|truncated|group|producer|demo) /; // the keys of values that change with each record
+
 const present = { values: {}, acks: { partitions: [], since_ms: 0 }, clockMs: 0 };
 let connected = false;
 let opened = null; // by fault: how many of its acts predate this page or were played automatically
 let upcoming = null; // {id, timer} of the replay that is about to start
 let awaited = null; // the fault whose replay should start as soon as it is complete
 let notice = null; // a {title, detail} that replaces the headline for a few seconds
+let selected = null; // the name of the partition whose offsets are shown
 let undrawn = null; // what has changed since the last redraw of the live view
 
 const live = recording ? null : new Live({ heard, connected: drawConnection });
 const command = live?.token ? act : null; // without a token the page is read-only
-const brokers = new Brokers(at("brokers"), command);
+const brokers = new Brokers(at("brokers"), command, (name) => select(name === selected ? null : name));
+const partition = new PartitionDetail(at("partition"), () => select(null));
+const clients = new Clients(at("clients"), command, redraw);
 const znodes = new Znodes(at("znodes"), command);
 const writes = new Writes(at("writes"));
 const waterfall = new Waterfall(at("faults"), watch);
@@ -34,6 +39,25 @@ const predict = new Predict();
 /** Return the current time on the clock that events use. */
 const nowMs = () => performance.now() + present.clockMs;
 const faultOf = (id) => present.values[`fault ${id}`];
+
+/** Draw the brokers, the partitions and the clients. If `onlySampled`, nothing but logs and clients has changed. */
+function drawCluster(values, atMs, { first, onlySampled } = {}) {
+  const group = clients.chosen(values);
+  if (onlySampled && (group === undefined) === (brokers.group === undefined)) brokers.drawLogs(values, group);
+  else brokers.draw(values, atMs, { group, selected, first });
+  partition.draw(selected, values, values[`group ${group}`]);
+  clients.draw(values, (id) => faultOf(player.open ? player.replay.fault : id)?.name ?? id);
+}
+
+function select(name) {
+  selected = name;
+  redraw();
+}
+
+function redraw() {
+  if (player.open) player.redraw();
+  else drawPresent();
+}
 
 // ---- the live view --------------------------------------------------------------------------------------------------
 
@@ -58,18 +82,20 @@ function heard(message) {
 function drawSoon({ values, changes = {}, causes, acks }) {
   if (!undrawn) requestAnimationFrame(drawUndrawn);
   undrawn ??= { causes: {} };
-  undrawn.state ||= Boolean(values) || Object.keys(changes).some((key) => key !== "headline");
+  undrawn.state ||= Boolean(values) || Object.keys(changes).some((key) => key !== "headline" && !SAMPLED.test(key));
+  undrawn.sampled ||= Object.keys(changes).some((key) => SAMPLED.test(key));
   undrawn.acks ||= Boolean(acks);
   Object.assign(undrawn.causes, causes);
 }
 
 function drawUndrawn() {
-  const { state, acks, causes } = undrawn;
+  const { state, sampled, acks, causes } = undrawn;
   undrawn = null;
   if (player.open) return waterfall.draw(present.values, player.replay.fault);
   if (acks) drawWrites(); // first, because it measures the layout, which the other parts would invalidate
-  if (state) drawPresent(causes);
-  else if (connected) drawHeadline(notice ?? present.values.headline ?? {});
+  if (state) return drawPresent(causes);
+  if (sampled) drawCluster(present.values, nowMs(), { onlySampled: true });
+  if (connected) drawHeadline(notice ?? present.values.headline ?? {});
 }
 
 /** Return to the live view and cancel what was about to be shown, because something newer has happened. */
@@ -117,10 +143,10 @@ function drawPresent(causes) {
   if (live) drawName(name);
   at("unsafe").hidden = !unsafe;
   setText(at("unsafe"), unsafe ?? "");
-  brokers.draw(values, nowMs());
+  drawCluster(values, nowMs());
   znodes.draw(values, causes);
   waterfall.draw(values, null);
-  at("clock").hidden = true;
+  at("time").hidden = true;
   drawHarm();
   drawHeadline(notice ?? values.headline ?? {});
   at("watch").hidden = !lastFault();
@@ -219,23 +245,24 @@ function leave() {
   drawWrites();
 }
 
-function drawMoment({ causes, step, ms }) {
+function drawMoment({ causes, step, ms, pace }) {
   const { values, replay, moved, endMs } = player;
   const target = faultOf(replay.fault)?.target;
   document.body.dataset.mode = "replay";
   document.body.classList.toggle("about-servers", typeof target === "string" && target.includes(":"));
   document.body.classList.remove("no-cluster", "stopped", "lost");
   if (causes) {
-    brokers.draw(values, replay.t0_ms + ms, moved, replay);
+    drawCluster(values, replay.t0_ms + ms, { first: moved });
     znodes.draw(values, causes);
     waterfall.draw(present.values, replay.fault);
   } else brokers.tick(replay.t0_ms + ms);
   writes.drawFault(replay, ms, endMs);
-  at("clock").hidden = false;
+  at("time").hidden = false;
   at("harm").hidden = true; // the replay reveals a loss at its end
   at("watch").hidden = true;
   setText(at("connection"), "slow motion");
   setText(at("clock"), duration(ms));
+  setText(at("pace"), pace);
   drawHeadline(step);
 }
 
@@ -276,8 +303,7 @@ at("projector").onclick = () => {
   setText(at("projector"), isOn ? "✕" : "Projector");
   at("projector").title = isOn ? "Leave the projector view" : "";
   brokers.rowsMax = isOn ? PROJECTOR_ROWS : Infinity;
-  if (player.open) player.redraw();
-  else drawPresent();
+  redraw();
 };
 at("help-button").onclick = () => at("help").showModal();
 at("watch").onclick = () => watch(lastFault());
@@ -291,6 +317,7 @@ const VERBS = {
 
 document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]")) return;
+  if (event.target.closest("select")) return;
   const isControl = event.target.closest("button, a");
   if (verb && /^\d$/.test(event.key) && command) act(verb(event.key), Number(event.key));
   verb = VERBS[event.key] ?? null;
@@ -298,6 +325,7 @@ document.addEventListener("keydown", (event) => {
   else if (event.key === "f") at("projector").click();
   else if (event.key === "q") at("predict-first").click();
   else if (event.key === "s" && lastFault()) watch(lastFault());
+  else if (event.key === "Escape" && selected) select(null);
   else if (event.key === "Escape" && player.open && live) leave();
   else if (event.key === " " && player.open && !isControl) player.toggle();
   else if (event.key === "ArrowLeft" && player.open) player.step(-1);

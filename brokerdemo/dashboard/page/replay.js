@@ -2,10 +2,11 @@
 "use strict";
 
 const SPEEDS = { "1/100": 1, "1/200": 0.5, "1/50": 2 };
+const FAST_MS_PER_S = 1200; // faster than real time
 const SOON_S = 0.001; // tolerance for the slider's rounding
 
 class Player {
-  /** `show({causes, step, ms})` draws a moment; `causes` has the event behind each new change, or is null.
+  /** `show({causes, step, ms, pace})` draws a moment; `causes` has the event behind each new change, or is null.
    * `ended(id)` is called at the end of the replay, and `leave()` to return to the live view. */
   constructor(track, controls, { show, leave, save, ended }) {
     this.parts = [track, controls];
@@ -152,7 +153,7 @@ class Player {
     });
     const ms = this.msAt(index);
     this.slider.setAttribute("aria-valuetext", `${duration(ms)}: ${captioned.title}`);
-    this.show({ causes, step: captioned, ms });
+    this.show({ causes, step: captioned, ms, pace: this.paceAt(index) });
   }
 
   /** Update `values` to the state at step `index`. Return the event behind each change. */
@@ -168,6 +169,15 @@ class Player {
     }
     this.index = index;
     return causes;
+  }
+
+  /** Say how the playback passes over a long wait, and keep saying so at the step after it. */
+  paceAt(index) {
+    const [here, next] = [this.replay.steps[index], this.replay.steps[index + 1]];
+    const leavesS = here.at_s + here.stands_s;
+    if (!next || this.atS <= leavesS + SOON_S) return here.skipped_ms ? `skipped ${duration(here.skipped_ms)}` : "";
+    if (next.skipped_ms) return `skipping ${duration(next.skipped_ms)}`;
+    return next.ms - here.ms > FAST_MS_PER_S * (next.at_s - leavesS + 0.1) ? "fast forward" : "";
   }
 
   /** Return the real milliseconds since the fault. The clock stops at each caption and runs between them. */

@@ -1,14 +1,7 @@
-// Draws the stages of all recoveries on one time axis, so that a crash can be compared with a hang.
+// Draws all recoveries on one time axis, so that a crash can be compared with a hang. Their replays have the stages.
 "use strict";
 
-const STAGES = {
-  detected: "detect",
-  controller: "elect a controller",
-  reassigned: "elect leaders",
-  serving: "take over",
-  first_ack: "first record",
-  writable: "writable",
-};
+const PHASES = { detected: "detection", recovered: "recovery" };
 
 class Waterfall {
   /** `choose(id)` is called when the user selects a fault to replay. */
@@ -19,7 +12,7 @@ class Waterfall {
     this.legend = element(
       "p",
       { class: "legend", "aria-hidden": "true" },
-      Object.entries(STAGES).map(([name, text]) => element("span", {}, element("i", { class: `stage ${name}` }), text)),
+      Object.entries(PHASES).map(([name, text]) => element("span", {}, element("i", { class: `stage ${name}` }), text)),
     );
     this.moments = element("p", { class: "moments" });
     const rows = element("div", { class: "rows" }, this.list, this.empty);
@@ -44,7 +37,7 @@ class Waterfall {
     const lost = fault.lost ? `${fault.lost} lost` : "";
     const name = `${fault.run ? `run ${fault.run}: ` : ""}${fault.name}`;
     const bar = fault.stages.map((stage) => {
-      const part = element("i", { class: `stage ${stage.name}` });
+      const part = element("i", { class: `stage ${stage.name === "detected" ? "detected" : "recovered"}` });
       part.style.width = `${((stage.to_ms - stage.from_ms) / longestMs) * 100}%`;
       return part;
     });

@@ -1,4 +1,6 @@
 // Draws the coordination server and its znodes. A changed znode flashes, and the event that changed it is shown above.
+//
+// The znodes of a partition are not listed: the grid shows their values, and `partition.js` their path.
 "use strict";
 
 class Znodes {
@@ -20,7 +22,7 @@ class Znodes {
     this.drawServers(values);
     // Keep the row of a deleted ephemeral znode, so that its absence is visible.
     const expected = ["/master", "/master_epoch", ...keysOf(values, "broker ").map((id) => `/workers/${id}`)];
-    const paths = [...new Set([...expected, ...keysOf(values, "znode ")])];
+    const paths = [...new Set([...expected, ...keysOf(values, "znode /config/").map((name) => `/config/${name}`)])];
     if (`${paths}` !== `${[...this.rows.keys()]}`) this.build(paths);
     let cause = null;
     for (const path of paths) {
@@ -51,7 +53,7 @@ class Znodes {
       if (parent !== group && parent) lines.push(element("p", { class: "parent" }, parent));
       group = parent;
       const row = { text: element("span", { class: "value" }), value: null };
-      row.line = element("p", { class: parent ? "child" : "" }, element("span", { class: "path" }, name), row.text);
+      row.line = element("p", { class: parent.startsWith("/config") ? "child wide" : parent && "child" }, element("span", { class: "path" }, name), row.text);
       this.rows.set(path, row);
       lines.push(row.line);
     }
@@ -93,10 +95,8 @@ function light(nodes) {
   for (const node of nodes) node.classList.add("lit");
 }
 
-/** Split a path such as `/topics/demo/partitions/0/state` into its parent and a short name. */
+/** Split a path into its parent and its name. */
 function split(path) {
-  const state = path.match(/^(.*)\/(\d+\/state)$/);
-  if (state) return [state[1], state[2]];
   const at = path.lastIndexOf("/");
   return at === 0 ? ["", path] : [path.slice(0, at), path.slice(at + 1)];
 }

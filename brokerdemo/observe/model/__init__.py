@@ -8,6 +8,7 @@
     fault.py           one fault: its moments and its report
     recoveries.py      the stages of the recovery from each kind of fault
     client_impact.py   what the prober and the consumer groups experienced
+    producers.py       the rates, errors and gaps of users' producers, from the brokers' samples
 
 ARCHITECTURE.md states the invariants.
 """

@@ -202,7 +202,8 @@ class Fault(ABC):
     def _on_unnoticed(self) -> None:
         is_hidden = self.is_superseded and bool(kind_of(self.injected).part)
         if "healed" in self._at and (is_hidden or self._reached()["detected"] is None):
-            self._harmless = self._harmless or "it was over before it caused a failover"
+            ended = "a later fault began" if is_hidden else "it was over"
+            self._harmless = self._harmless or f"{ended} before it caused a failover"
             self.clients.healed(self._at["healed"])
 
     # --- the moments

@@ -348,7 +348,9 @@ class State:
                 if known.is_registered or known.process is not Process.DEAD:
                     self._put_controller(Leadership(event["broker"], event["controller_epoch"]))
             case "controller_resigned" if self.controller == (event["broker"], event["controller_epoch"]):
-                self._put_controller(None)
+                known = self.broker(event["broker"])
+                if not (known.is_fenced and known.is_registered):  # otherwise /master lasts as long as its session
+                    self._put_controller(None)
             case _:
                 return False
         return True

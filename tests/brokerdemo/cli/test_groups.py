@@ -39,3 +39,11 @@ def test_json_shows_epochs_and_partitions_to_revoke(capsys: pytest.CaptureFixtur
     moving = ["orders/2", "orders/3"]
     assert found["epoch"] == 2
     assert [(m["epoch"], m["gives_up"], m["waits_for"]) for m in found["members"]] == [(1, moving, []), (2, [], moving)]
+
+
+def test_members_with_the_same_client_id_are_told_apart(monkeypatch, capsys) -> None:
+    members = [Member(f"rdkafka-{n}{n}{n}abc", "rdkafka", "/127.0.0.1", [PARTITIONS[n]]) for n in (0, 1)]
+    ends = dict.fromkeys(PARTITIONS[:2], 5)
+    monkeypatch.setattr(kafka_admin, "ask", lambda *asked: (GroupDescription("Stable", "range", members), ends))
+    assert app.run(["groups", "describe", "shop"]) == 0
+    assert [line.split()[-1] for line in capsys.readouterr().out.splitlines()[1:]] == ["...000abc", "...111abc"]

@@ -96,7 +96,17 @@ def test_the_projector_shows_what_the_plan_promises(lecture, page, tmp_path):
     lecture.sees("The kernel proves its death.")
     lecture.sees("The first record is acknowledged.", "to notice")
 
-    # Minute 40: the exercise runs in the terminal.
+    # Minute 35: the old leader truncates its log.
+    page.keyboard.press("Escape")
+    page.keyboard.press("f")
+    page.get_by_role("combobox", name="acks").select_option("1")
+    page.get_by_role("button", name="Start traffic").click()
+    page.keyboard.press("f")
+    lecture.type("restart")
+    lecture.type("cut")
+    lecture.sees(r"Broker \d truncates demo/0", "which the leader does not have")
+
+    # Minute 45: the exercise runs in the terminal.
     lecture.type("exercise 7")
     assert "FAILED" in lecture.type("exercise check")
 

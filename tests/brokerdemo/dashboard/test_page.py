@@ -73,15 +73,18 @@ def test_a_malformed_command_is_rejected(body: str, dashboard: Dashboard) -> Non
 
 
 @pytest.mark.skipif(not SHARED_HOST, reason="there is no second loopback address")
+@pytest.mark.parametrize("command", [{"verb": "heal", "target": "1"}, {"verb": "traffic start", "target": "all"}])
 @pytest.mark.parametrize("host", [SHARED_HOST, "127.0.0.1"])
-def test_the_shared_view_shows_the_page_but_rejects_commands_with_the_token(host: str, dashboard: Dashboard) -> None:
+def test_the_shared_view_shows_the_page_but_rejects_commands_with_the_token(
+    host: str, command: dict[str, str], dashboard: Dashboard
+) -> None:
     link = urlsplit(dashboard.url)
     headers = {"Host": f"{host}:{link.port}", "X-Brokerdemo-Token": link.fragment.removeprefix("t=")}
     with closing(http.client.HTTPConnection(SHARED_HOST, link.port, timeout=50)) as connection:
         connection.request("GET", "/", headers=headers)
         shown = connection.getresponse()
         assert (shown.status, b"<html" in shown.read()) == (200, True)
-        connection.request("POST", "/commands", json.dumps({"verb": "heal", "target": "1"}), headers)
+        connection.request("POST", "/commands", json.dumps(command), headers)
         rejected = connection.getresponse()
         assert (rejected.status, b"for watching only" in rejected.read()) == (403, True)
 

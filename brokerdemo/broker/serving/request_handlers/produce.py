@@ -98,6 +98,8 @@ class _Produce:
         self._partitions: list[PartitionProduceResponse] = []
         self._endpoints: dict[int, NodeEndpoint] = {}
         self._response = ProduceResponse(responses=[])
+        self._client_id = request.client_id or ""
+        self._appended: dict[tuple[str, int], int] = {}  # the number of records, by topic and partition
 
     def run(self) -> Awaitable[None] | None:
         """Append the batches. If an awaitable is returned, the response depends on it, so run it in a task."""
@@ -162,6 +164,7 @@ class _Produce:
                 self._doubtful.append((number, failure.code, replica.partition.leader_epoch))
             return answer
         answer.base_offset, answer.log_start_offset = written.first_offset, log.log_start_offset
+        self._appended[topic, data.index] = written.last_offset - written.first_offset + 1
         if log.settings.log_append_time:
             answer.log_append_time_ms = written.max_timestamp_ms
         acknowledge = None
@@ -219,9 +222,18 @@ class _Produce:
     def _answer(self) -> None:
         if self._body.acks != ACKS_NONE:
             self._response.node_endpoints = list(self._endpoints.values())
+            self._pending.on_answer = self._count
             self._pending.answer(self._response)
-        elif any(answer.error_code for answer in self._partitions):
+            return
+        self._count(self._response)
+        if any(answer.error_code for answer in self._partitions):
             # With acks=0, closing the connection is the only way to make the producer refresh its metadata.
             self._pending.disconnect("a produce request with acks=0 failed")
         else:
             self._pending.complete([])
+
+    def _count(self, response: ProduceResponse) -> None:
+        for topic in response.responses:
+            for answer in topic.partition_responses:
+                records = self._appended.get((topic.name, answer.index), 0)
+                self._apis.producer_activity.note(self._client_id, topic.name, answer.index, answer.error_code, records)

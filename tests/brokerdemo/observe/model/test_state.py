@@ -147,3 +147,12 @@ def test_the_history_gives_the_state_at_an_earlier_time() -> None:
     assert log.model.state.partitions[T0].leader == 2
     (loss,) = (change for change in log.model.changes_since(t_ns(0)) if getattr(change, "is_loss", False))
     assert (loss.broker, loss.evidence["event"], loss.evidence["t_ns"]) == (1, "broker_lost", t_ns(10))
+
+
+def test_a_fenced_controller_that_resigns_holds_master_until_its_session_ends() -> None:
+    log = Log()
+    log.add(0, "broker_fenced", 4, reason="blocked")
+    log.add(1, "controller_resigned", 4, controller_epoch=1, reason="blocked")
+    assert log.model.state.controller == Leadership(4, 1)
+    log.add(2_000, "registration_ended", broker=4, by="session_timeout")
+    assert log.model.state.controller is None

@@ -1,0 +1,67 @@
+"""Answers the supervisor's request for a sample of this broker's logs, consumer groups and producers."""
+
+import heapq
+import time
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from brokerdemo.broker.coordinators.group_coordinator_service import GroupCoordinatorService
+from brokerdemo.broker.replicas.replica import Replica
+from brokerdemo.broker.serving.kafka_apis import KafkaApis
+from brokerdemo.coordinator.group.group_metadata_manager import AnyGroup, GroupMetadataManager
+from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.observe.events import partition_name
+from brokerdemo.observe.samples import EPOCHS_MAX
+
+if TYPE_CHECKING:
+    from brokerdemo.observe.samples import BrokerSample, GroupSample, LogSample
+
+
+def sample_of(apis: KafkaApis, logs_max: int | None = None) -> "BrokerSample":
+    """Return a sample. If it cannot have all logs, it has the first `logs_max` that hold records."""
+    broker = apis.channel.broker_id
+    replicas: Iterable[Replica] = (one for one in apis.replica_manager.replicas.values() if one.topic not in OWN_TOPICS)
+    if logs_max is not None:
+        replicas = heapq.nsmallest(logs_max, replicas, key=lambda one: (not one.log.log_end_offset, one.where))
+    logs = {partition_name(*replica.where): _log_of(replica) for replica in replicas}
+    groups = {
+        group.group_id: _group_of(broker, apis.groups, shard, group)
+        for shard in apis.groups.shards
+        if shard.loaded
+        for group in shard.groups.values()
+    }
+    return {
+        "logs": {"broker": broker, "t_ns": time.monotonic_ns(), "partitions": logs},
+        "groups": groups if apis.may_serve() else None,
+        "writes": apis.producer_activity.collect(),
+    }
+
+
+def _log_of(replica: Replica) -> "LogSample":
+    log = replica.log
+    epochs: list[tuple[int, int]] = [*log.leader_epochs.entries[-EPOCHS_MAX:]]
+    return log.log_start_offset, log.log_end_offset, replica.partition.high_watermark, epochs
+
+
+def _group_of(
+    broker: int, service: GroupCoordinatorService, shard: GroupMetadataManager, group: AnyGroup
+) -> "GroupSample":
+    return {
+        "coordinator": broker,
+        "protocol": group.type_name,
+        "state": group.state_name,
+        "topics": sorted(set(group.subscriptions())),
+        "members": [
+            {
+                "member_id": member_id,
+                "client_id": member.client_id,
+                "partitions": [partition_name(*key) for key in sorted(group.partitions_of(member))],
+            }
+            for member_id, member in group.members.items()
+        ],
+        "offsets": {
+            partition_name(topic, partition): committed.offset
+            for (topic, partition), committed in shard.offsets.get(group.group_id, {}).items()
+            if not service.is_lost(topic, committed)
+        },
+    }

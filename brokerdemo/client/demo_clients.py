@@ -1,0 +1,91 @@
+"""The producer and the consumers that the dashboard's button starts. The zygote forks a process for each."""
+
+import signal
+import time
+from collections import deque
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import count
+from typing import Final
+
+import trio
+
+from brokerdemo.client.connection import ConnectionEnded, Connections
+from brokerdemo.client.consumer import Begin, Place
+from brokerdemo.client.event_loops import ProducerLoop
+from brokerdemo.client.group_member import GroupMember
+from brokerdemo.client.partitions import topic_in
+from brokerdemo.client.producer import Producer
+from brokerdemo.kafka.record_batch import Record
+
+TOPIC: Final = "demo"
+GROUP: Final = "demo-group"
+TICK_S: Final = 0.1
+RECORDS_PER_TICK: Final = 6
+WAITING_MAX: Final = 1_000
+"""The producer skips a partition that has this many unacknowledged records."""
+METADATA_EVERY_S: Final = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class DemoOptions:
+    """The settings of one process. It is the producer if it has `acks`, and otherwise a consumer."""
+
+    client_id: str
+    brokers: list[tuple[str, int]]
+    acks: int | None
+
+
+def run(options: DemoOptions) -> int:
+    """Produce or consume until SIGTERM, and return the exit code."""
+    trio.run(_run, options)
+    return 0
+
+
+async def _run(options: DemoOptions) -> None:
+    with trio.open_signal_receiver(signal.SIGTERM) as signals:
+        async with trio.open_nursery() as nursery:
+            connections = Connections([(host, port) for host, port in options.brokers], options.client_id, nursery)
+            async with trio.open_nursery() as working:  # a consumer needs its connections to leave the group
+                if options.acks is None:
+                    working.start_soon(_consume, connections, nursery)
+                else:
+                    working.start_soon(_produce, connections, working, options.acks)
+                await anext(signals)
+                working.cancel_scope.cancel()
+            nursery.cancel_scope.cancel()
+
+
+async def _consume(connections: Connections, nursery: trio.Nursery) -> None:
+    def discard(_broker: int, records: Iterator[tuple[int, Record]]) -> None:
+        deque(records, maxlen=0)  # a record counts as consumed once it is taken
+
+    await GroupMember(GROUP, TOPIC, Begin(Place.START), connections, nursery).run(discard, to_end=False)
+
+
+async def _produce(connections: Connections, nursery: trio.Nursery, acks: int) -> None:
+    producer = Producer(TOPIC, 0)
+    sending = ProducerLoop(producer, connections, nursery, lambda _report: None, acks)
+    nursery.start_soon(sending.run)
+    nursery.start_soon(_follow_metadata, producer, connections)
+    numbers = count()
+    while True:
+        await trio.sleep(TICK_S)
+        waiting = producer.waiting
+        for _ in range(RECORDS_PER_TICK if waiting else 0):
+            number = next(numbers)
+            if waiting[partition := number % len(waiting)] < WAITING_MAX:
+                producer.add(partition, Record(b"%d" % number, None, time.time_ns() // 1_000_000), time.monotonic_ns())
+        sending.recheck()
+
+
+async def _follow_metadata(producer: Producer, connections: Connections) -> None:
+    """Discover new partitions, and new leaders. With acks=0, no response names them."""
+    while True:
+        with trio.move_on_after(METADATA_EVERY_S):
+            with suppress(ConnectionEnded):
+                response = await connections.metadata(TOPIC)
+                producer.grow(len(topic_in(response, TOPIC).partitions))
+                producer.metadata(response)
+            await trio.sleep_forever()

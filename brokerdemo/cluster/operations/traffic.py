@@ -1,0 +1,32 @@
+"""The dashboard's requests: `sample` returns the logs and the clients, and `traffic` controls the demo clients."""
+
+from brokerdemo.client.demo_clients import TOPIC
+from brokerdemo.cluster.context import ClusterContext
+from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.operations.topics import no_topic
+from brokerdemo.cluster.processes.demo_clients import ACKS, SIGNALS
+from brokerdemo.cluster.replies import SampleReply, TrafficReply
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.internal_topics import OWN_TOPICS
+
+
+async def sample(context: ClusterContext, _request: Request) -> SampleReply:
+    return {**await context.sampler.take(), "demo_clients": context.demo_clients.states()}
+
+
+async def traffic(context: ClusterContext, request: Request) -> TrafficReply:
+    clients, action, target = context.demo_clients, request.text("action"), request.text("target", "")
+    if action in ("start", "add") and TOPIC not in (topics := {key.topic for key in context.model.state.partitions}):
+        raise no_topic(TOPIC, sorted(topics - OWN_TOPICS))
+    if action == "start" and target in ACKS:
+        await clients.start(target)
+    elif action == "add":
+        await clients.add_consumer()
+    elif action == "stop":
+        await clients.stop()
+    elif action in SIGNALS:
+        clients.send(target, SIGNALS[action])
+    else:
+        why = f"use start with acks ({', '.join(ACKS)}), add, stop, or {', '.join(SIGNALS)} with a client id"
+        raise ClusterError(Code.USAGE, f"traffic has no action {action!r} for {target!r}", why, "")
+    return {"demo_clients": clients.states()}

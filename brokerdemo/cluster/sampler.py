@@ -1,0 +1,175 @@
+"""Asks the brokers for samples of their logs, consumer groups and producers (`observe/samples.py`).
+
+The dashboard requests samples while a page is open. For replays, the supervisor also emits `brokers_sampled` just
+before a fault, and at growing intervals after each change of the cluster that follows. It takes no sample while a
+failover is under way, and none at all in a cluster without faults.
+"""
+
+import time
+from typing import Final
+
+import trio
+
+from brokerdemo.cluster.processes.broker_processes import LocalBrokers
+from brokerdemo.cluster.processes.child import Child
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.model.cluster_model import Update
+from brokerdemo.observe.model.entities import BrokerChange
+from brokerdemo.observe.model.producers import Producers
+from brokerdemo.observe.samples import BrokerLogs, BrokerSample, GroupSample, Sample, Writes
+from brokerdemo.topic_partition import TopicPartition
+
+ANSWER_WITHIN_S: Final = 0.25
+"""A broker that answers later, such as one with a slow disk, appears in the next sample."""
+RECENT_NS: Final = 100 * NS_PER_MS
+"""A sample this recent also serves the next fault, so that faults in quick succession are not delayed."""
+VALID_NS: Final = 5 * NS_PER_S
+"""For how long the answer of a broker stands in for those that it does not give."""
+FIRST_PAUSE_S, PAUSE_MAX_S, QUIET_WITHIN_S = 0.1, 2.0, 1.0
+AFTER_RECOVERY_S, AFTER_CHANGE_S = 5.0, 60.0
+"""For how long after the last change samples are recorded: once the cluster has recovered, and while it has not."""
+RECORDED_PARTITIONS_MAX: Final = 50
+RECORDED_GROUP_ENTRIES_MAX: Final = 500
+"""The number of members and committed offsets in the groups of a recorded sample."""
+
+_WITHOUT_CHANGES: Final = {"fault_injected", "fault_healed", "log_truncated", "group_stood_still"}
+"""The events that call for new samples, although they may not change the model's state."""
+
+
+class Sampler:
+    """Takes the samples of one cluster. `listen` must see every event."""
+
+    def __init__(self, brokers: LocalBrokers) -> None:
+        self._brokers = brokers
+        self._log = brokers.log
+        self._model = brokers.log.model
+        self._asked: dict[int, Child] = {}
+        """The processes that have yet to answer, by broker id."""
+        self._answered = trio.lowlevel.ParkingLot()
+        self._logs: dict[int, BrokerLogs] = {}
+        self._groups: dict[str, tuple[int, GroupSample]] = {}
+        """Each group, and the time at which its coordinator last reported it."""
+        self._writes: list[Writes] = []
+        self._producers = Producers()
+        self._sampled_ns = self._recorded_ns = self._fault_ns = 0
+        self._recorded: object = None
+        self._changed = trio.Event()
+        self._taking = trio.Lock()
+        brokers.receive_sample = self._receive
+
+    async def take(self, logs_max: int | None = None) -> Sample:
+        """Return a sample with up to `logs_max` logs of each broker."""
+        async with self._taking:
+            await self._ask(logs_max)
+        now_ns = self._sampled_ns = time.monotonic_ns()
+        self._producers.add(self._writes)
+        self._writes = []
+        self._groups = {name: seen for name, seen in self._groups.items() if now_ns - seen[0] < VALID_NS}
+        self._logs = {
+            broker: logs
+            for broker, logs in self._logs.items()
+            if broker in self._brokers.by_id
+            and (now_ns - logs["t_ns"] < VALID_NS or not self._model.state.broker(broker).is_running)
+        }
+        groups = {name: group for name, (_, group) in self._groups.items()}
+        return {"logs": list(self._logs.values()), "groups": groups, "producers": self._producers.sample(now_ns)}
+
+    async def _ask(self, logs_max: int | None) -> None:
+        asked = []
+        for broker in self._brokers.by_id.values():
+            if (child := broker.running) and not child.stopped and self._asked.get(broker.broker_id) is not child:
+                broker.request_sample(logs_max)
+                self._asked[broker.broker_id] = child
+                asked.append(broker.broker_id)
+        with trio.move_on_after(ANSWER_WITHIN_S):
+            while not self._asked.keys().isdisjoint(asked):
+                await self._answered.park()
+
+    def _receive(self, broker: int, sample: BrokerSample | None) -> None:
+        self._asked.pop(broker, None)
+        self._answered.unpark_all()
+        if sample is None:
+            return  # the broker is still starting
+        self._logs[broker] = sample["logs"]
+        self._writes += sample["writes"]
+        if (groups := sample["groups"]) is not None:
+            self._groups = {name: seen for name, seen in self._groups.items() if seen[1]["coordinator"] != broker}
+            self._groups |= {name: (sample["logs"]["t_ns"], group) for name, group in groups.items()}
+
+    def listen(self, event: Event, update: Update) -> None:
+        """Forget the logs that a fault has made unknown, and schedule the samples for its replay."""
+        for change in update.changes:
+            if isinstance(change, BrokerChange) and (logs := self._logs.get(change.broker)) is not None:
+                was_running = change.before is None or change.before.is_running
+                if was_running and event["t_ns"] - logs["t_ns"] > VALID_NS:
+                    del self._logs[change.broker]  # if the broker has stopped, they are not its last offsets
+        if event["event"] == "fault_injected" and self._model.latest and self._model.latest[-1].id == event["fault"]:
+            if "damage" in event and isinstance(event["target"], int):
+                self._logs.pop(event["target"], None)
+            is_sampled = event["t_ns"] - self._sampled_ns < VALID_NS
+            self._producers.measure_gaps_after(self._model.latest[0] if is_sampled else None)
+            self._fault_ns = event["t_ns"]
+        if not self._fault_ns or not (update.changes or event["event"] in _WITHOUT_CHANGES):
+            return
+        if self._model.needs_checks or event["t_ns"] - self._fault_ns < AFTER_CHANGE_S * NS_PER_S:
+            self._changed.set()
+
+    # --- recorded samples
+
+    async def before_fault(self) -> None:
+        """Record the state from which a fault's replay starts."""
+        if time.monotonic_ns() - self._recorded_ns > RECENT_NS:
+            await self._record(even_if_unchanged=True)
+
+    async def run(self) -> None:
+        """Record samples after each change that follows a fault, until the cluster stops."""
+        while not self._brokers.stopping:
+            await self._changed.wait()
+            with trio.move_on_after(QUIET_WITHIN_S):
+                while await self._changes_within(FIRST_PAUSE_S):
+                    pass
+            changed_s, pause_s = trio.current_time(), FIRST_PAUSE_S
+            while not self._brokers.stopping:
+                await self._record()
+                lasts_s = AFTER_CHANGE_S if self._model.needs_checks else AFTER_RECOVERY_S
+                is_over, pause_s = trio.current_time() - changed_s > lasts_s, min(2 * pause_s, PAUSE_MAX_S)
+                if is_over or self._changed.is_set() or await self._changes_within(pause_s):
+                    break
+
+    async def _changes_within(self, seconds: float) -> bool:
+        self._changed = trio.Event()
+        with trio.move_on_after(seconds):
+            await self._changed.wait()
+        return self._changed.is_set()
+
+    async def _record(self, *, even_if_unchanged: bool = False) -> None:
+        began_ns = self._recorded_ns = time.monotonic_ns()
+        sample = _shortened(await self.take(RECORDED_PARTITIONS_MAX))
+        content = [logs["partitions"] for logs in sample["logs"]], sample["groups"], sample["producers"]
+        if any(content[0]) and (even_if_unchanged or content != self._recorded):
+            self._recorded = content
+            self._log.emit({"event": "brokers_sampled", "t_ns": began_ns, **sample})
+
+
+def _shortened(sample: Sample) -> Sample:
+    """Return a sample that is small enough for the event log. Logs with records and groups with members come first."""
+    has_records: dict[str, bool] = {}
+    for logs in sample["logs"]:
+        for name, (_start, end, _high_watermark, _epochs) in logs["partitions"].items():
+            has_records[name] = has_records.get(name, False) or end > 0
+    ordered = sorted(has_records, key=lambda name: (not has_records[name], TopicPartition.parse(name)))
+    kept = ordered[:RECORDED_PARTITIONS_MAX]
+    groups, entries = {}, 0
+    for name, group in sorted(sample["groups"].items(), key=lambda item: (not item[1]["members"], item[0])):
+        size = 1 + len(group["offsets"]) + sum(1 + len(member["partitions"]) for member in group["members"])
+        if entries + size <= RECORDED_GROUP_ENTRIES_MAX:
+            groups[name], entries = group, entries + size
+    return {
+        "logs": [
+            {**logs, "partitions": {name: logs["partitions"][name] for name in kept if name in logs["partitions"]}}
+            for logs in sample["logs"]
+        ],
+        "groups": groups,
+        "producers": sample["producers"],
+    }

@@ -1,0 +1,189 @@
+"""Follows a running cluster, and sends each open page its changes. It polls only while a page is open."""
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, Final
+
+import trio
+
+from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.cluster.control_socket.client import AsyncControlClient
+from brokerdemo.cluster.replies import Status
+from brokerdemo.dashboard.headline import headline
+from brokerdemo.dashboard.recording import Recording
+from brokerdemo.dashboard.sample_values import SampleValues
+from brokerdemo.errors import ClusterError
+from brokerdemo.internal_topics import PROBER_TOPIC
+from brokerdemo.observe.event_types import Ack, Event
+from brokerdemo.observe.fault_kinds import KINDS
+
+COALESCE_S: Final = 0.03
+HEARTBEAT_S: Final = 2.0
+ACKS_EVERY_S: Final = 0.25
+ACKS_WINDOW_NS: Final = 20_000_000_000
+SAMPLE_EVERY_S: Final = 0.25
+PAUSE_PER_VALUE_S: Final = 0.0003
+"""A sample with many logs and offsets is followed by a longer pause, which keeps its share of the CPU time small."""
+STATUS_EVERY_S: Final = 0.25
+STATUS_EVERY_MAX_S: Final = 2.0
+PAUSE_PER_STATUS: Final = 10
+"""A slow `status` request is followed by a pause this many times as long, so that the supervisor stays responsive."""
+STATUS_WITHIN_S: Final = 10.0
+RECHECK_S: Final = 0.3
+"""How often the feed checks whether a stopped cluster has been started again. There is no notification for that."""
+
+
+class Viewer:
+    """The pending updates for one open page.
+
+    Only the latest value of each key is kept, so a page that reads slowly gets fewer messages but never a stale state.
+    """
+
+    def __init__(self) -> None:
+        self._pending: dict[str, Any] = {}
+        self._wake = trio.Event()
+
+    def notify(self, **message: Any) -> None:
+        """Add fields to the next message. `changes` and `causes` are merged; `values` discards all that is pending."""
+        if "values" in message:
+            self._pending.clear()
+        for name in ("changes", "causes"):
+            if name in message:
+                message[name] = self._pending.get(name, {}) | message[name]
+        self._pending |= message
+        self._wake.set()
+
+    async def next_message(self) -> dict[str, Any]:
+        """Wait for the next message to the page. After two seconds without an update, return a heartbeat."""
+        with trio.move_on_after(HEARTBEAT_S):
+            await self._wake.wait()
+            await trio.sleep(COALESCE_S)
+        self._wake = trio.Event()
+        message, self._pending = self._pending, {}
+        return {"now_ms": time.monotonic_ns() / 1e6, **message}
+
+
+class Feed:
+    """Follows a cluster's events and forwards the changes to all open pages. It survives restarts of the cluster."""
+
+    def __init__(self, cluster: str) -> None:
+        self.place = state_dir.layout(cluster)
+        self.client = AsyncControlClient(self.place.socket_path)
+        self.recording = Recording()
+        self._status: Status | None = None
+        self._sampled = SampleValues()
+        self._viewers: set[Viewer] = set()
+        self._has_viewers = trio.Event()
+
+    @contextmanager
+    def viewer(self) -> Iterator[Viewer]:
+        """Register a `Viewer` for an open page during a `with` block. Its first message has the complete state."""
+        viewer = Viewer()
+        viewer.notify(values=self._values())
+        self._viewers.add(viewer)
+        self._has_viewers.set()
+        try:
+            yield viewer
+        finally:
+            self._viewers.discard(viewer)
+            if not self._viewers:
+                self._has_viewers = trio.Event()
+                self._status, self._sampled = None, SampleValues()  # they are not polled any more
+
+    def _values(self) -> dict[str, Any]:
+        values = self.recording.values
+        buttons = {name: kind.button for name, kind in KINDS.items() if kind.button}
+        return {**values, **self._sampled.values, "headline": headline(values, self._status), "fault_kinds": buttons}
+
+    def _notify(self, **message: Any) -> None:
+        for viewer in self._viewers:
+            viewer.notify(**message)
+
+    async def run(self, *, until_down: bool = False) -> None:
+        """Follow the cluster until cancelled. With `until_down`, return once the cluster has stopped."""
+        self.recording = Recording(state_dir.recorded_events(self.place))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._count_acks)
+            nursery.start_soon(self._poll_status)
+            nursery.start_soon(self._poll_samples)
+            while True:
+                while await self._is_up():
+                    self.recording = Recording(state_dir.recorded_events(self.place))
+                    with suppress(ClusterError):  # the cluster is stopped, or this reader fell behind
+                        await self._follow()
+                self._status, self._sampled = None, SampleValues()
+                if self.recording.stopped():
+                    self._notify(values=self._values())
+                if until_down:
+                    await trio.sleep(2 * COALESCE_S)  # give open pages time to receive the final state
+                    nursery.cancel_scope.cancel()
+                await trio.sleep(RECHECK_S)
+
+    async def _is_up(self) -> bool:
+        """Return True if the supervisor responds.
+
+        Testing the cluster's lock instead could make a concurrent `up` fail.
+        """
+        try:
+            await self.client.call(verbs.ping())
+        except ClusterError:
+            return False
+        return True
+
+    async def _follow(self) -> None:
+        async with self.client.request(verbs.events(follow=True, since=self.recording.last_seq)) as answers:
+            self._notify(values=self._values())
+            async for answer in answers:
+                event: Event = answer["event"]
+                changes = self.recording.apply(event)
+                if self._viewers and event["event"] != "brokers_sampled":  # the polled samples are complete
+                    changes |= self._sampled.apply(event)
+                if changes and self._viewers:
+                    if "cluster" in changes:
+                        changes["headline"] = headline(changes, self._status)
+                    causes = {key: event["event"] for key in changes if key.startswith("znode ")}
+                    self._notify(changes=changes, causes=causes)
+
+    async def _poll_status(self) -> None:
+        """Poll the supervisor's status while any page is open, and send the headline.
+
+        Each `status` reads the znodes, so changes that caused no event reach the page as `znodes_read`.
+        """
+        while True:
+            await self._has_viewers.wait()
+            began_s, status = trio.current_time(), None
+            with suppress(ClusterError), trio.move_on_after(STATUS_WITHIN_S):
+                status = await self.client.call(verbs.status())
+            if self._viewers:
+                self._status = status
+                self._notify(changes={"headline": headline(self.recording.values, status)})
+            pause_s = PAUSE_PER_STATUS * (trio.current_time() - began_s)
+            await trio.sleep(min(max(pause_s, STATUS_EVERY_S), STATUS_EVERY_MAX_S))
+
+    async def _poll_samples(self) -> None:
+        """Poll the logs and the clients while any page is open. A supervisor of an earlier release has no samples."""
+        while True:
+            await self._has_viewers.wait()
+            began_ns, size = time.monotonic_ns(), 0
+            with suppress(ClusterError):
+                sample = await self.client.call(verbs.sample())
+                size = sum(len(logs["partitions"]) for logs in sample["logs"])
+                size += sum(len(group["offsets"]) for group in sample["groups"].values())
+                if self._viewers and (changes := self._sampled.replace(sample, began_ns, sample["demo_clients"])):
+                    self._notify(changes=changes)
+            await trio.sleep(max(SAMPLE_EVERY_S, size * PAUSE_PER_VALUE_S))
+
+    async def _count_acks(self) -> None:
+        """Poll the prober's recent acknowledgements and send them to the viewers, while any page is open."""
+        while True:
+            await self._has_viewers.wait()
+            since_ns = time.monotonic_ns() - ACKS_WINDOW_NS
+            partitions: list[list[Ack]] = []
+            with suppress(ClusterError):
+                partitions = (await self.client.call(verbs.acks(since_ns=since_ns)))["partitions"]
+            prober = self._status.get("prober") if self._status else None
+            topic = prober["topic"] if prober else PROBER_TOPIC
+            self._notify(acks={"since_ms": since_ns / 1e6, "topic": topic, "partitions": partitions})
+            await trio.sleep(ACKS_EVERY_S)

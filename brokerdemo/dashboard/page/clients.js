@@ -1,0 +1,142 @@
+// Lists the producers and the consumer groups as the brokers see them, and controls the demo clients.
+"use strict";
+
+const ACKS = ["all", "1", "0"];
+const MEMBER_COLOURS = 4;
+
+class Clients {
+  /** The buttons call `act(verb, target)`; without `act` there are none. `redraw()` follows the choice of a group. */
+  constructor(section, act, redraw) {
+    this.section = section;
+    this.act = act;
+    this.redraw = redraw;
+    this.producers = element("ul", { class: "producers" });
+    this.groups = element("ul", { class: "groups" });
+    this.empty = element("p", { class: "empty" }, "No client writes or reads.");
+    const lists = element(
+      "div",
+      { class: "lists", tabindex: 0, role: "group", "aria-label": "Producers and consumer groups" },
+      ...[this.producers, this.groups, this.empty],
+    );
+    const title = element("h2", { id: "clients-title" }, "Clients, as the brokers see them");
+    section.append(element("div", { class: "heading" }, title, act && this.buildTraffic()), lists);
+  }
+
+  buildTraffic() {
+    this.acks = element("select", { "aria-label": "acks" }, ...ACKS.map((acks) => element("option", { value: acks }, acks)));
+    this.start = button({ onclick: () => this.act("traffic start", this.acks.value) });
+    this.add = button({ onclick: () => this.act("traffic add", "") }, "Add consumer");
+    this.stop = button({ onclick: () => this.act("traffic stop", "") }, "Stop traffic");
+    const acks = element("label", {}, "acks ", this.acks);
+    return element("span", { class: "traffic" }, acks, this.start, this.add, this.stop);
+  }
+
+  /** Return the group that the grid shows: the user's choice, or else the first that has members. */
+  chosen(values) {
+    if (`group ${this.choice}` in values) return this.choice;
+    const names = keysOf(values, "group ");
+    this.shown = `group ${this.shown}` in values && values[`group ${this.shown}`].members.length ? this.shown : null;
+    return (this.shown ??= names.find((name) => values[`group ${name}`].members.length) ?? names[0]);
+  }
+
+  /** Draw the clients. `faultName(id)` names the fault that a gap has followed. */
+  draw(values, faultName) {
+    const [groups, demos, chosen] = [keysOf(values, "group "), keysOf(values, "demo "), this.chosen(values)];
+    const isProducer = (name) => values[`demo ${name}`].acks !== null;
+    const producers = [...new Set([...demos.filter(isProducer), ...keysOf(values, "producer ")])];
+    const members = values[`group ${chosen}`]?.members ?? [];
+    const outsiders = demos.filter((name) => !isProducer(name) && !members.some((one) => one.client_id === name));
+    this.section.hidden = !this.act && !producers.length && !groups.length;
+    this.empty.hidden = producers.length + groups.length + demos.length > 0;
+    if (this.act) {
+      setText(this.start, demos.length ? "Restart producer" : "Start traffic");
+      this.start.classList.toggle("main", !demos.length);
+      this.add.hidden = this.stop.hidden = !demos.length;
+    }
+    fill(this.producers, producers, (row, name) => this.drawProducer(row, name, values, faultName));
+    const memberKeys = members.map((member) => `member ${member.member_id}`);
+    const keys = [...groups.flatMap((name) => [`group ${name}`, ...(name === chosen ? memberKeys : [])])];
+    fill(this.groups, [...keys, ...outsiders.map((name) => `demo ${name}`)], (row, key) => {
+      const name = key.slice(key.indexOf(" ") + 1);
+      if (key.startsWith("group ")) this.drawGroup(row, name, values, name === chosen);
+      else if (key.startsWith("demo ")) this.drawClient(row, name, "", values);
+      else this.drawMember(row, members[memberKeys.indexOf(key)], members, values);
+    });
+  }
+
+  drawProducer(row, name, values, faultName) {
+    const { records_per_s: rate = null, errors = {}, longest_gap: gap } = values[`producer ${name}`] ?? {};
+    const acks = values[`demo ${name}`]?.acks;
+    const facts = [acks && `acks=${acks}`, rate !== null && `${Math.round(rate)} records/s`];
+    this.drawClient(row, name, facts.filter(Boolean).join(", "), values);
+    if (!row.gap) row.append((row.gap = element("p", { class: "gap" })), (row.errors = element("p", { class: "errors" })));
+    setText(row.gap, gap ? `longest gap after ${faultName(gap.fault)}: ${duration(gap.ms)} on ${gap.partition}` : "");
+    setText(row.errors, Object.entries(errors).map(([error, count]) => `${count} × ${error}`).join(", "));
+  }
+
+  drawGroup(row, name, values, isChosen) {
+    const group = values[`group ${name}`];
+    const choose = () => {
+      this.choice = name;
+      this.redraw();
+    };
+    if (!row.facts) row.append(button({ class: "name", onclick: choose }, name), (row.facts = element("span")));
+    row.firstChild.setAttribute("aria-pressed", isChosen);
+    const lags = Object.keys(group.offsets).map((partition) => lagOf(group, partition, values));
+    const lag = lags.length && !lags.includes(undefined) && `lag ${lags.reduce((sum, one) => sum + one)}`;
+    setText(row.facts, [group.protocol, stateOfGroup(group, values), lag].filter(Boolean).join(", "));
+  }
+
+  drawMember(row, member, members, values) {
+    const isAmbiguous = members.filter((other) => other.client_id === member.client_id).length > 1;
+    const count = member.partitions.length;
+    const facts = `${isAmbiguous ? `…${member.member_id.slice(-6)}, ` : ""}${count} partition${count === 1 ? "" : "s"}`;
+    if (!row.firstChild) row.append(element("span"));
+    drawLetter(row.firstChild, member.letter);
+    this.drawClient(row, member.client_id, facts, values);
+  }
+
+  /** Draw a client's name and some `facts`. A demo client also has its state and its buttons. */
+  drawClient(row, name, facts, values) {
+    const state = values[`demo ${name}`]?.state;
+    if (!row.facts) {
+      [row.facts, row.buttons] = [element("span"), element("span", { class: "client-buttons" })];
+      row.append(element("b", { class: "name" }, name), row.facts, row.buttons);
+    }
+    setText(row.facts, [state !== "live" && state, facts].filter(Boolean).join(", "));
+    if (!this.act || row.dataset.state === `${state}`) return;
+    row.dataset.state = state;
+    const choice = (verb, text) =>
+      button({ class: verb, "aria-label": `${text} ${name}`, onclick: () => this.act(`traffic ${verb}`, name) }, text);
+    const process = state === "paused" ? choice("resume", "Resume") : choice("pause", "Pause");
+    row.buttons.replaceChildren(...(["live", "paused"].includes(state) ? [choice("kill", "Kill"), process] : []));
+  }
+}
+
+/** Give a list one item for each key, and call `draw(item, key)`. Items are kept, so their buttons stay clickable. */
+function fill(list, keys, draw) {
+  const known = new Map([...list.children].map((item) => [item.key, item]));
+  const items = keys.map((key) => known.get(key) ?? Object.assign(element("li"), { key }));
+  const isSame = items.length === known.size && items.every((item, index) => item === list.children[index]);
+  if (!isSame) list.replaceChildren(...items);
+  for (const item of items) draw(item, item.key);
+}
+
+/** Return how many readable records of a partition a group has not committed, or undefined if that is unknown. */
+function lagOf(group, name, values) {
+  const highWatermark = values[`partition ${name}`] && logsOf(name, values).highWatermark;
+  const offset = group.offsets[name];
+  return highWatermark === undefined || offset === undefined ? undefined : Math.max(0, highWatermark - offset);
+}
+
+function stateOfGroup(group, values) {
+  const coordinator = values[`broker ${group.coordinator}`];
+  return coordinator?.state === "live" ? group.state : "no coordinator";
+}
+
+/** Draw a member's letter. Its place among the `MEMBER_COLOURS` gives it a colour, and a lane in the grid. */
+function drawLetter(node, letter) {
+  const place = (letter.charCodeAt(letter.length - 1) - "A".charCodeAt(0)) % MEMBER_COLOURS;
+  node.className = `letter letter-${place}`;
+  setText(node, letter);
+}

@@ -1,0 +1,75 @@
+// Draws a replica as a log: its records, the partition's high watermark, and a group's committed offset.
+//
+// All logs of a partition have one scale, which magnifies the offsets near the high watermark. Otherwise a follower
+// that is 50 records behind would look like its leader in a log of 10,000.
+"use strict";
+
+const COMMITTED_SHARE_MAX = 0.72; // the rest of the frame is for records above the high watermark
+const HALF_LENGTH_RECORDS = 50; // a log of this many records has half of that length
+
+/** Return what is known about a partition's logs: `replicas` by broker, and the `highWatermark`, or undefined. */
+function logsOf(name, values) {
+  const { leader, replicas: brokers } = values[`partition ${name}`];
+  const replicas = new Map();
+  for (const id of brokers) {
+    if (!values[`log ${name} ${id}`]) continue;
+    const [start, end, highWatermark, epochs] = values[`log ${name} ${id}`];
+    replicas.set(id, { start, end, highWatermark, epochs, truncated: values[`truncated ${name} ${id}`] });
+  }
+  const known = [...replicas.values()].map((log) => log.highWatermark);
+  const highWatermark = replicas.get(leader)?.highWatermark ?? (known.length ? Math.max(...known) : undefined);
+  return { replicas, highWatermark, leader: replicas.get(leader) };
+}
+
+/** Return a function that maps an offset to a share of the frame. */
+function scaleOf({ replicas, highWatermark }) {
+  const start = Math.min(highWatermark, ...[...replicas.values()].map((log) => log.start ?? highWatermark));
+  const size = highWatermark - start;
+  const length = (COMMITTED_SHARE_MAX * size) / (size + HALF_LENGTH_RECORDS);
+  const magnified = (records) => records / (records + Math.max(20, size / 50));
+  return (offset) => {
+    if (offset >= highWatermark) return length + (1 - length) * magnified(offset - highWatermark);
+    const behind = Math.min(size, highWatermark - offset);
+    return size ? length * (1 - behind / size / 2 - magnified(behind) / magnified(size) / 2) : 0;
+  };
+}
+
+/** Return the offset up to which a log has committed records. A deposed leader has others at the same offsets. */
+function committedEnd(log, { highWatermark, leader }) {
+  const lastEpoch = log.epochs.at(-1)?.[0] ?? Infinity;
+  const divergesAt = leader?.epochs.find(([epoch]) => epoch > lastEpoch)?.[1] ?? Infinity;
+  return Math.min(log.end, highWatermark, divergesAt);
+}
+
+const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 4 });
+const offsetText = (offset) => (offset < 1e6 ? `${offset}` : compact.format(offset));
+
+class Log {
+  constructor() {
+    const names = ["committed", "uncommitted", "watermark", "unconsumed", "consumed", "removed"];
+    for (const name of names) this[name] = element("i", { class: name, hidden: true });
+    this.end = element("b", { class: "end" });
+    this.frame = element("span", { class: "log" }, ...names.map((name) => this[name]), this.end);
+  }
+
+  /** Draw one of a partition's `logs`, and the offset up to which a group has `consumed`. Each may be undefined. */
+  draw(log, logs, scale, consumed) {
+    const committed = log && committedEnd(log, logs);
+    const place = (part, isShown, from, to) => {
+      part.hidden = !isShown;
+      if (!isShown) return;
+      part.style.left = `${(100 * scale(from)).toFixed(1)}%`;
+      if (to !== undefined) part.style.width = `${(100 * (scale(to) - scale(from))).toFixed(1)}%`;
+    };
+    place(this.committed, committed > (log?.start ?? 0), log?.start ?? -Infinity, committed);
+    place(this.uncommitted, log?.end > committed, committed, log?.end);
+    place(this.watermark, log, logs.highWatermark);
+    place(this.unconsumed, log && consumed < logs.highWatermark, consumed, logs.highWatermark);
+    place(this.consumed, log && consumed !== undefined, consumed);
+    place(this.end, log, log?.end);
+    this.end.style.translate = `-${this.end.style.left}`; // keeps the number within the frame
+    this.removed.hidden = !log?.truncated;
+    setText(this.removed, log?.truncated ? `✂ ${log.truncated[1] - log.truncated[0]}` : "");
+    setText(this.end, log ? offsetText(log.end) : "");
+  }
+}

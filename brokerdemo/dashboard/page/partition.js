@@ -1,0 +1,74 @@
+// Shows the last offsets of the selected partition's replicas side by side, with the leader epoch of each record.
+"use strict";
+
+const OFFSET_ROWS = 9;
+const EPOCH_COLOURS = 4;
+
+class PartitionDetail {
+  /** `close()` is called when the user closes the panel. */
+  constructor(section, close) {
+    this.section = section;
+    this.title = element("h2", { id: "partition-title" });
+    this.table = element("table", { class: "offsets" });
+    this.why = element("p", { class: "why" });
+    this.znode = element("p", { class: "znode" });
+    const closing = button({ class: "quiet", onclick: close }, "Close");
+    section.append(element("div", { class: "heading" }, this.title, closing), this.why, this.table, this.znode);
+  }
+
+  /** Draw the partition `name`, or hide the panel if there is none. `group` is the selected consumer group. */
+  draw(name, values, group) {
+    const partition = values[`partition ${name}`];
+    this.section.hidden = !partition;
+    document.body.classList.toggle("inspecting", Boolean(partition));
+    if (!partition) return;
+    const [topic, number] = name.split("/");
+    const path = `/topics/${topic}/partitions/${number}/state`;
+    const logs = logsOf(name, values);
+    const why = values[`problems ${name}`]?.why;
+    setText(this.title, `Offsets of ${name}`);
+    setText(this.why, why ? `No write with acks=all succeeds: ${why}.` : "");
+    setText(this.znode, `${path}: ${values[`znode ${path}`]}`);
+    const row = (kind, head, cells) => element("tr", { class: kind }, element("th", { scope: "row" }, head), ...cells);
+    const mark = (kind, text) => element("tr", { class: kind }, element("td", { colspan: 99 }, text));
+    const marksAt = (offset) => [
+      offset === group?.offsets[name] && mark("consumed-row", `▲ committed offset ${offset}`),
+      offset === logs.highWatermark && mark("watermark-row", `high watermark ${offset}`),
+    ];
+    const bounds = boundsOf(logs, group?.offsets[name]);
+    const rows = bounds.flatMap((from, index) => {
+      const to = bounds[index + 1];
+      if (to === undefined) return marksAt(from);
+      const cells = partition.replicas.map((id) => epochCell(logs.replicas.get(id), from));
+      return [...marksAt(from), row("", to - from > 1 ? `${from}–${to - 1}` : `${from}`, cells)];
+    });
+    const heads = partition.replicas.map((id) => {
+      const role = roleOf(id, name, values);
+      return element("th", { scope: "col" }, element("i", { class: `token ${role}` }), `broker ${id}`);
+    });
+    const ends = partition.replicas.map((id) => element("td", {}, `${logs.replicas.get(id)?.end ?? "not seen"}`));
+    const parts = [element("tr", {}, element("td"), ...heads), ...rows, row("ends", "log end", ends)];
+    this.table.replaceChildren(element("tbody", {}, parts));
+  }
+}
+
+/** Return the offsets at which the rows begin and end: wherever the logs differ, and then the last single offsets. */
+function boundsOf({ replicas, highWatermark }, consumed) {
+  const logs = [...replicas.values()];
+  if (!logs.length) return [];
+  const [first, last] = [Math.min(...logs.map((log) => log.start ?? log.end)), Math.max(...logs.map((log) => log.end))];
+  const ofLog = ({ start, end, epochs, truncated = [] }) => [start, end, ...epochs.map(([, at]) => at), ...truncated];
+  const bounds = new Set([highWatermark, consumed, ...logs.flatMap(ofLog)].filter((at) => at != null && at >= first));
+  for (let offset = last; offset >= first && bounds.size <= OFFSET_ROWS; offset--) bounds.add(offset);
+  return [...bounds].sort((a, b) => a - b).slice(-OFFSET_ROWS - 1);
+}
+
+/** Return the cell for a log's records from `offset` on, which all have the same leader epoch. */
+function epochCell(log, offset) {
+  const wasRemoved = offset >= log?.truncated?.[0] && offset < log.truncated[1];
+  if (!log || offset >= log.end || offset < (log.start ?? Infinity))
+    return element("td", { class: wasRemoved && "was-removed" }, wasRemoved ? "✂ removed" : "");
+  const epoch = log.epochs.findLast(([, start]) => start <= offset)?.[0];
+  const colour = epoch === undefined ? "" : `epoch-${epoch % EPOCH_COLOURS}`;
+  return element("td", { class: colour }, wasRemoved ? "✂ " : "", epoch === undefined ? "older" : `epoch ${epoch}`);
+}

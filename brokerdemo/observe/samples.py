@@ -1,0 +1,107 @@
+"""The types of a sample: the logs, consumer groups and producers of a cluster at one moment.
+
+These change with every record, so brokers emit no events about them. The supervisor asks instead: for the dashboard
+while a page is open, and around each fault for its replay. A partition is written `topic/number`.
+"""
+
+from typing import Final, Literal, TypeAlias, TypedDict
+
+LogSample: TypeAlias = tuple[int, int, int, list[tuple[int, int]]]
+"""A replica's log start offset, log end offset and high watermark, and its latest `[leader epoch, start offset]`."""
+EPOCHS_MAX: Final = 6
+
+
+class BrokerLogs(TypedDict):
+    """The logs of one broker's replicas of user topics."""
+
+    broker: int
+    t_ns: int
+    """When the broker read them. For a broker that is dead or paused, that was just before the fault."""
+    partitions: dict[str, LogSample]
+
+
+class MemberSample(TypedDict):
+    """A member of a consumer group."""
+
+    member_id: str
+    client_id: str
+    partitions: list[str]
+    """The partitions that it owns. It owns none while it waits for an eager rebalance."""
+
+
+class GroupSample(TypedDict):
+    """A consumer group, as its coordinator sees it."""
+
+    coordinator: int
+    protocol: str
+    """`classic` or `consumer`."""
+    state: str
+    """Kafka's name for the state, such as `Stable`."""
+    topics: list[str]
+    """The topics that its members subscribe to."""
+    members: list[MemberSample]
+    offsets: dict[str, int]
+    """The committed offsets."""
+
+
+class Gap(TypedDict):
+    """A period after a fault in which the brokers acknowledged none of a producer's writes to a partition."""
+
+    fault: str
+    partition: str
+    ms: float
+
+
+class ProducerSample(TypedDict):
+    """What the brokers saw of the producers with one client id."""
+
+    records_per_s: float | None
+    """The rate of acknowledged records; null until there are two samples to compare."""
+    errors: dict[str, int]
+    """How many batches were rejected, by the name of Kafka's error code."""
+    longest_gap: Gap | None
+    """Null if the producer did not write both before and after the latest fault."""
+
+
+class Sample(TypedDict):
+    """The logs, the consumer groups by group id, and the producers by client id. Brokers of other hosts are missing."""
+
+    logs: list[BrokerLogs]
+    groups: dict[str, GroupSample]
+    producers: dict[str, ProducerSample]
+
+
+class Writes(TypedDict):
+    """A broker's responses to one producer for one partition, since the broker's previous sample."""
+
+    client_id: str
+    partition: str
+    answered_ns: int
+    """The time of the last response."""
+    records: int
+    """The number of acknowledged records."""
+    errors: dict[str, int]
+    acks_ns: list[int]
+    """The times of the first and the last acknowledgement; empty if there was none."""
+    gap_ns: list[int]
+    """The two consecutive acknowledgements that were furthest apart; empty if there were fewer."""
+
+
+class BrokerSample(TypedDict):
+    """One broker's reply to the supervisor."""
+
+    logs: BrokerLogs
+    groups: dict[str, GroupSample] | None
+    """Null while the broker is fenced."""
+    writes: list[Writes]
+
+
+DemoClientState: TypeAlias = Literal["live", "paused", "dead"]
+
+
+class DemoClient(TypedDict):
+    """A producer or consumer process that the dashboard has started."""
+
+    state: DemoClientState
+    acks: str | None
+    """The producer's setting `acks`; null for a consumer."""

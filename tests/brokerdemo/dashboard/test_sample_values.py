@@ -1,0 +1,76 @@
+"""The page shows only offsets that were observed, and says which partitions and links have problems."""
+
+from brokerdemo.dashboard.recording import Recording
+from brokerdemo.dashboard.sample_values import SampleValues
+from tests.brokerdemo.observe.recorded import Log, t_ns
+
+
+def sample(ms, ends, members=()):
+    """Return a sample in which each broker's replica of t/0 has its end offset, and a group has these members."""
+    logs = [{"broker": b, "t_ns": t_ns(ms), "partitions": {"t/0": [0, end, 5, [[0, 0]]]}} for b, end in ends.items()]
+    listed = [{"member_id": name, "client_id": "same", "partitions": []} for name in members]
+    return {"logs": logs, "groups": {"g": {"members": listed}}, "producers": {}}
+
+
+def truncation(ms):
+    fields = {"topic": "t", "partition": 0, "from_offset": 5, "to_offset": 9, "high_watermark": 5}
+    return {"event": "log_truncated", "t_ns": t_ns(ms), "broker": 1, **fields}
+
+
+def test_a_replay_starts_from_a_sample_only_if_that_is_current():
+    log = Log()
+    log.add(-5, "brokers_sampled", **sample(-5, {1: 9, 2: 5}))
+    log.fail_over(0, 1, 2, [2, 3])
+    log.inject(5_000, "kill", 2)
+    recording = Recording(log.events)
+    first, second = (recording.replay(fault)["before"] for fault in ("f1", "f2"))
+    assert (first["log t/0 1"][1], first["log t/0 2"][1], "log t/0 3" in first) == (9, 5, False)
+    assert [key for key in (*second, *recording.values) if key.startswith(("log ", "group "))] == []
+
+
+def test_a_sample_that_was_read_before_a_truncation_does_not_undo_it():
+    values = SampleValues()
+    values.replace(sample(0, {1: 9}), t_ns(0))
+    assert values.apply(truncation(20)) == {"log t/0 1": [0, 5, 5, [[0, 0]]], "truncated t/0 1": [5, 9]}
+    assert values.replace(sample(10, {1: 9}), t_ns(10)) == {}
+    assert values.replace(sample(30, {1: 7}), t_ns(30)) == {"log t/0 1": [0, 7, 5, [[0, 0]]]}
+    assert values.replace(sample(60_000, {}), t_ns(60_000)) == {"log t/0 1": None, "truncated t/0 1": None}
+
+
+def test_a_member_keeps_its_letter_and_a_new_member_does_not_inherit_one():
+    values = SampleValues()
+    for members, letters in ((["x", "y"], "AB"), (["y", "z"], "BC"), (["w", "y", "z"], "ABC")):
+        values.replace(sample(0, {}, members), 0)
+        assert "".join(member["letter"] for member in values.values["group g"]["members"]) == letters
+
+
+def test_problems_have_the_names_of_kafkas_metrics():
+    log = Log()
+
+    def problems():
+        shown = Recording(log.events).values.get("problems t/0")
+        return shown and (shown["outage"], shown["counts"])
+
+    assert problems() is None
+    log.fail_over(0, 1, 2, [2, 3])
+    assert problems() == (None, ["UnderReplicatedPartitions"])
+    log.inject(100, "cut", 2, peers=[3])
+    assert problems() == ("waiting", ["UnderReplicatedPartitions"])
+    assert Recording(log.events).values["link 2 3"] == {"delay_ms": None, "one_way": False}
+    log.set_isr(200, [2])
+    log.heal(300, "f2")
+    assert problems() == ("rejecting", ["UnderMinIsrPartitionCount", "UnderReplicatedPartitions"])
+    assert "link 2 3" not in Recording(log.events).values
+    log.inject(400, "kill", 2)
+    assert problems() == ("offline", ["OfflinePartitionsCount"])
+
+
+def test_a_replay_skips_a_wait_in_which_nothing_happens_but_not_an_expiring_session():
+    log = Log()
+    log.inject(0, "pause", 1)
+    log.lose(1_500, 1, "session_timeout")
+    log.elect(1_510, 2, [2, 3])
+    log.heal(30_000, "f1")
+    steps = Recording(log.events).replay("f1")["steps"]
+    assert [(step["event"], step["skipped_ms"]) for step in steps if step["skipped_ms"]] == [("fault_healed", 28_480)]
+    assert steps[-1]["at_s"] - sum(step["stands_s"] for step in steps[:-1]) < 5
