@@ -1,7 +1,8 @@
 """Take the README's and the dashboard's pictures: `make pictures`. Needs Chromium and an idle machine.
 
 Two kinds of faults are recorded: the death of the controller, and the death of the leader of five coordination servers.
-The controller is killed in several clusters, and the run with the median recovery time is shown.
+The controller is killed in several clusters, and the run with the median recovery time is drawn. The dashboard
+shows another run, with the demo clients.
 """
 
 import os
@@ -24,6 +25,7 @@ from brokerdemo.observe.waterfall import draw
 DOCS = Path(__file__).parent
 RUNS = 5
 WARM_S = 3.0  # the first writes after a start are slow
+TRAFFIC_S = 12.0
 SIZE = {"width": 1280, "height": 720}
 
 
@@ -35,13 +37,15 @@ class Run(NamedTuple):
     page: Path
 
 
-def record(home: str, target: str, coordination: int) -> Run:
+def record(home: str, target: str, coordination: int, *, traffic: bool = False) -> Run:
     """Start a cluster, kill `target`, and return the drawings of the recovery."""
     os.environ["BROKERDEMO_HOME"] = home
     with fresh_cluster(UpOptions(base_port=0, load_per_s=100, coordination=coordination)) as name:
         cluster = ControlClient.find(name)
         cluster.call("await", event={"event": "first_ack"}, since=0)
-        time.sleep(WARM_S)
+        if traffic:
+            cluster.call("traffic", action="start", target="all")
+        time.sleep(TRAFFIC_S if traffic else WARM_S)
         cluster.call("kill", targets=target)
         fault = cluster.call("timeline", fault="last")
         events = state_dir.recorded_events(state_dir.layout(name))
@@ -57,13 +61,14 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as home, sync_playwright() as playwright:
         controller = sorted(record(home, "controller", 1) for _ in range(RUNS))[RUNS // 2]
         (DOCS / "failover.svg").write_text(controller.svg, encoding="utf-8")
+        with_traffic = record(home, "controller", 1, traffic=True)
         election = record(home, "coordination-leader", 5)
         browser = playwright.chromium.launch(
             executable_path=chromium, args=["--no-sandbox"] if os.getuid() == 0 else []
         )
         for theme in ("light", "dark"):
             page = browser.new_page(viewport=SIZE, color_scheme=theme, reduced_motion="reduce")
-            page.goto(controller.page.as_uri())
+            page.goto(with_traffic.page.as_uri())
             while page.locator("#title").inner_text() != "The first record is acknowledged.":
                 page.keyboard.press("ArrowRight")
             page.screenshot(path=DOCS / f"dashboard-{theme}.png")

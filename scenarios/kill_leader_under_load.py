@@ -21,7 +21,7 @@ async def kill_leader_under_load(cluster: Cluster) -> None:
     duplicated.
     """
     fault = await cluster.kill("leader:__prober/0")
-    recovery = await cluster.recovered(fault)
+    recovery = await cluster.writable(fault)
     assert recovery.first_ack_ms is not None
     assert recovery.first_ack_ms >= recovery.serving_ms
 

@@ -26,7 +26,7 @@ async def pause_leader_under_load(cluster: Cluster) -> None:
     Watch for: writes wait for about the session timeout; each record is stored once, by the new leader.
     """
     async with cluster.paused("leader:__prober/0") as fault:
-        recovery = await cluster.recovered(fault)
+        recovery = await cluster.writable(fault)
         assert recovery.detected_by == "session_timeout"
     await cluster.event("broker_registered", broker=fault.target, since=fault.seq)
     await cluster.steady()

@@ -180,16 +180,17 @@ class Broker:
         self._id = start.broker_id
         self._channel = channel
         self._incarnation = str(uuid.uuid4())
-        self._fence = Fence(
-            lambda reason: channel.emit({"event": "broker_fenced", "broker": channel.broker_id, "reason": reason}),
-            is_off=not start.fences,
-        )
+        self._fence = Fence(self._report_fenced, is_off=not start.fences)
         channel.before_emit = self._fence.check
         self._controller_loop: ControllerLoop | None = None
         self._disk_failure = ""
         self.metadata = MetadataCache()
         self._topics = CurrentTopics(self.metadata)
         self._timers = Timers()
+
+    def _report_fenced(self, reason: str) -> None:
+        znode = self._fence.deleted_znode
+        self._channel.emit({"event": "broker_fenced", "broker": self._id, "reason": reason, "deleted_znode": znode})
 
     def may_serve(self) -> bool:
         """Return False while the broker is fenced. Handlers check this before acknowledging or serving records."""

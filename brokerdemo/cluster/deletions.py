@@ -4,7 +4,6 @@ The coordination service does not say why an ephemeral znode is gone. We know th
 broker itself reads that it is gone, because a successful read proves that the broker's session is still alive.
 """
 
-from brokerdemo import znodes
 from brokerdemo.cluster.fault_injection import FaultInjector
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.durations import NS_PER_MS
@@ -23,12 +22,11 @@ if they are at most this much older than the owner's report, and among the last 
 
 def record(brokers: LocalBrokers, faults: FaultInjector, event: Event) -> None:
     """Record a fault if a broker reports that its znode is gone. This is a listener of the event log."""
-    if event["event"] == "broker_fenced" and event["reason"].startswith(znodes.WORKERS):
-        broker, znode, epoch = event["broker"], znodes.worker_path(event["broker"]), None
-    elif event["event"] == "controller_resigned" and event["reason"].startswith(f"{znodes.MASTER} "):
-        broker, znode, epoch = event["broker"], znodes.MASTER, event["controller_epoch"]
-    else:
+    if event["event"] != "broker_fenced" and event["event"] != "controller_resigned":
         return
+    if (znode := event.get("deleted_znode")) is None:
+        return
+    broker, epoch = event["broker"], event["controller_epoch"] if event["event"] == "controller_resigned" else None
     recent = _recent(brokers.log.kept(event["seq"] - LOOK_BACK_EVENTS), event["t_ns"] - LOOK_BACK_MS * NS_PER_MS)
     signs = list(signs_of_deletion(recent, broker, epoch))
     if epoch is not None and not signs and brokers.log.model.state.controller_epoch != epoch:

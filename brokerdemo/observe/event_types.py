@@ -587,6 +587,8 @@ class BrokerFenced(Attributable):
     event: Literal["broker_fenced"]
     broker: int
     reason: str
+    deleted_znode: NotRequired[str | None]
+    """`/workers/<id>`, if the broker has read that it is gone while its session is alive."""
 
 
 class BrokerUnfenced(Attributable):
@@ -637,6 +639,8 @@ class ControllerResigned(Attributable):
     broker: int
     controller_epoch: int
     reason: str
+    deleted_znode: NotRequired[str | None]
+    """`/master`, if the broker has read that it is gone while its session is alive."""
 
 
 class LeaderStarted(Inferable):

@@ -49,6 +49,8 @@ class Fence:
         self.until_tick = trio.CancelScope()
         """The wait of `watch_clock`. It ends early if the next tick may be too late for a shorter session timeout."""
         self.fenced = False
+        self.deleted_znode: str | None = None
+        """The broker's registration, if its deletion is why the broker is fenced."""
         self._lifted = trio.Event()
         self._became_fenced = trio.Event()
         self._cpu_s = thread_time()  # at the last tick
@@ -110,14 +112,15 @@ class Fence:
         if self._blocked_s >= timeout_s:
             self._became_blocked.set()
 
-    def fence(self, reason: str) -> None:
+    def fence(self, reason: str, deleted_znode: str | None = None) -> None:
         """Fence the broker for `reason`. Only the first reason is reported."""
         self.check()
         if not self.fenced:
-            self._fence(reason)
+            self._fence(reason, deleted_znode)
 
-    def _fence(self, reason: str) -> None:
+    def _fence(self, reason: str, deleted_znode: str | None = None) -> None:
         self._become_fenced()
+        self.deleted_znode = deleted_znode
         self._on_fenced(reason)
 
     def _become_fenced(self) -> None:

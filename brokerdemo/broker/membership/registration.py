@@ -140,7 +140,7 @@ async def watch_registration(
             async for stat in changes:
                 if stat is not None and stat.czxid == epoch:
                     continue
-                fence.fence(f"{path} is not this registration any more")
+                fence.fence(f"{path} is not this registration any more", deleted_znode=path)
                 if stat is not None:
                     await _raise_if_taken_over(zk, path, owner)
                 nursery.cancel_scope.cancel()

@@ -80,6 +80,7 @@ class ControllerLoop:
         self._unapplied: set[tuple[str, int]] = set()  # partitions of the last multi that this broker has yet to read
         self._applied = trio.Event()
         self._deposed = ""  # the reason, once this controller has been deposed
+        self._deleted_znode: str | None = None
         self._context: ControllerContext | None = None  # set while this broker is the controller
         self.reason_to_end = "its session ended"
 
@@ -96,7 +97,7 @@ class ControllerLoop:
             if self._election.vacant_since_ns is not None:
                 elected["vacant_ms"] = round((time.monotonic_ns() - self._election.vacant_since_ns) / 1e6, 3)
             self._channel.emit(elected)
-            self._deposed = ""
+            self._deposed, self._deleted_znode = "", None
             try:
                 await self._be_controller(epoch, version)
             finally:
@@ -108,6 +109,7 @@ class ControllerLoop:
                         "broker": self._channel.broker_id,
                         "controller_epoch": epoch,
                         "reason": reason,
+                        "deleted_znode": self._deleted_znode,
                     }
                 )
             await self._election.resign()
@@ -219,6 +221,7 @@ class ControllerLoop:
             async for stat in changes:
                 if stat is None or stat.ephemeral_owner != self._zk.session_id:
                     self._deposed = f"{znodes.MASTER} is not its own any more"
+                    self._deleted_znode = znodes.MASTER
                     self._changed.set()
                     return
 

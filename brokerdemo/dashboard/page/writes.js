@@ -1,4 +1,4 @@
-// Draws what clients experience: each acknowledged write is a dot.
+// Draws what the prober experiences: each acknowledged write is a dot.
 "use strict";
 
 const LIVE_WINDOW_MS = 20_000;
@@ -16,18 +16,8 @@ class Writes {
     this.names = element("div", { class: "names" });
     this.chart = element("div", { class: "chart" }, this.names, this.drawing);
     this.axis = element("p", { class: "axis" }, element("span"), element("span"));
-    this.empty = element(
-      "p",
-      { class: "empty", hidden: true },
-      "No writes are measured. Start the cluster with ",
-      element("code", {}, "--load 20/s"),
-    );
-    section.append(
-      element("h2", { id: "writes-title" }, "Acknowledged records", this.rate),
-      this.chart,
-      this.axis,
-      this.empty,
-    );
+    this.section = section;
+    section.append(element("h2", { id: "writes-title" }, "The prober's writes", this.rate), this.chart, this.axis);
   }
 
   /** Draw the last seconds of a running cluster. The chart scrolls left until the next call. */
@@ -61,7 +51,7 @@ class Writes {
     }
     [this.shownFault, this.shownSize] = [partitions, size];
     setText(this.rate, waited_ms !== null && ms >= waited_ms ? `longest wait ${duration(waited_ms)}` : "");
-    this.hand.hidden = partitions.length === 0;
+    this.hand.hidden = false;
     const share = Math.min(1, (ms + endMs / 40) / (endMs * 1.025));
     this.hand.style.transform = `translateX(${this.faultWidth * share}px)`;
   }
@@ -69,10 +59,7 @@ class Writes {
   /** Draw each partition's [due_ms, acked_ms, records] between two times. Waits of at least `longMs` are red.
    * Returns the width in pixels. */
   draw(topic, partitions, [fromMs, toMs], longMs, labels) {
-    const has = partitions.length > 0;
-    this.chart.hidden = !has;
-    this.axis.hidden = !has;
-    this.empty.hidden = has;
+    this.section.hidden = partitions.length === 0; // the cluster runs without load
     this.drawNames(topic, partitions.length);
     const { width, height } = this.drawing.getBoundingClientRect();
     const rowHeight = height / Math.max(1, partitions.length);

@@ -49,6 +49,9 @@ class Broker:
     async def to_any(self) -> "Broker":
         return self
 
+    def learn_address(self, broker_id: int, address: tuple[str, int]) -> None:
+        pass
+
     async def to_broker(self, broker_id: int) -> "Broker":
         return self
 
