@@ -161,13 +161,10 @@ def owner(port: int) -> tuple[int, str] | None:
                 inodes.add(f"socket:[{fields[9]}]")
     if not inodes:
         return None
-    for entry in os.scandir("/proc"):
-        if not entry.name.isdigit():
-            continue
+    for pid in filter(str.isdigit, os.listdir("/proc")):
         try:
-            for fd in os.scandir(f"/proc/{entry.name}/fd"):
-                if os.readlink(fd.path) in inodes:
-                    return int(entry.name), Path(f"/proc/{entry.name}/comm").read_text().strip()
+            if any(os.readlink(f"/proc/{pid}/fd/{fd}") in inodes for fd in os.listdir(f"/proc/{pid}/fd")):
+                return int(pid), Path(f"/proc/{pid}/comm").read_text().strip()
         except OSError:
             continue
     return None
