@@ -10,6 +10,7 @@ from pathlib import Path
 
 from brokerdemo.cli import program_options
 from brokerdemo.cli import shared_options as opt
+from brokerdemo.cli.up_settings import chosen_kafka_version
 from brokerdemo.client.connection import Address
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
@@ -33,6 +34,7 @@ JOBS_PER_CORE, JOBS_MAX = 4, 12
 RECORDS_DEFAULT, RECORDS_MAX = 12, 10_000
 INSTANCES_MAX = 16
 NOT_SAVED = "(not saved)"
+_NAMES_IN_ERRORS = {"command": "the command", "kafka_version": "the Kafka version (--kafka-version)"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,10 +106,12 @@ def resumed_exploration(given: Options, folder: str) -> tuple[Exploration, Optio
         if not given.sasl:
             raise ClusterError(Code.USAGE, "--resume: --sasl is missing", "passwords are not saved", f"{do} --sasl ...")
         options = replace(options, sasl=given.sasl)
+    if given.command and options.kafka_version and not given.kafka_version:
+        given = replace(given, kafka_version=chosen_kafka_version(""))  # it may have come from a file or a variable
     for name, value in asdict(given).items():
         is_given = given.command or value != defaults[name]
         if is_given and name != "jobs" and value != getattr(options, name):
-            changed = "the command" if name == "command" else f"--{name.replace('_', '-')}"
+            changed = _NAMES_IN_ERRORS.get(name, f"--{name.replace('_', '-')}")
             why = "the finished points would not be comparable with the others"
             raise ClusterError(Code.USAGE, f"--resume: {changed} is not as in that exploration", why, do)
     options = replace(options, jobs=given.jobs or options.jobs)

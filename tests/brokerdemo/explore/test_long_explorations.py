@@ -1,6 +1,7 @@
 """The options of `explore`, its progress, and resuming it, without a cluster."""
 
 import json
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 
@@ -93,6 +94,14 @@ def test_an_exploration_is_not_resumed_if_something_has_changed(interrupted, giv
         (interrupted.directory / file).write_text(content)
     with pytest.raises(ClusterError, match=text):
         resumed_exploration(given, str(interrupted.directory))
+
+
+@pytest.mark.parametrize(("saved", "in_file"), [("4", "4"), ("", "4"), ("4", "3")])
+def test_an_unchanged_command_is_resumed_unless_the_file_has_replaced_its_kafka_version(interrupted, saved, in_file):
+    save_progress(interrupted, replace(OPTIONS, kafka_version=saved))
+    Path("brokerdemo.toml").write_text(f"kafka-version = {in_file}")
+    with pytest.raises(ClusterError, match="the Kafka version") if in_file == "3" else nullcontext():
+        assert resumed_exploration(OPTIONS, str(interrupted.directory))[1].kafka_version == saved
 
 
 def test_the_password_of_sasl_is_not_saved(interrupted):
