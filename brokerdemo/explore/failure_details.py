@@ -1,9 +1,10 @@
 """Describes one failed run: its symptoms, the evidence for each, its sequence diagram, and how to reproduce it."""
 
-import re
 import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from itertools import takewhile
+from operator import eq
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.explore.evidence import doubts, surplus, twice
@@ -14,8 +15,9 @@ from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import State
 from brokerdemo.explore.zookeeper.tree import shortened
 from brokerdemo.judge.advice import Advice, advise_on_symptoms
-from brokerdemo.judge.content import mask
+from brokerdemo.judge.content import FieldChange, changed_fields
 from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.judge.reference import Difference
 from brokerdemo.kafka.request_faults import INPUT, Action
 from brokerdemo.observe.events import some
 from brokerdemo.observe.request_diagram import PROGRAM, ROWS_AFTER, request_diagram, request_messages
@@ -76,14 +78,30 @@ def _on_records(outcome: Outcome[Run]) -> Lines:
     for text in run.wrong_znodes[:RECORDS_NAMED]:
         yield "tree", text
     if "changed" in failures:
-        changed = [pair for difference in differences for pair in difference.changed]
-        for record, clean in changed[:RECORDS_NAMED]:
-            yield "wrong", _change(record, clean)
-        if any(difference.matches and difference.changed for difference in differences):
-            yield "note", "if this difference is correct, compare only an identifier with --id-field NAME"
+        for difference in differences:
+            yield from _on_wrong_content(difference)
         yield "surplus", _named(surplus(run))
     for late, early in run.kafka.reordered[:RECORDS_NAMED]:
         yield "order", f"{late} came before {early}"
+
+
+def _on_wrong_content(difference: Difference) -> Lines:
+    """Yield the fields in which the first wrong records of a topic differ, and what to do if that is harmless."""
+    names: dict[str, None] = {}
+    for record, clean in difference.changed[:RECORDS_NAMED]:
+        changes = changed_fields(record, clean, difference.compared)
+        names |= dict.fromkeys(map(_field_name, changes))
+        texts = [_contrast(_field_name(one), one.content, one.clean_content) for one in changes[:RECORDS_NAMED]]
+        if not texts:  # they differ in case or in spacing, which no field shows
+            parts = (("the key", record.key, clean.key), ("the value", record.value, clean.value))
+            texts = [_contrast(name, new, old) for name, new, old in parts if new != old]
+        yield "wrong", f"{record}: {'; '.join(texts)}"
+    if difference.changed:
+        do = "give it a fixed value while you explore"
+        if difference.matches and any((one.value or b"").startswith(b"{") for one in difference.changed[0]):
+            do = "compare only an identifier with --id-field NAME"
+        agreed = some(names, RECORDS_NAMED) or "this content"
+        yield "note", f"the clean runs agree on {agreed}; if a fault may change it, as it does a lag, {do}"
 
 
 def _on_process(outcome: Outcome[Run]) -> Lines:
@@ -117,6 +135,8 @@ def _on_destination(run: Run) -> Lines:
         when = "connections were refused" if point.error else "their write was held"
         yield "early", f"{done} while {when}: {_named(records)}"
         yield "advice", f"{do} an input only after the destination has confirmed its write"
+    if point and point.after and (struck := run.destination.struck) and 0 < run.destination.probe < struck.instalment:
+        yield "note", "several inputs were being written; after a reconnect, repeat the whole batch"
 
 
 def committed_in_outage(run: Run) -> list[TopicRecord]:
@@ -196,21 +216,23 @@ def affected(outcome: Outcome[Run]) -> list[tuple[str, Sequence[TopicRecord]]]:
     return [(name, records) for name, records in named if records]
 
 
-def _change(record: TopicRecord, clean: TopicRecord) -> str:
-    """Describe how a record differs from the one that the clean runs wrote.
+def _field_name(change: FieldChange) -> str:
+    if change.part == "value":
+        return f"word {int(change.name) + 1} of the value"
+    return f"the {change.part} {change.name}".rstrip()
 
-    A long value is shown from its first differing field on, as in `... "total": 7}, not ... "total": 5}`.
-    """
-    if mask(record.key) != mask(clean.key):
-        return f"{record} should have {'no key' if clean.key is None else f'the key {_text(clean.key)!r}'}"
-    headers = [[(name, mask(value)) for name, value in one.headers] for one in (record, clean)]
-    if mask(record.value) == mask(clean.value) and headers[0] != headers[1]:
-        return f"{record} has the headers {dict(record.headers)}, not {dict(clean.headers)}"
-    new, old = (re.split(b"(?<=,)", one.value or b"") for one in (record, clean))
-    differing = (at for at, (one, other) in enumerate(zip(new, old, strict=False)) if mask(one) != mask(other))
-    if len(record.value or b"") > VALUE_WIDTH and (first := next(differing, 0)):
-        new[:first] = old[:first] = [b"..."]
-    return f"{record} is {_text(b''.join(new))}, not {_text(b''.join(old))}"
+
+def _contrast(name: str, content: bytes | None, clean_content: bytes | None) -> str:
+    """Return a text such as `the field total is 7, not 5`. Long contents are shown from where they differ."""
+    new, old, skipped = content or b"", clean_content or b"", 0
+    if max(len(new), len(old)) > VALUE_WIDTH:
+        common = sum(takewhile(bool, map(eq, new, old)))
+        skipped = max(0, common - VALUE_WIDTH // 4)
+
+    def shown(data: bytes | None) -> str:
+        return "absent" if data is None else "..." * bool(skipped) + _text(data[skipped:]) or "empty"
+
+    return f"{name} is {shown(content)}, not {shown(clean_content)}"
 
 
 def _text(data: bytes, width: int = VALUE_WIDTH) -> str:

@@ -2,10 +2,10 @@
 
 import re
 from collections import defaultdict
-from collections.abc import Container, Hashable, Iterable, Mapping, Sequence
-from typing import Literal
+from collections.abc import Container, Hashable, Iterable, Iterator, Mapping, Sequence
+from typing import Literal, NamedTuple
 
-from brokerdemo.judge.matching import TopicRecord, texts_of
+from brokerdemo.judge.matching import TopicRecord, parts_of, texts_of
 
 Groups = Mapping[Hashable, list[TopicRecord]]
 """The records of one run, grouped by what identifies them in every run, such as their input."""
@@ -47,14 +47,53 @@ def fields(record: TopicRecord, only: Container[Field] | None = None) -> frozens
 
     A JSON field whose value is null counts as absent. With `only`, return only those fields.
     """
-    found: list[tuple[Field, bytes]] = []
-    for part, name, text in texts_of(record):
+    return frozenset(one for one in _fields_in(texts_of(record)) if only is None or one[0] in only)
+
+
+def _fields_in(texts: Iterable[tuple[str, str, str]]) -> Iterator[tuple[Field, bytes]]:
+    for part, name, text in texts:
         data = text.encode(errors="replace")
-        found += [((f"{part} {place}", "exact"), word) for place, word in _words(part, name, data)]
-        found += [((f"{part} {place}", "masked"), word) for place, word in _words(part, name, mask(data) or b"")]
+        yield from (((f"{part} {place}", "exact"), word) for place, word in _words(part, name, data))
+        yield from (((f"{part} {place}", "masked"), word) for place, word in _words(part, name, mask(data) or b""))
         if part == "field":
-            found.append(((f"{part} {name}", "present"), b""))
-    return frozenset(one for one in found if only is None or one[0] in only)
+            yield (f"{part} {name}", "present"), b""
+
+
+class FieldChange(NamedTuple):
+    """A field in which a record differs from a clean run's. A content is None if that record lacks the field."""
+
+    part: str
+    """One of `key`, `header`, `field` for a JSON field, and `value` for a word of any other value."""
+    name: str
+    """The name of the header or the JSON field, or the index of the word."""
+    content: bytes | None
+    clean_content: bytes | None
+
+
+def changed_fields(record: TopicRecord, clean: TopicRecord, compared: Container[Field]) -> list[FieldChange]:
+    """Return the `compared` fields in which two records differ, in the order of the clean record.
+
+    If only the masked content of a field is compared, its timestamps and random ids are returned as `*`.
+    """
+    differing = {field for field, _ in fields(record, compared) ^ fields(clean, compared)}
+    contents, clean_contents = _contents(record), _contents(clean)
+    changes: dict[FieldChange, FieldChange] = {}
+    for label in dict.fromkeys(label for label, _ in clean_contents | contents):
+        field: Field = (label, "exact" if differing & {(label, "exact"), (label, "present")} else "masked")
+        if field in differing or (label, "present") in differing:
+            part, _, name = label.partition(" ")
+            change = FieldChange(part, name, contents.get(field), clean_contents.get(field))
+            # Masking joins a date and its time, so the same word can have two indexes.
+            changes.setdefault(change._replace(name="") if part == "value" else change, change)
+    return list(changes.values())
+
+
+def _contents(record: TopicRecord) -> dict[Field, bytes]:
+    """Return each field as the user has written it. The elements of a JSON array are joined."""
+    elements = defaultdict(list)
+    for field, text in _fields_in(parts_of(record)):
+        elements[field].append(text.replace(_MASK, b"*") if field[1] == "masked" else text)
+    return {field: b", ".join(texts) for field, texts in elements.items()}
 
 
 class Shapes:
@@ -125,24 +164,25 @@ def constant_fields(samples: Sequence[Groups]) -> dict[Field, bytes]:
     return exact_ones | masked_ones
 
 
-def keeps_constants(found: frozenset[tuple[Field, bytes]], constants: Mapping[Field, bytes]) -> bool:
-    """Return whether a record's fields have the values that are constant in the clean runs.
+def broken_constants(found: frozenset[tuple[Field, bytes]], constants: Mapping[Field, bytes]) -> set[Field]:
+    """Return the fields that are constant in the clean runs, and have another value among a record's fields.
 
     A constant 0 or 1 may be replaced by a larger number, because it may be a counter that only a fault increases. For
     example, `"attempt": 1` in every clean run may become `"attempt": 2` after a retry.
     """
+    broken = set()
     for name, text in constants.items():
         numbers = (other for its_name, other in found if its_name == name and _SMALL_NUMBER.fullmatch(other))
         has_grown = text in (b"0", b"1", b"0.0") and any(float(number) > float(text) for number in numbers)
         if (name, text) not in found and not has_grown:
-            return False
-    return True
+            broken.add(name)
+    return broken
 
 
 def result_fields(samples: Sequence[Groups]) -> set[Field]:
     """Return the fields that hold a program's results: they vary with the input, and the clean runs agree on them.
 
-    An example is the `total` of an invoice. Constants are left out, because `keeps_constants` compares them. Running
+    An example is the `total` of an invoice. Constants are left out, because `broken_constants` compares them. Running
     numbers such as `INV-001`, `INV-002` are left out too, because a correct program may restart them after a crash. The
     presence of a JSON field always counts as a result, even if its value cannot be compared.
     """

@@ -215,19 +215,24 @@ def _values(record: TopicRecord, place: _Place) -> Sequence[str]:
 
 
 def texts_of(record: TopicRecord) -> Iterator[tuple[str, str, str]]:
+    """Yield the result of `parts_of` with each text in lower case, which is how texts are compared."""
+    return ((part, name, text.casefold()) for part, name, text in parts_of(record))
+
+
+def parts_of(record: TopicRecord) -> Iterator[tuple[str, str, str]]:
     """Yield (part, name, text) for a record's key, each header, and the value or each of its JSON fields."""
     if record.key:
-        yield "key", "", _text(record.key).casefold()
+        yield "key", "", _text(record.key)
     for name, value in record.headers:
         if value:
-            yield "header", name, _text(value).casefold()
+            yield "header", name, _text(value)
     if record.value:
         text = _text(record.value)
         try:
             fields = list(_fields(json.loads(text), "")) if text.lstrip().startswith(("{", "[")) else []
         except (ValueError, RecursionError):
             fields = []
-        yield from fields or [("value", "", text.casefold())]
+        yield from fields or [("value", "", text)]
 
 
 def _fields(value: object, path: str) -> Iterator[tuple[str, str, str]]:
@@ -238,7 +243,7 @@ def _fields(value: object, path: str) -> Iterator[tuple[str, str, str]]:
         for inner in value:
             yield from _fields(inner, path)
     elif value is not None:
-        yield "field", path, str(value).casefold()
+        yield "field", path, str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def _text(data: bytes) -> str:

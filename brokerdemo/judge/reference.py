@@ -9,15 +9,17 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
-from itertools import cycle, pairwise
+from itertools import compress, cycle, pairwise
 from typing import NamedTuple
 
 from brokerdemo.judge.content import (
+    Field,
     Groups,
     Shapes,
+    broken_constants,
     constant_fields,
     exact,
-    keeps_constants,
+    fields,
     result_fields,
     stable_fields,
 )
@@ -44,6 +46,8 @@ class Difference:
     """Additional records that no clean run wrote."""
     changed: list[tuple[TopicRecord, TopicRecord]] = field(default_factory=list)
     """Records with the wrong content, each with the record that the clean runs wrote instead."""
+    compared: set[Field] = field(default_factory=set)
+    """The fields by which the `changed` records were found to be wrong. They may differ in others too, such as ids."""
     has_wrong_results: bool = False
     """True if a record differs in more than the fields that are constant in the clean runs."""
     doubt: str = ""
@@ -103,6 +107,7 @@ class Reference:
         self._id_field = id_field
         self._shapes = Shapes(record for sample in samples for record in sample)
         self._is_exact = id_field is None and _agree(map(_by_content, samples))
+        self._compares_exactly = self._is_exact and not may_renumber
         lasts: list[Groups] = [{one.key: [one._replace(headers=())] for one in sample} for sample in samples]
         self._last_fields = stable_fields(lasts)
         self._has_last_values = all(one.key for one in self._clean) and _agree(map(self._last_values, samples))
@@ -111,7 +116,8 @@ class Reference:
         for method in self._methods(only_by_input=has_check and bool(inputs)):
             self._method = method
             self._sample_groups, self._clean_groups = list(map(method.groups, samples)), method.groups(self._clean)
-            results = partial(self._shapes.fields, only=result_fields(self._sample_groups))
+            self._result_fields = result_fields(self._sample_groups)
+            results = partial(self._shapes.fields, only=self._result_fields)
             self._results = lru_cache(8 * len(self._clean))(results)
             self._clean_results = {result for one in self._clean for result in self._results(one)}
             if all(not self.compare(sample).missing and self._notices_a_loss(sample) for sample in samples):
@@ -247,16 +253,21 @@ class Reference:
         """Check that each record has the results that the clean runs have computed for its input."""
         for group in self._with_comparable_content(groups):
             difference.changed += self._wrong_contents(group.key, group.found)
+        difference.compared = set(self._result_fields)
+        if self._compares_exactly:
+            difference.compared |= {name for pair in difference.changed for one in pair for name, _ in fields(one)}
 
     def _check_constants_are_kept(self, difference: Difference, groups: Sequence[_Group]) -> None:
         """Check that a field which never varies in the clean runs has that value, except in surplus copies."""
         if difference.changed:
             return  # wrong results explain more
+        constants, difference.compared = self._constants, set()
         for key, found, required, _ in self._with_comparable_content(groups):
-            constants = self._constants
-            wrong = [one for one in found if not keeps_constants(self._shapes.fields(one, constants), constants)]
+            broken = [broken_constants(self._shapes.fields(one, constants), constants) for one in found]
+            wrong = list(compress(found, broken))
             if len(found) - len(wrong) < len(required):
                 difference.changed += [(record, self._clean_groups[key][0]) for record in wrong]
+                difference.compared.update(*broken)
 
     def _check_comparison_is_conclusive(self, difference: Difference) -> None:
         """Set `difference.doubt` if the comparison may have missed a loss, or may have reported a false one.
@@ -285,7 +296,7 @@ class Reference:
 
     def _wrong_contents(self, group: Hashable, found: Records) -> list[tuple[TopicRecord, TopicRecord]]:
         """Return the records of a group whose content is wrong, each with the record that the clean runs have."""
-        content = exact if self._is_exact and not self._may_renumber else self._results
+        content = exact if self._compares_exactly else self._results
         written, needed = set(map(content, found)), self._needed(group, content)
         # With `--id-field`, the user allows the content to differ from the clean runs. The group is then wrong only if
         # it has nothing but known contents and lacks one of them, such as line 1 of an order twice and no line 2.
@@ -335,6 +346,7 @@ class Reference:
             if wrong or not difference.missing:
                 difference.unexpected = [one for one in difference.unexpected if one.key not in expected]
         difference.changed = [(last, expected[last.key]) for last in wrong]
+        difference.compared = self._last_fields
 
     def reordered(self, records: Records) -> list[tuple[TopicRecord, TopicRecord]]:
         """Return the pairs of records with the same key whose outputs were written in the wrong order.

@@ -1,29 +1,62 @@
 """The lines that explain a failed run."""
 
+import json
+from random import choices
+
 import pytest
 
-from brokerdemo.explore.failure_details import _change, _named
+from brokerdemo.explore.failure_details import _named, _on_wrong_content
 from brokerdemo.judge.matching import TopicRecord
+from tests.brokerdemo.judge.test_reference import NUMBERS, reference
 
 
-def invoice(rate=b"1.25", at=b"1700000000.25", key=b"anna", total=b"7", note=b"x" * 40):
-    value = b'{"note": "%b", "at": %b, "rate": %b}' % (note, at, rate)
-    return TopicRecord("invoices", 0, 3, key, value, (("total", total),))
+def random_id():
+    """Return an id that is not recognised as random, as a ULID is not."""
+    return "".join(choices("GHJKMNPQRSTVWXYZ", k=70))
+
+
+def invoice(order, *, key=b"anna", total=b"7", **changes):
+    value = {"id": random_id(), "order": order, "rate": order % 3 + 0.25, "attempt": 1, "lag_s": 2, "state": "Paid"}
+    headers = (("trace", random_id().encode()), ("total", total))
+    return TopicRecord("out", 0, order % 100, key, json.dumps(value | changes).encode(), headers)
+
+
+def line(order, *, lag=2):
+    return TopicRecord("out", 0, order % 100, None, f"{random_id()} 2031-01-02 10:00:00 {order} lag={lag}".encode())
+
+
+def exact_line(order, *, state="Paid"):
+    return TopicRecord("out", 0, order % 100, None, f"{order} {'x' * 70}:{state}".encode())
+
+
+def lines_about(output, **changes):
+    """Return the lines about a run in which the first output has these changes."""
+    clean = reference(*([output(order) for order in NUMBERS] for _ in range(2)))
+    difference = clean.compare([output(NUMBERS[0], **changes), *map(output, NUMBERS[1:])])
+    return [text for _, text in _on_wrong_content(difference)]
 
 
 @pytest.mark.parametrize(
-    ("record", "clean", "text"),
+    ("output", "changes", "text"),
     [
-        (invoice(b"null", b"1700000009.5"), invoice(), 'is ... "rate": null}, not ... "rate": 1.25}'),
-        (invoice(b"0", note=b""), invoice(note=b""), 'not {"note": "", "at": 1700000000.25, "rate": 1.25}'),
-        (invoice(b"0", key=b"a" * 32), invoice(key=b"b" * 32), 'not ... "rate": 1.25}'),
-        (invoice(key=None), invoice(), "offset 3 should have the key 'anna'"),
-        (invoice(), invoice(key=None), "should have no key"),
-        (invoice(total=b"9"), invoice(), "has the headers {'total': b'9'}, not {'total': b'7'}"),
+        (invoice, {"rate": 9}, "the field rate is 9, not 2.25"),
+        (invoice, {"rate": None}, "the field rate is absent, not 2.25"),
+        (invoice, {"lag_s": 9, "attempt": 2}, "the field lag_s is 9, not 2"),
+        (invoice, {"lag_s": 9, "state": "Open"}, "the field lag_s is 9, not 2; the field state is Open, not Paid"),
+        (invoice, {"key": None}, "the key is absent, not anna"),
+        (invoice, {"total": b"9"}, "the header total is 9, not 7"),
+        (line, {"lag": 9}, "word 5 of the value is lag=9, not lag=2"),
+        (exact_line, {"state": "Open"}, "word 2 of the value is ...xxxxxxxxxxxxxx:Open, not ...xxxxxxxxxxxxxx:Paid"),
+        (exact_line, {"state": "paid"}, "the value is ...xxxxxxxxxxxxxx:paid, not ...xxxxxxxxxxxxxx:Paid"),
     ],
 )
-def test_a_wrong_record_is_shown_where_it_differs(record, clean, text):
-    assert _change(record, clean).endswith(text)
+def test_a_wrong_record_is_shown_with_only_the_fields_that_have_failed_it(output, changes, text):
+    assert lines_about(output, **changes)[0].partition(": ")[2] == text
+
+
+def test_the_advice_on_a_harmless_field_suggests_an_id_field_only_for_json():
+    assert "agree on the field lag_s;" in lines_about(invoice, lag_s=9)[1]
+    assert ["--id-field" in lines[1] for lines in (lines_about(invoice, lag_s=9), lines_about(line, lag=9))] == [1, 0]
 
 
 def test_a_lost_record_is_shown_with_its_key_and_its_value():
