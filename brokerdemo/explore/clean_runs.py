@@ -7,7 +7,7 @@ from functools import partial
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S, format_ms
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.explore.destination import DestinationObservations, DestinationPoint, Request
+from brokerdemo.explore.destination import DestinationObservations, DestinationPoint
 from brokerdemo.explore.kafka_observations import QUIET_NS, KafkaObservations
 from brokerdemo.explore.plan import Baseline, Kind, Linger, Plan, instalments, probe_index, with_margin
 from brokerdemo.explore.run import Run
@@ -203,9 +203,9 @@ class CleanRuns:
         return self._runs
 
     @property
-    def probe_requests(self) -> Sequence[Request]:
-        """The requests to the destination that the probe record caused in a clean run. Faults are tried at these."""
-        return self._runs[PROBE_SAMPLE].destination.probe_requests
+    def probed_destination(self) -> DestinationObservations:
+        """The requests to the destination in the clean run that has a probe record. Faults are tried at these."""
+        return self._runs[PROBE_SAMPLE].destination
 
     # --- what each topic is for
 

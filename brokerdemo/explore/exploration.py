@@ -24,6 +24,7 @@ from brokerdemo.explore.points import (
     destination_points,
     early_commit_points,
     early_commit_points_at_destination,
+    mid_batch_points,
     points_of,
 )
 from brokerdemo.explore.run import Run
@@ -173,7 +174,8 @@ class _Explorer:
                 self._early_commits.setdefault(point, run.kafka.instalments)
         points: list[Point] = []
         if self._clean.plan.has_destination:
-            points += destination_points(self._clean.probe_requests, baseline.pause_ns)
+            points += destination_points(self._clean.probed_destination.probe_requests, baseline.pause_ns)
+            points += mid_batch_points(self._clean.probed_destination)
         points += zookeeper_points(self._clean.zookeeper.runs)
         points += self._early_commits
         points += points_of(

@@ -73,6 +73,19 @@ def destination_points(requests: Sequence[Request], pause_ns: int) -> list[Point
     return points
 
 
+def mid_batch_points(destination: DestinationObservations) -> list[Point]:
+    """Return the points that close the connection to the destination while a batch of several records is written.
+
+    The batch is the instalment after the probe. If one record takes three requests, BEGIN, INSERT and COMMIT, then the
+    third request for a batch is its second INSERT. The sixth gets a point too, because the program may receive the
+    first record alone, and the others as a second batch.
+    """
+    per_record = len(destination.probe_requests)
+    later = [one for one in destination.requests if one.instalment > destination.probe and one.replied_ns]
+    requests = later[per_record - 1 :: per_record][:2] if destination.probe and per_record else []
+    return [DestinationPoint(DESTINATION, Action.DROP, after=True, nth=one.number) for one in requests]
+
+
 def _ms_until_idle(pause_ns: int) -> int:
     """Return a time, in whole seconds, in which a program does all that it can with the input that it has."""
     return 1000 * math.ceil(0.5 + 1.2 * pause_ns / NS_PER_S)

@@ -10,7 +10,7 @@ from brokerdemo.explore.evidence import evidence_of
 from brokerdemo.explore.offers import offered_records
 from brokerdemo.explore.outcomes import Results
 from brokerdemo.explore.plan import Kind, Plan
-from brokerdemo.explore.points import destination_points, early_commit_points_at_destination
+from brokerdemo.explore.points import destination_points, early_commit_points_at_destination, mid_batch_points
 from brokerdemo.explore.run_states import State, Step
 from tests.brokerdemo.explore.test_run import DROPPED, KILLED, ORDERS, Service, clean_runs
 
@@ -245,12 +245,20 @@ def sink_runs(**how):
 
 
 def test_each_request_of_the_write_of_one_record_gets_points():
-    points = destination_points(sink_runs().probe_requests, pause_ns=5 * NS_PER_S)
+    points = destination_points(sink_runs().probed_destination.probe_requests, pause_ns=5 * NS_PER_S)
     assert [str(point).removeprefix("Destination") for point in points] == [
         "#1:before:kill_client=7s", "#2:before:kill_client=7s", "#3:before:kill_client=7s",
         "#1:after:drop", "#2:after:drop", "#3:after:drop", "#1:before:CONNECTION_REFUSED=4s",
     ]  # fmt: skip
     assert [parse_point(str(point)) for point in points] == points
+
+
+@pytest.mark.parametrize("batches", [[4], [2, 2], [3, 1], [1, 3], [1, 2, 1]])
+def test_a_connection_is_lost_after_the_second_row_of_a_batch_however_the_input_is_split(batches):
+    statements = [one for rows in (1, *batches) for one in ("BEGIN", *range(1, rows + 1), "COMMIT")]
+    points = mid_batch_points(sink_runs().probed_destination)
+    assert [str(point) for point in points] == ["Destination#6:after:drop", "Destination#9:after:drop"]
+    assert 2 in [statements[point.nth - 1] for point in points]
 
 
 def failed_at_held_write(*, commits_first=True):
