@@ -51,7 +51,7 @@ class AckedBatches:
 
     def __init__(self, name: str) -> None:
         self.name = name
-        # Parallel arrays save memory: a prober that runs for hours keeps several hundred thousand acknowledgements.
+        # Parallel arrays save memory: retention leaves tens of thousands of acknowledged batches in a partition.
         self._offsets = array("q")
         self._counts = array("I")
         self._checksums = array("I")
@@ -60,6 +60,7 @@ class AckedBatches:
         self._seen_unacked: dict[int, int] = {}
         self._reported: set[int] = set()
         """The offsets of the batches that were already counted as duplicated or reordered."""
+        self._is_being_read = False
         self.end_offset = 0
         """The offset after the most recently acknowledged record. It can decrease if the log was truncated."""
         self.newest_ns = 0
@@ -74,6 +75,14 @@ class AckedBatches:
         self._checksums.insert(at, checksum)
         self._due_ns.insert(at, due_ns)
         self._acked_ns.insert(at, acked_ns)
+
+    def forget_before(self, log_start_offset: int) -> None:
+        """Forget the batches that retention has deleted, unless a `Reading` is using their indexes.
+
+        No loss is hidden by this, because a `Reading` begins at the log start offset too.
+        """
+        if not self._is_being_read:
+            self._delete(0, bisect_left(self._offsets, log_start_offset))
 
     def acks(self, since_ns: int) -> list[Ack]:
         """Return up to ACKS_MAX batches acknowledged since `since_ns`, oldest first.
@@ -103,6 +112,7 @@ class Reading:
         self._history = history
         # Forget the batches before the log start offset: retention has deleted them.
         history._delete(0, bisect_left(history._offsets, log_start_offset))
+        history._is_being_read = True
         self._at = 0  # the index of the next acknowledged batch to look for
         self._seen: set[tuple[int, int, int]] = set()
         self._newest: dict[tuple[int, int], int] = {}
@@ -177,6 +187,7 @@ class Reading:
     def finish(self) -> CheckResult:
         """Return the result of this pass. Lost records are then forgotten, so that they are counted only once."""
         history, verdict = self._history, self._verdict
+        history._is_being_read = False
         # Leave the batches that were acknowledged during this pass to the next pass.
         known = [at for at, acked_ns in enumerate(history._acked_ns) if acked_ns <= self._begun_ns]
         unread = [at for at in known if at >= self._at]

@@ -184,9 +184,9 @@ class ScheduledProducer(Producer):
         batch, partition = attempt.batch, self._partitions[attempt.batch.partition]
         self._note_stall(batch.partition, now_ns)  # before this response ends the wait
         if response is not None and response.error_code == ErrorCode.NONE and not batch.acked:
-            self.histories[batch.partition].acknowledge(
-                response.base_offset, batch.count, batch.checksum, batch.due_ns, now_ns
-            )
+            history = self.histories[batch.partition]
+            history.acknowledge(response.base_offset, batch.count, batch.checksum, batch.due_ns, now_ns)
+            history.forget_before(response.log_start_offset)
             self.waits.add(batch.due_ns, now_ns)
         was_current = partition.batch is batch
         super().produced(attempt, response, now_ns)

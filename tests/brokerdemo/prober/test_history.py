@@ -106,3 +106,15 @@ def test_two_acknowledgements_at_one_offset_cannot_both_hold() -> None:
     """A deposed leader has acknowledged a write that the new leader does not have."""
     found = read(history_of([FIRST, SECOND, batch(2, 9)]), [FIRST, SECOND])
     assert (found.acked, found.lost) == (4, 1)
+
+
+def test_retention_during_a_pass_does_not_make_it_miss_a_loss() -> None:
+    history = history_of([FIRST, SECOND, THIRD])
+    reading = Reading(history, 0)
+    reading.add(FIRST)
+    history.forget_before(2)
+    for header in (batch(2, 9, producer=6), THIRD):
+        reading.add(header)
+    assert reading.finish().lost == 1
+    history.forget_before(3)
+    assert len(history.acks(0)) == 1

@@ -94,6 +94,15 @@ def test_writes_that_become_due_during_a_request_form_the_next_batch() -> None:
     assert script.told() == [("first_ack", 1, 350.0)]
 
 
+def test_only_the_writes_that_retention_has_kept_are_remembered() -> None:
+    script = Script()
+    script.producer.metadata(leaders((1, 0)))
+    for offset in range(50):
+        response = PartitionProduceResponse(index=0, base_offset=offset, log_start_offset=offset // 20 * 20)
+        script.answer(script.sent_later(), response)
+    assert len(script.producer.histories[0].acks(0)) == 10
+
+
 def test_a_lost_connection_leads_to_the_new_leader_with_the_same_batch() -> None:
     script = Script()
     script.producer.metadata(leaders((1, 0)))
