@@ -38,7 +38,7 @@ from brokerdemo.controller.model import (
     bundle,
     names,
 )
-from brokerdemo.controller.replica_moves import Moves, ReplicaMoves, Targets, earliest, targets_of
+from brokerdemo.controller.replica_moves import Moves, ReplicaMoves, earliest, targets_of
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.topic_partition import TopicPartition
 from brokerdemo.znodes import NO_LEADER, ElectionRequest, PartitionState, ReplicaAssignment, TopicRequest
@@ -49,8 +49,11 @@ if TYPE_CHECKING:
 STEPS_MAX = 2000
 # Up to this many elections are written together, because a second multi would take longer than the elections do.
 FEW_PARTITIONS = 100
-# Placing a topic looks at every partition of the cluster, so one plan places only a few.
-PLACEMENTS_MAX = 10
+# Each plan looks at every partition of the cluster, so it should place many topics. This many take about 50 ms.
+PLACEMENTS_MAX = 250
+# This many deletions of a plan get their own multis, so that a topic which cannot be deleted does not block those
+# before it. The others share multis, because every broker lists all topics after each one.
+SINGLE_DELETIONS = 3
 
 
 class _Unsettled(NamedTuple):
@@ -132,7 +135,8 @@ class Controller:
             *balanced,  # a broker without replicas is recorded as new before a topic is placed without it
             *fenced(writes.creations),
             *fenced(writes.reassignments),
-            *(multi for deletion in writes.deletions for multi in fenced(deletion)),
+            *(multi for deletion in writes.deletions[:SINGLE_DELETIONS] for multi in fenced(deletion)),
+            *fenced(list(chain.from_iterable(writes.deletions[SINGLE_DELETIONS:]))),
         )
 
     def _planned(self, writes: _Writes, moves: Moves) -> Fact:
@@ -284,18 +288,18 @@ class Controller:
     # --- new topics
 
     def _creations(self, view: ControllerView, topics: Mapping[str, TopicView]) -> Iterator[Step]:
-        taken: dict[tuple[str, int], tuple[int, ...]] = {}
+        taken: placement.Loads | None = None
         live, placements = view.live, 0
         for name, topic in topics.items():
             if topic.topic.request is not None and not topic.topic.partitions:
                 if placements == PLACEMENTS_MAX:
                     continue
-                taken = taken or targets_of(topics)
+                taken = taken or placement.Loads(targets_of(topics).values())
                 placed = _place(view, name, topic.topic.request, taken)
                 if not placed:
                     continue  # wait for more brokers; a registration triggers the next step
                 placements += 1
-                taken.update({(name, p): replicas for p, replicas in placed.items()})
+                taken.add(placed.values())
                 assigned = {p: ReplicaAssignment(replicas) for p, replicas in placed.items()}
                 placed_topic = replace(
                     topic.topic.leaving_out(view.absent),
@@ -408,14 +412,16 @@ def _by_urgency(
     return urgent, others
 
 
-def _place(view: ControllerView, name: str, request: TopicRequest, existing: Targets) -> dict[int, tuple[int, ...]]:
+def _place(
+    view: ControllerView, name: str, request: TopicRequest, existing: placement.Loads
+) -> dict[int, tuple[int, ...]]:
     """Return the replicas of a requested topic's partitions, or none if the cluster has too few brokers.
 
     Brokers may have died since the request was checked. As in KRaft, they still get replicas if the live ones are too
     few. An internal topic does not wait for brokers that were removed, because it gains replicas when others join.
     """
     racks = view.racks
-    known = view.joined.union(*existing.values())
+    known = view.joined.union(existing.replicas)
     absent = sorted(known - view.brokers.keys() - view.draining.brokers)
     factor = min(request.replication_factor, len(racks) + len(absent))
     if not racks or (factor < request.replication_factor and name not in INTERNAL_TOPICS):

@@ -20,7 +20,7 @@ def check_partitions(name: str, partitions: int, replication_factor: int, existi
             f"topic {name} cannot have {partitions} partitions with {replication_factor} replicas each: "
             f"a topic has at most {TOPIC_REPLICAS_MAX} replicas"
         )
-    others = sum(count for other, count in existing.items() if other != name and other not in OWN_TOPICS)
+    others = sum(existing.values()) - sum(existing.get(other, 0) for other in {name, *OWN_TOPICS})
     if name not in OWN_TOPICS and others + partitions > CLUSTER_PARTITIONS_MAX:
         raise ValueError(
             f"topic {name} cannot have {partitions} partitions: the other topics have {others}, and a cluster has at "

@@ -19,7 +19,8 @@ left. Racks restrict the arcs, so with racks the result is a good local optimum.
 Kafka counterpart: StripedReplicaPlacer and ReplicaAssignor.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from heapq import heappop, heappush
@@ -39,11 +40,26 @@ class MovePlan:
     lower_bound: int
 
 
+class Loads:
+    """How many replicas, and how many preferred leaderships, each broker has."""
+
+    def __init__(self, partitions: Iterable[Sequence[int]] = ()) -> None:
+        self.replicas = Counter[int]()
+        self.leaders = Counter[int]()
+        self.add(partitions)
+
+    def add(self, partitions: Iterable[Sequence[int]]) -> None:
+        """Count further partitions, each given as its list of replicas."""
+        for replicas, count in Counter(map(tuple, partitions)).items():
+            self.replicas.update(dict.fromkeys(replicas, count))
+            self.leaders.update(dict.fromkeys(replicas[:1], count))
+
+
 def assign_new_topic(
     partitions: int,
     replication_factor: int,
     racks: Mapping[int, str],
-    existing: Assignments | None = None,
+    existing: Assignments | Loads | None = None,
     absent: Sequence[int] = (),
 ) -> dict[int, tuple[int, ...]]:
     """Return the replicas of each partition of a new topic.
@@ -70,14 +86,9 @@ def assign_new_topic(
             for partition, live in assign_new_topic(partitions, len(racks), racks, existing).items()
         }
     brokers = sorted(racks)
-    held_elsewhere = dict.fromkeys(brokers, 0)
-    led_elsewhere = dict.fromkeys(brokers, 0)
-    for replicas in (existing or {}).values():
-        for broker in replicas:
-            if broker in held_elsewhere:
-                held_elsewhere[broker] += 1
-        if replicas and replicas[0] in led_elsewhere:
-            led_elsewhere[replicas[0]] += 1
+    loads = existing if isinstance(existing, Loads) else Loads((existing or {}).values())
+    held_elsewhere = {broker: loads.replicas[broker] for broker in brokers}
+    led_elsewhere = {broker: loads.leaders[broker] for broker in brokers}
 
     keys = list(range(partitions))
     everywhere = frozenset(brokers)

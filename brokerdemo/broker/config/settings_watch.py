@@ -36,8 +36,9 @@ RECHECK_S = 1.0
 class ConfigWatch:
     """Keeps `live` equal to the config znodes during one session.
 
-    After each change it awaits `apply(old, new)`, in which the broker acts on the settings that need more than being
-    read again. A new session timeout, for example, has to be sent to the coordination server.
+    After each change of the cluster's or the broker's settings it awaits `apply(old, new)`, in which the broker acts on
+    those that need more than being read again. A new session timeout, for example, has to be sent to the coordination
+    server.
     """
 
     def __init__(
@@ -191,10 +192,15 @@ class ConfigWatch:
 
     async def _put(self, znode: str, values: dict[str, Value]) -> dict[str, object]:
         """Put one znode's settings into effect. Return the settings that changed, with None for a removed one."""
-        async with self._one_at_a_time:  # each znode has its own task, and `apply` must see the changes in order
-            old_values, old_settings = self._live.znodes.get(znode, {}), self._live.present
+        old_values = self._live.znodes.get(znode, {})
+        if znode in (znodes.CONFIG_CLUSTER, self._broker_znode):
+            async with self._one_at_a_time:  # each znode has its own task, and `apply` must see the changes in order
+                old_settings = self._live.present
+                self._live.put(znode, values)
+                await self._apply(old_settings, self._live.present)
+        else:
+            # Without a checkpoint, the tasks that follow `live.changed` wake once for all znodes that arrive together.
             self._live.put(znode, values)
-            await self._apply(old_settings, self._live.present)
         keys = sorted(old_values.keys() | values.keys())
         return {key: values.get(key) for key in keys if values.get(key) != old_values.get(key)}
 

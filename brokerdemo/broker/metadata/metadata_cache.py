@@ -117,6 +117,7 @@ class MetadataCache:
         self.removal_listeners: list[Callable[[str, bytes], None]] = []
         """Callbacks that receive the name and id of each deleted topic."""
         self._waiting = trio.lowlevel.ParkingLot()
+        self._waiting_by_topic: dict[str, trio.lowlevel.ParkingLot] = {}
 
     def put_broker(self, broker_id: int, broker: LiveBroker) -> None:
         self.brokers[broker_id] = broker
@@ -200,7 +201,7 @@ class MetadataCache:
         for number, assigned in sorted(assignments.items()):
             state = before[number].state if number in before else None
             topic.partitions[number] = PartitionMetadata(assigned, state)
-        self.notify()
+        self._notify_topic(name)
 
     def remove_topic(self, name: str) -> None:
         topic = self.topics.pop(name, None)
@@ -212,13 +213,13 @@ class MetadataCache:
                 del self.deleted_ms[next(iter(self.deleted_ms))]
             for listener in self.removal_listeners:
                 listener(name, topic.topic_id)
-            self.notify()
+            self._notify_topic(name)
 
     def put_state(self, name: str, number: int, state: PartitionState | None) -> None:
         topic = self.topics.get(name)
         if topic is not None and number in topic.partitions:
             topic.partitions[number].state = state
-            self.notify()
+            self._notify_topic(name)
 
     def partition(self, name: str, number: int) -> PartitionMetadata | None:
         topic = self.topics.get(name)
@@ -253,6 +254,25 @@ class MetadataCache:
         with trio.move_on_after(timeout_s):
             while not reached():
                 await self._waiting.park()
+        return reached()
+
+    def _notify_topic(self, name: str) -> None:
+        self.notify()
+        if (waiting := self._waiting_by_topic.pop(name, None)) is not None:
+            waiting.unpark_all()
+
+    async def until_topic(self, name: str, reached: Callable[[], bool], timeout_s: float) -> bool:
+        """Wait like `until`, for a condition that depends only on one topic's assignment and partition states.
+
+        A request can wait for thousands of topics, and with `until` a change of any one would wake all of its tasks.
+        """
+        try:
+            with trio.move_on_after(timeout_s):
+                while not reached():
+                    await self._waiting_by_topic.setdefault(name, trio.lowlevel.ParkingLot()).park()
+        finally:
+            if not self._waiting_by_topic.get(name):
+                self._waiting_by_topic.pop(name, None)
         return reached()
 
 

@@ -103,8 +103,7 @@ class MetadataWatch:
                 for name in self._topics.keys() - present:
                     self._topics.pop(name).cancel()
                     self._unread.discard((name, None))
-                for name in {*self._cache.topics, *replicated} - present:
-                    await self._forget(name)
+                await self._forget({*self._cache.topics, *replicated} - present)
                 replicated.clear()
                 for count, name in enumerate(present - self._topics.keys(), 1):
                     self._unread.add((name, None))
@@ -114,16 +113,19 @@ class MetadataWatch:
                         await self._zk.exists(znodes.TOPICS)  # flow control: the reply follows those for these topics
                 self._was_read(znodes.TOPICS)
 
-    async def _forget(self, name: str) -> None:
-        """Remove a deleted topic and its replicas. The caller must have cancelled its watches."""
-        for number in self._cache.partitions_of(name):
-            self._unread.discard((name, number))
-            self._states.pop((name, number), None)
-        for count, (topic, number) in enumerate([where for where in self._replicas.replicas if where[0] == name], 1):
+    async def _forget(self, names: set[str]) -> None:
+        """Remove deleted topics and their replicas. The caller must have cancelled their watches."""
+        for name in names:
+            for number in self._cache.partitions_of(name):
+                self._unread.discard((name, number))
+                self._states.pop((name, number), None)
+        deleted = [where for where in self._replicas.replicas if where[0] in names] if names else []
+        for count, (topic, number) in enumerate(deleted, 1):
             self._replicas.remove(topic, number)
             if count % STEPS_PER_TURN == 0:
                 await trio.lowlevel.checkpoint()
-        self._cache.remove_topic(name)
+        for name in sorted(names):
+            self._cache.remove_topic(name)
 
     async def _watch_topic(self, name: str, scope: trio.CancelScope) -> None:
         path = znodes.topic_path(name)
@@ -144,7 +146,7 @@ class MetadataWatch:
                     cached = self._cache.topics.get(name)  # perhaps from an earlier session
                     if cached is not None and cached.topic_id != topic_id_bytes(topic.topic_id):  # it was recreated
                         _cancel_all(watches)
-                        await self._forget(name)
+                        await self._forget({name})
                         before = UNREAD
                     if name not in self._cache.topics and stat.czxid > self._replicas.broker_epoch:
                         await self._wait_for_settings(name)

@@ -476,6 +476,20 @@ def test_deletion_removes_all_znodes_of_the_topic() -> None:
     assert set(tree.nodes) == set(cluster(3)[0].nodes)
 
 
+def test_many_topics_are_placed_evenly_and_deleted_with_few_multis() -> None:
+    """Each plan looks at every partition, and every broker lists all topics after each deletion."""
+    tree, controller, version = cluster(4)
+    names = [f"t{number}" for number in range(60)]
+    for name in names:
+        tree.create_topic(name, Topic(name, {}, TopicRequest(1, 2)))
+    assert sum(len(plan.multis) for plan in run_until_idle(tree, controller, version)) == 2
+    assert set(Counter(one for name in names for one in tree.topic(name).partitions[0].replicas).values()) == {30}
+    for name in names:
+        tree.put(znodes.delete_topic_path(name), b"")
+    assert sum(len(plan.multis) for plan in run_until_idle(tree, controller, version)) == 4
+    assert set(tree.nodes) == set(cluster(4)[0].nodes)
+
+
 @pytest.mark.parametrize(
     "again", [HOME, Topic("another", {}, TopicRequest(2, 3))], ids=["placed by its client", "placed by the controller"]
 )
@@ -528,8 +542,9 @@ def test_a_request_may_keep_the_replica_of_a_dead_broker() -> None:
     assert tree.topic("t").partitions[0] == ReplicaAssignment((1, 4, 3))
 
 
-def test_many_new_topics_are_placed_over_several_plans() -> None:
+def test_many_new_topics_are_placed_over_several_plans(monkeypatch: pytest.MonkeyPatch) -> None:
     """One plan for all of them would stall the controller until its session expires."""
+    monkeypatch.setattr("brokerdemo.controller.controller.PLACEMENTS_MAX", 10)
     tree, controller, version = cluster(3, HOME)
     names = [f"new-{number}" for number in range(25)]
     for name in names:

@@ -6,9 +6,9 @@ Any broker can create or delete a topic: it writes the znodes, and the controlle
 import os
 import uuid
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping
-from contextlib import suppress
-from dataclasses import replace
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 import trio
@@ -27,7 +27,14 @@ from brokerdemo.broker.serving.request_handlers.configs import (
     topic_exists,
 )
 from brokerdemo.controller.limits import check_partitions
-from brokerdemo.controller.model import ANY_VERSION
+from brokerdemo.controller.model import (
+    ANY_VERSION,
+    MULTI_BYTES_MAX,
+    MULTI_OPERATIONS_MAX,
+    OPERATION_OVERHEAD_BYTES,
+    Create,
+    Operation,
+)
 from brokerdemo.controller.placement import assign_new_topic
 from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api.topics import (
@@ -62,6 +69,7 @@ from brokerdemo.settings.definitions import (
     CLEANUP_POLICY,
     NUM_PARTITIONS,
     OFFSETS_TOPIC_NUM_PARTITIONS,
+    SETTINGS,
     TRANSACTIONS_TOPIC_NUM_PARTITIONS,
     replication_factor_of,
 )
@@ -75,7 +83,7 @@ INTERNAL_NUM_PARTITIONS = {
     TRANSACTIONS_TOPIC: TRANSACTIONS_TOPIC_NUM_PARTITIONS,
 }
 CREATE_TIMEOUT_S = 3.0
-NO_CONFIG: Mapping[str, str] = {}
+TOPICS_PER_TURN = 100  # validating or describing thousands of topics at once would stall the broker
 ALL_COMMITTED = -1  # in DeleteRecords, stands for the high watermark
 
 
@@ -197,33 +205,83 @@ def check_replicas(
         raise KafkaError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, problem)
 
 
-async def create_topic(
-    apis: KafkaApis, name: str, topic: Topic, config: Mapping[str, str] = NO_CONFIG, timeout_s: float = CREATE_TIMEOUT_S
-) -> None:
-    """Create the topic's znodes and wait until every partition has a leader. May raise `KafkaError`."""
-    zk = apis.session_for_writes()
-    operations = [translate(check) for check in apis.metadata.draining.checks]
-    if config:
-        operations.append(coordination.Create(znodes.topic_config_path(name), Config(config).encode()))
-    operations.append(coordination.Create(znodes.topic_path(name), topic.encode()))
-    apis.metadata.being_created[name] = _size_of(topic).partitions  # no `await` since the limits were checked
-    try:
-        with suppress(*OUTCOME_UNKNOWN):  # the wait below shows whether it succeeded
-            await zk.multi(operations)
-        topics = apis.metadata.topics
-        if not await apis.metadata.until(lambda: name in topics and topics[name].led, timeout_s):
+@dataclass(slots=True)
+class _Creation:
+    """A new topic that has been validated. Until `release` is called, its partitions count toward the limit."""
+
+    apis: KafkaApis
+    name: str
+    topic: Topic
+    config: Mapping[str, str]
+    error: KafkaError | None = None
+    checks: Sequence[Operation] = field(init=False)
+    """The conditions under which the validation still holds."""
+    writes: list[Create] = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.checks = self.apis.metadata.draining.checks
+        self.writes = [Create(znodes.topic_path(self.name), self.topic.encode())]
+        if self.config:
+            self.writes.insert(0, Create(znodes.topic_config_path(self.name), Config(self.config).encode()))
+        self.apis.metadata.being_created[self.name] = _size_of(self.topic).partitions
+
+    def release(self) -> None:
+        self.apis.metadata.being_created.pop(self.name, None)
+
+    async def wait(self, timeout_s: float, began_s: float) -> None:
+        """Wait until every partition has a leader, at most for `timeout_s` from `began_s`. May raise `KafkaError`."""
+        if self.error:
+            raise self.error
+        name, metadata, left_s = self.name, self.apis.metadata, max(0, began_s + timeout_s - trio.current_time())
+        if not await metadata.until_topic(name, lambda: name in metadata.topics and metadata.topics[name].led, left_s):
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"topic {name} has no leaders after {timeout_s:g} s")
-    except coordination.MultiError as rejected:
-        if isinstance(rejected.error, coordination.BadVersionError):
-            apis.metadata.draining = await read_draining(zk)
-            raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, "the drain of a broker has just begun: try again") from None
-        if not isinstance(rejected.error, coordination.NodeExistsError):
-            raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, str(rejected)) from rejected
-        raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"topic {name} exists") from None
+        if self.config:
+            await settings_applied(self.apis, TOPIC, znodes.topic_config_path(name), self.config)
+
+
+async def _write(apis: KafkaApis, creations: Sequence[_Creation]) -> None:
+    """Create the znodes of new topics with few multis, and set the `error` of each topic that is rejected.
+
+    Every broker lists all topics after each multi, so one multi per topic would take quadratic time. A multi that is
+    too large, or that fails because of one of its topics, is split in half.
+    """
+    writes = [write for one in creations for write in one.writes]
+    size_bytes = sum(OPERATION_OVERHEAD_BYTES + len(write.path) + len(write.value) for write in writes)
+    if len(creations) == 1 or (0 < len(writes) < MULTI_OPERATIONS_MAX and size_bytes <= MULTI_BYTES_MAX):
+        checks = dict.fromkeys(check for one in creations for check in one.checks)
+        try:
+            with suppress(*OUTCOME_UNKNOWN):  # `_Creation.wait` shows whether it succeeded
+                await apis.session_for_writes().multi([*map(translate, [*checks, *writes])])
+            return
+        except (coordination.MultiError, KafkaError) as error:
+            if len(creations) == 1:
+                creations[0].error = await _explained(apis, creations[0].name, error)
+                return
+    for half in filter(None, (creations[: len(creations) // 2], creations[len(creations) // 2 :])):
+        await _write(apis, half)
+
+
+async def _explained(apis: KafkaApis, name: str, error: "coordination.MultiError | KafkaError") -> KafkaError:
+    """Return the error for a client whose topic could not be written."""
+    if isinstance(error, KafkaError):
+        return error
+    if isinstance(error.error, coordination.NodeExistsError):
+        return KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"topic {name} exists")
+    if not isinstance(error.error, coordination.BadVersionError):
+        return KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, str(error))
+    with suppress(KafkaError, *OUTCOME_UNKNOWN):
+        apis.metadata.draining = await read_draining(apis.session_for_writes())
+    return KafkaError(ErrorCode.REQUEST_TIMED_OUT, "the drain of a broker has just begun: try again")
+
+
+async def create_topic(apis: KafkaApis, name: str, topic: Topic) -> None:
+    """Create the topic that `check_topic` has just returned, and wait for its leaders. May raise `KafkaError`."""
+    creation = _Creation(apis, name, topic, {})
+    try:
+        await _write(apis, [creation])
+        await creation.wait(CREATE_TIMEOUT_S, trio.current_time())
     finally:
-        apis.metadata.being_created.pop(name, None)
-    if config:
-        await settings_applied(apis, TOPIC, znodes.topic_config_path(name), config)
+        creation.release()
 
 
 async def change_topic(apis: KafkaApis, name: str, change: Callable[[Topic], Topic], *, write: bool = True) -> Topic:
@@ -279,46 +337,60 @@ async def create_topics(apis: KafkaApis, request: Request, pending: PendingRespo
     await apis.metadata.until(lambda: apis.metadata.complete, body.timeout_ms / 1000)
     results = [CreatableTopicResult(name=topic.name) for topic in body.topics]
     mentions = Counter(topic.name for topic in body.topics)
-    async with trio.open_nursery() as nursery:
-        for topic, result in zip(body.topics, results, strict=True):
-            if mentions[topic.name] > 1:
-                result.error_code, result.error_message = (
-                    ErrorCode.INVALID_REQUEST,
-                    f"topic {topic.name} is named twice",
-                )
-                continue
-            nursery.start_soon(partial(_create, apis, body, topic, result))
-            await trio.lowlevel.checkpoint()  # validating thousands of topics at once would stall the broker
+    valid: list[tuple[_Creation, CreatableTopicResult]] = []
+    with ExitStack() as releases:
+        for count, (asked, result) in enumerate(zip(body.topics, results, strict=True), 1):
+            with errors_in(result):
+                if mentions[asked.name] > 1:
+                    raise KafkaError(ErrorCode.INVALID_REQUEST, f"topic {asked.name} is named twice")
+                valid.append((creation := _validated(apis, asked), result))
+                if body.validate_only:
+                    creation.release()
+                else:
+                    releases.callback(creation.release)
+            if count % TOPICS_PER_TURN == 0:
+                await trio.lowlevel.checkpoint()
+        if not body.validate_only:
+            await _write(apis, [creation for creation, _ in valid])
+        written_s = trio.current_time()
+        for count, (creation, result) in enumerate(valid, 1):
+            with errors_in(result):
+                if not body.validate_only:
+                    await creation.wait(body.timeout_ms / 1000, written_s)
+                _describe(apis, creation, result)
+            if count % TOPICS_PER_TURN == 0:
+                await trio.lowlevel.checkpoint()
     pending.answer(CreateTopicsResponse(topics=results))
 
 
-async def _create(
-    apis: KafkaApis, body: CreateTopicsRequest, asked: CreatableTopic, result: CreatableTopicResult
-) -> None:
-    with errors_in(result):
-        assignment = {one.partition_index: tuple(one.broker_ids) for one in asked.assignments}
-        topic = check_topic(apis, asked.name, asked.num_partitions, asked.replication_factor, assignment)
-        config = {one.name: one.value for one in asked.configs if one.value is not None}
-        if empty := [one.name for one in asked.configs if one.value is None]:
-            raise KafkaError(ErrorCode.INVALID_CONFIG, f"{empty[0]} needs a value")
-        values = check_config(apis, TOPIC, config)
-        if not body.validate_only:
-            await create_topic(apis, asked.name, topic, config, body.timeout_ms / 1000)
-        if (created := apis.metadata.topics.get(asked.name)) is not None:
-            result.topic_id = created.topic_id
-        size = _size_of(topic)
-        result.num_partitions, result.replication_factor = size.partitions, size.replication_factor
-        settings = replace(apis.live.present, topics={asked.name: values})
-        result.configs = [
-            CreatableTopicConfigs(
-                name=one.name,
-                value=one.value,
-                read_only=one.read_only,
-                config_source=one.config_source,
-                is_sensitive=one.is_sensitive,
-            )
-            for one in describe_topic(settings, asked.name, size.replication_factor)
-        ]
+def _validated(apis: KafkaApis, asked: CreatableTopic) -> _Creation:
+    """Return the topic that a client has asked for. Raise `KafkaError` if the topic or a setting is invalid."""
+    assignment = {one.partition_index: tuple(one.broker_ids) for one in asked.assignments}
+    topic = check_topic(apis, asked.name, asked.num_partitions, asked.replication_factor, assignment)
+    if empty := [one.name for one in asked.configs if one.value is None]:
+        raise KafkaError(ErrorCode.INVALID_CONFIG, f"{empty[0]} needs a value")
+    config = {one.name: one.value for one in asked.configs if one.value is not None}
+    check_config(apis, TOPIC, config)
+    return _Creation(apis, asked.name, topic, config)
+
+
+def _describe(apis: KafkaApis, creation: _Creation, result: CreatableTopicResult) -> None:
+    """Add a new topic's id, size and settings to its result."""
+    name, size = creation.name, _size_of(creation.topic)
+    if (created := apis.metadata.topics.get(name)) is not None:
+        result.topic_id = created.topic_id
+    result.num_partitions, result.replication_factor = size.partitions, size.replication_factor
+    settings = replace(apis.live.present, topics={name: SETTINGS.check(TOPIC, creation.config)[0]})
+    result.configs = [
+        CreatableTopicConfigs(
+            name=one.name,
+            value=one.value,
+            read_only=one.read_only,
+            config_source=one.config_source,
+            is_sensitive=one.is_sensitive,
+        )
+        for one in describe_topic(settings, name, size.replication_factor)
+    ]
 
 
 @handles(DELETE_TOPICS)
@@ -359,7 +431,7 @@ async def _delete(apis: KafkaApis, name: str, timeout_s: float, result: Deletabl
         before = await zk.exists(znodes.topic_path(name))
         with suppress(*OUTCOME_UNKNOWN):
             await request_deletion(zk, name)
-        if not await apis.metadata.until(lambda: name not in apis.metadata.topics, timeout_s):
+        if not await apis.metadata.until_topic(name, lambda: name not in apis.metadata.topics, timeout_s):
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"topic {name} has not been deleted after {timeout_s:g} s")
         # A cache that is catching up may only have dropped an earlier topic of the same name.
         after = await zk.exists(znodes.topic_path(name))
@@ -389,7 +461,7 @@ async def _add_partitions(
         if [topic.name for topic in body.topics].count(asked.name) > 1:
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"topic {asked.name} is named twice")
         await change_topic(apis, asked.name, partial(_grown, apis, asked), write=not body.validate_only)
-        if not body.validate_only and not await apis.metadata.until(complete, body.timeout_ms / 1000):
+        if not body.validate_only and not await apis.metadata.until_topic(asked.name, complete, body.timeout_ms / 1000):
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"not all partitions of {asked.name} have a leader yet")
 
 

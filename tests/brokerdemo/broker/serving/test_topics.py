@@ -14,6 +14,7 @@ from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.serving.request_handlers.configs import topic_exists
 from brokerdemo.broker.serving.request_handlers.topics import _delete, check_topic, request_deletion
 from brokerdemo.client.connection import Connections
+from brokerdemo.kafka.api.topics import CREATE_TOPICS, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from tests.brokerdemo.broker.conftest import Cluster
 
@@ -88,11 +89,11 @@ async def test_a_deletion_is_not_confirmed_by_that_of_an_earlier_topic(cluster: 
     metadata, result = MetadataCache(), SimpleNamespace(error_code=ErrorCode.NONE)
     metadata.put_topic("recreated", b"earlier".ljust(16), {})
 
-    async def drop_earlier_topic(reached, _timeout_s) -> bool:
+    async def drop_earlier_topic(_name, reached, _timeout_s) -> bool:
         del metadata.topics["recreated"]
         return reached()
 
-    cache = SimpleNamespace(topics=metadata.topics, until=drop_earlier_topic)
+    cache = SimpleNamespace(topics=metadata.topics, until_topic=drop_earlier_topic)
     await _delete(SimpleNamespace(metadata=cache, session_for_writes=lambda: cluster.zk), "recreated", 1, result)
     assert result.error_code is ErrorCode.REQUEST_TIMED_OUT
 
@@ -109,3 +110,38 @@ def test_only_a_default_replication_factor_grows_after_an_outage(live, absent, a
     apis = SimpleNamespace(metadata=metadata, replica_manager=SimpleNamespace(data_dir=""), live=LiveSettings({}, 0))
     topic = check_topic(cast("KafkaApis", apis), "refunds", replication_factor=asked)
     assert (topic.request.replication_factor, topic.grows_to) == (factor, grows_to)
+
+
+async def test_many_topics_are_created_with_few_writes_and_each_gets_its_own_result(
+    cluster: Cluster, nursery: trio.Nursery
+) -> None:
+    """Every broker lists all topics after each write, so a write for each topic would take quadratic time."""
+    await cluster.up(1)
+    registered = await cluster.events.first(event="broker_registered")
+    await cluster.zk.create(znodes.topic_config_path("t07"), b"")  # only the write shows this conflict
+    names, setting = [f"t{number:02}" for number in range(32)], CreatableTopicConfig(name="retention.ms", value="7")
+    shape = {"num_partitions": 1, "replication_factor": 1, "assignments": [], "configs": [setting]}
+    asked = [CreatableTopic(name=name, **shape) for name in names]
+    asked[3].num_partitions = 0
+    connection = await Connections([("127.0.0.1", registered["port"])], "test", nursery).to_any()
+    response = await connection.request(CREATE_TOPICS, CreateTopicsRequest(topics=asked, timeout_ms=60_000))
+    errors = {result.name: result.error_code for result in response.topics if result.error_code}
+    assert errors == {"t03": ErrorCode.INVALID_PARTITIONS, "t07": ErrorCode.TOPIC_ALREADY_EXISTS}
+    assert sorted(await cluster.zk.children(znodes.TOPICS)) == [name for name in names if name not in errors]
+    stats = [await cluster.zk.exists(znodes.topic_path(name)) for name in names if name not in errors]
+    assert len({stat.czxid for stat in stats if stat}) <= 5
+
+
+async def test_a_change_of_one_topic_does_not_wake_the_tasks_that_wait_for_another(nursery: trio.Nursery) -> None:
+    metadata, checks = MetadataCache(), []
+
+    def exists() -> bool:
+        checks.append("awaited" in metadata.topics)
+        return checks[-1]
+
+    nursery.start_soon(metadata.until_topic, "awaited", exists, 60)
+    for name in ("other", "another", "awaited"):
+        await wait_all_tasks_blocked()
+        metadata.put_topic(name, name.encode(), {})
+    await wait_all_tasks_blocked()
+    assert checks[:2] == [False, True]
