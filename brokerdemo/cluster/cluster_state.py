@@ -87,8 +87,13 @@ class ClusterState:
         return [p.to_json(number) for (name, number), p in sorted(self.partitions.items()) if name == topic]
 
 
-async def read(zk: coordination.Client, after_read: Callable[[], None] = lambda: None) -> ClusterState:
-    """Read the znodes, calling `after_read` as replies arrive. Client errors propagate."""
+async def read(
+    zk: coordination.Client, after_read: Callable[[], None] = lambda: None, *, has_multi_read: bool = False
+) -> ClusterState:
+    """Read the znodes, calling `after_read` as replies arrive. Client errors propagate.
+
+    Pass `has_multi_read` if the server is known to have that request, which halves the number of requests.
+    """
     state = ClusterState(read_ns=time.monotonic_ns())
 
     def reject(error: znodes.ZnodeValueError) -> None:
@@ -105,7 +110,7 @@ async def read(zk: coordination.Client, after_read: Callable[[], None] = lambda:
             reject(error)
 
     reader = ControllerContext(zk, reject, known=lambda _topic: ())
-    reader.after_read = after_read
+    reader.after_read, reader.has_multi_read = after_read, has_multi_read
     await reader.read_draining()  # first, so that the topics include every assignment that preceded a drain
     await side_by_side([master, reader.read_workers, reader.read_all_topics, reader.read_balanced])
     state.draining = reader.view.draining

@@ -43,10 +43,13 @@ class CoordinationClient:
     def __init__(self, log: EventLog) -> None:
         self.last_known = cluster_state.ClusterState()
         self.connect = ""
+        self.is_embedded = False
         self._log = log
         self._zk: coordination.Client | None = None
         self._zk_ready = trio.Event()
         self._zk_error: ClusterError | None = None
+        self._last_known_at: tuple[int, int] | None = None
+        """The session id and the server's zxid just before `last_known` was read."""
 
     async def run(self, connect: str, connect_timeout_ms: int) -> None:
         """Maintain a session until cancelled.
@@ -151,7 +154,12 @@ class CoordinationClient:
                     return self.last_known, False
                 began_ns = time.monotonic_ns()
                 await self._zk.sync()  # a member of an ensemble may be behind the broker that has just registered
-                self.last_known = await cluster_state.read(self._zk, extend)
+                version = self._zk.session_id, self._zk.last_zxid
+                if version == self._last_known_at:  # no znode has changed since
+                    self.last_known = replace(self.last_known, read_ns=began_ns)
+                else:
+                    self.last_known = await cluster_state.read(self._zk, extend, has_multi_read=self.is_embedded)
+                    self._last_known_at = version
                 self._correct_model(self.last_known, began_ns)
                 return self.last_known, True
             except* coordination.CoordinationError:

@@ -177,6 +177,7 @@ class Startup:
         context = self._context
         # Allow half of the start's timeout, so that a wrong address is reported as a connection error.
         connect_timeout_ms = self._options.ready_within_ms // 2
+        context.coordination.is_embedded = context.embedded
         context.nursery.start_soon(context.coordination.run, context.brokers.connect, connect_timeout_ms)
         if not context.embedded:
             async with context.coordination.client("up"):

@@ -221,6 +221,14 @@ class Client:
         return self._session.session_id
 
     @property
+    def last_zxid(self) -> int:
+        """The newest zxid that the server has reported in a reply of this session, or 0.
+
+        If it is the same after two calls of `sync`, no znode has changed between them.
+        """
+        return int(self._session.kazoo.last_zxid)
+
+    @property
     def session_password(self) -> Secret:
         """The password of the current session, as needed by `close_session`."""
         return self._session.session_password

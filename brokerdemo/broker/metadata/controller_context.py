@@ -65,6 +65,8 @@ class ControllerContext:
         self._zk = zk
         self._known = known
         self._rejected = rejected
+        self.has_multi_read = False
+        """True if the server is known to have multiRead, so that even a few partition states are read with it."""
         self.after_read: Callable[[], None] = lambda: None
         self._reported: set[str] = set()
         self._states_requested = 0  # by the current call of `read_topics`
@@ -223,7 +225,7 @@ class ControllerContext:
 
         async def read_states(partitions: Sequence[int]) -> None:
             self._states_requested += len(partitions)
-            if self._states_requested <= SINGLE_READS_MAX:
+            if self._states_requested <= SINGLE_READS_MAX and not self.has_multi_read:
                 await side_by_side([partial(read_state, partition) for partition in partitions])
                 return
             for batch in in_batches(partitions):

@@ -20,7 +20,7 @@ from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.operations.conditions import SLOW_READ_S, wait_for_state
+from brokerdemo.cluster.operations.conditions import NO_COORDINATION, SLOW_READ_S, wait_for_state
 from brokerdemo.cluster.operations.settings import checked
 from brokerdemo.cluster.operations.status import as_served
 from brokerdemo.cluster.replies import CreatedTopic, DeletedTopic, DescribedTopic, RebalanceReply, TopicsReply
@@ -156,10 +156,14 @@ async def topics_delete(context: ClusterContext, request: Request) -> DeletedTop
         await zk.ensure_path(znodes.DELETE_TOPICS)
         await request_deletion(zk, name)
 
-    async def check(state: ClusterState) -> str:
-        return "the controller to delete it" if state.created_zxid.get(name) == created_zxid else ""
+    async def check() -> str:
+        try:
+            stat = await zk.exists(znodes.topic_path(name))
+        except coordination.CoordinationError:
+            return NO_COORDINATION
+        return "the controller to delete it" if stat is not None and stat.czxid == created_zxid else ""
 
-    if unmet := await wait_for_state(context, check, timeout, partial(obstacles.of_controller, context)):
+    if unmet := await wait_until(context.log, check, timeout, partial(obstacles.of_controller, context)):
         raise unmet.error(f"topic {name} was not deleted", "brokerdemo status", "the deletion remains pending")
     return {"name": name, "ms": round((time.monotonic_ns() - began_ns) / 1e6, 3)}
 
