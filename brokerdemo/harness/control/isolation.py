@@ -18,9 +18,9 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.client.admin import AdminClient, connected
-from brokerdemo.cluster import cluster_state
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.control.cluster import Cluster
+from brokerdemo.harness.observation.view import View
 from brokerdemo.harness.observation.waiting import NotInTime
 from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, PROBER_TOPIC, TRANSACTIONS_TOPIC
 
@@ -49,9 +49,8 @@ class Baseline:
     @classmethod
     async def read(cls, cluster: Cluster) -> "Baseline":
         """Take a snapshot of the cluster."""
-        await cluster.refresh()
+        topics = _topics(await cluster.refresh())
         async with coordination.connect(cluster.zookeeper) as zk:
-            topics = await _topics(zk)
             settings = await _settings(zk)
         groups: frozenset[str] = frozenset()
         if OFFSETS_TOPIC in topics:
@@ -97,9 +96,8 @@ class Baseline:
         or leaders have moved. With `keep_records`, transactional ids are kept too, because a long-lived producer cannot
         recover from losing its id. The topic of a running prober is not touched.
         """
-        await cluster.refresh()
+        topics = _topics(await cluster.refresh())
         async with coordination.connect(cluster.zookeeper) as zk:
-            topics = await _topics(zk)
             spared = {PROBER_TOPIC} if cluster.view.status["prober"] else set()
             unwanted = topics.keys() - self.topics.keys() - spared
             if keep_records:
@@ -146,11 +144,11 @@ class Baseline:
                 await zk.delete(znode)
 
 
-async def _topics(zk: coordination.Client) -> dict[str, Topic]:
-    state = await cluster_state.read(zk)
-    placements: dict[str, dict[int, tuple[tuple[int, ...], int]]] = {name: {} for name in state.topics}
-    for (name, number), partition in state.partitions.items():
-        placements[name][number] = (partition.replicas, partition.leader)
+def _topics(view: View) -> dict[str, Topic]:
+    placements = {
+        topic["name"]: {row["partition"]: (tuple(row["replicas"]), row["leader"]) for row in topic["partitions"]}
+        for topic in (*view.status["topics"], *view.status["internal_topics"])
+    }
     return {
         name: Topic(len(placement), max((len(replicas) for replicas, _ in placement.values()), default=1), placement)
         for name, placement in placements.items()
