@@ -13,7 +13,7 @@ import trio
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.cluster.processes.child import Child
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.event_types import BrokersSampled, Event
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import BrokerChange
 from brokerdemo.observe.model.producers import Producers
@@ -149,7 +149,7 @@ class Sampler:
         content = [logs["partitions"] for logs in sample["logs"]], sample["groups"], sample["producers"]
         if any(content[0]) and (even_if_unchanged or content != self._recorded):
             self._recorded = content
-            self._log.emit({"event": "brokers_sampled", "t_ns": began_ns, **sample})
+            self._log.emit(BrokersSampled(event="brokers_sampled", t_ns=began_ns, **sample))
 
 
 def _shortened(sample: Sample) -> Sample:

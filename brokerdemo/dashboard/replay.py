@@ -29,8 +29,9 @@ from brokerdemo.observe.model.state import State
 from brokerdemo.plurals import plural
 
 SLOWER: Final = 100
-WAIT_MAX_S: Final = 1.5
-"""The maximum playback time between two captions, apart from long waits."""
+WAIT_MAX_S, LATER_WAIT_MAX_S = 1.2, 0.2
+"""The maximum playback time between two captions, apart from long waits: during the failover, and after it."""
+EXPIRY_MAX_S: Final = 3.0
 LONG_WAIT_MS: Final = 400
 SKIP_S: Final = 0.7
 """The playback time of a long wait in which nothing happens. The page says that it skips it."""
@@ -78,6 +79,7 @@ def steps(
     state, at_s, last_ms, waited_s = before.copy(), 0.0, 0.0, 0.0
     page, ordered = PageState(state), list(_in_order(events, faults))
     captions = _Captions(faults, [model.report(fault) for fault in faults], state, [event for _, event in ordered])
+    failover_end_ns = max(t_ns or 0 for fault in faults for t_ns in fault.stages_ns().values())
     replay: list[dict[str, Any]] = []
     for t_ns, event in ordered:
         is_expiring = any(broker.silence for broker in state.brokers.values())
@@ -92,10 +94,11 @@ def steps(
             continue
         wait_ms, skipped_ms = ms - last_ms, 0.0
         if wait_ms < LONG_WAIT_MS:
-            wait_s = min(wait_ms * SLOWER / 1000, WAIT_MAX_S - waited_s)
+            limit_s = WAIT_MAX_S if t_ns <= failover_end_ns else LATER_WAIT_MAX_S
+            wait_s = min(wait_ms * SLOWER / 1000, max(0.0, limit_s - waited_s))
             waited_s += wait_s
         elif is_expiring:
-            wait_s = min(wait_ms / 1000, WAIT_MAX_S)
+            wait_s = min(wait_ms / 1000, EXPIRY_MAX_S)
         elif event["event"] == "brokers_sampled":
             wait_s = FAST_FORWARD_S
         else:
@@ -198,6 +201,7 @@ class _Captions:
         if any(isinstance(fault.target, str) for fault in faults):
             self._subjects.append(ElectionCaptions(state.voters()))
         self._titles: set[str] = set()
+        self._brokers = {fault.target for fault in faults}
         self._has_truncation = False
         self._led = set(report["led"] if report["moved"] else ())
 
@@ -214,7 +218,8 @@ class _Captions:
         return next(filter(None, captions), None)
 
     def _about_truncation(self, event: Event) -> Caption | None:
-        if event["event"] != "log_truncated" or event["topic"] in OWN_TOPICS:
+        """Return a caption if a target truncates a log. Followers often drop a record or two after an election."""
+        if event["event"] != "log_truncated" or event["topic"] in OWN_TOPICS or event["broker"] not in self._brokers:
             return None
         records = plural(event["to_offset"] - event["from_offset"], "record")
         detail = f"It removes {records} from offset {event['from_offset']} on, which the leader does not have."

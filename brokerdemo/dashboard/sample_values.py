@@ -38,10 +38,16 @@ class SampleValues:
         """The times of the values that events have set. An earlier sample does not replace them."""
 
     def at_fault(self, t_ns: int) -> Self:
-        """Forget the values if they are outdated at the time of a fault, and return a copy of them."""
+        """Return the values from which a fault's replay starts, without the effects of earlier faults."""
         if t_ns - self._sampled_ns > CURRENT_NS:
             self.values, self._exact_ns = {}, {}
-        return self.copy()
+        other = self.copy()
+        for key, value in self.values.items():
+            if key.startswith("truncated "):
+                del other.values[key], other._exact_ns[key]
+            elif key.startswith("producer "):
+                other.values[key] = {**value, "longest_gap": None}
+        return other
 
     def copy(self) -> Self:
         other = copy(self)

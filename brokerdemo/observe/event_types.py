@@ -429,7 +429,7 @@ class ZnodesRead(Attributable):
     """Null for a partition that does not exist."""
 
 
-class BrokersSampled(Stamped, Sample):
+class BrokersSampled(Attributable, Sample):
     """The supervisor has asked the brokers for their logs, consumer groups and producers, for a fault's replay.
 
     It has the logs of at most 50 partitions. `t_ns` is when the supervisor asked.

@@ -14,6 +14,7 @@ import resource
 import signal
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
@@ -108,7 +109,8 @@ class Lecture:
         """Run a command, let `pause_s` pass, and take a snapshot."""
         began, (verb, *arguments) = time.monotonic(), command.split()
         if verb.startswith("!"):
-            self._from_outside(verb, *arguments)
+            with suppress(ProcessLookupError):  # the previous step has killed the broker, just before its snapshot
+                self._from_outside(verb, *arguments)
             self._log.append(f"$ {command}")
         else:
             no_wait = " --no-wait" if verb in ("kill", "pause") and not pause_s else ""

@@ -109,15 +109,12 @@ class Lesson:
         return result
 
     def screenshots(self, name):
-        for theme, keys in (("light", ""), ("dark", "f"), ("light", "f")):
-            self.page.emulate_media(color_scheme=theme)
-            self.page.screenshot(path=self._folder / f"{name}-{theme}{'-projector' * self._is_projected()}.png")
+        for view in ("page", "projector"):
             assert cut_texts(self.page) == []
-            for key in keys:
-                self.page.keyboard.press(key)
-
-    def _is_projected(self):
-        return self.page.evaluate("document.body.classList.contains('projector')")
+            for theme in ("dark", "light"):
+                self.page.emulate_media(color_scheme=theme)
+                self.page.screenshot(path=self._folder / f"{name}-{view}-{theme}.png")
+            self.page.keyboard.press("f")
 
     def high_watermarks(self):
         asked = {TopicPartition("demo", number): OffsetSpec.latest() for number in range(PARTITIONS)}
@@ -185,7 +182,6 @@ def test_a_slow_follower(lesson, page):
         lesson.until(is_above_the_high_watermark)
         assert page.locator("#brokers tbody tr").first.locator(".uncommitted:visible").count() == 2
         assert page.locator(".link.slow").inner_text() == "3 s"
-        page.screenshot(path=lesson._folder / "slow-waiting.png")
         lesson.until(lambda: "behind" in lesson.row()["roles"].values())
         assert re.fullmatch(r"\d under-replicated UnderReplicatedPartitions", page.locator(".counts").inner_text())
         lesson.screenshots("slow")
