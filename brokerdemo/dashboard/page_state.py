@@ -82,6 +82,7 @@ class PageState:
                     self._show_controller()
                 case ConditionChange():
                     self._show_conditions()
+                    self._show_problems(self._state.affected_by(change))
         return self._changed
 
     def stopped(self) -> bool:
@@ -113,7 +114,6 @@ class PageState:
             self._set(f"znode {znode}", ", ".join(f"{name}={value}" for name, value in settings.items()) or None)
         for broker in state.brokers:
             self._show_broker(broker)
-        self._show_problems(state.partitions)
         self._show_links()
 
     def _show_links(self) -> None:

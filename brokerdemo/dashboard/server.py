@@ -36,6 +36,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.cluster.control_socket.client import explain_old_supervisor
 from brokerdemo.dashboard.feed import Feed
 from brokerdemo.dashboard.recording import PAGE, page_with
 from brokerdemo.errors import ClusterError, Code
@@ -128,7 +129,8 @@ class _Routes:
                 name, arguments = COMMANDS[verb]
                 await self._feed.client.call(name, targets=target, **arguments)
         except ClusterError as error:
-            return _error(409, error.what, error.do)
+            explained = explain_old_supervisor(error, state_dir.read_cluster_json(self._feed.place).get("version", ""))
+            return _error(409, explained.what, explained.do)
         return JSONResponse({})
 
     def _rejection(self, request: Request) -> str:

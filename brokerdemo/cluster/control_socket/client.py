@@ -63,7 +63,7 @@ def _unwrap(answer: dict[str, Any]) -> Any:
     raise ClusterError.from_json(error if isinstance(error, dict) else {})
 
 
-def _explain_old_supervisor(error: ClusterError, started_by: str) -> ClusterError:
+def explain_old_supervisor(error: ClusterError, started_by: str) -> ClusterError:
     """Return a clearer error if a supervisor of another version rejected the request as unknown; otherwise `error`."""
     unknown = error.what.startswith("unknown verb") or " takes no " in error.what
     if error.code != Code.USAGE or not unknown or not started_by or started_by == brokerdemo.__version__:
@@ -205,7 +205,7 @@ class Answers:
                 try:
                     self._result = _unwrap(answer)
                 except ClusterError as error:
-                    raise _explain_old_supervisor(error, self._started_by) from None
+                    raise explain_old_supervisor(error, self._started_by) from None
                 return
             yield answer
 

@@ -163,7 +163,7 @@ class Outages:
                 case BrokerChange(broker):
                     affected |= {key: None for key, partition in partitions.items() if broker in partition.replicas}
                 case ConditionChange():
-                    affected |= dict.fromkeys(partitions)
+                    affected |= dict.fromkeys(self._state.affected_by(change))
         for key in affected:
             self._judge(key, partitions.get(key), t_ns)
 

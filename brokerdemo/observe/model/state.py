@@ -118,6 +118,16 @@ class State:
         setting = int(self.setting(MIN_ISR, key.topic) or DEFAULT_MIN_ISR)
         return min(setting, len(partition.original or partition.replicas), len(partition.target))
 
+    def affected_by(self, change: ConditionChange) -> Iterable[TopicPartition]:
+        """Return the partitions whose outages may depend on a change. A topic's setting concerns only its own."""
+        event = change.evidence
+        if event["event"] != "config_applied" and event["event"] != "config_written":
+            return self.partitions
+        if event["event"] == "config_written" or MIN_ISR not in event["changed"]:
+            return ()
+        topic = event["znode"].removeprefix(TOPIC_CONFIGS)
+        return self.partitions if topic == event["znode"] else [key for key in self.partitions if key.topic == topic]
+
     def moves_due(self) -> dict[int, ScheduledMoves]:
         """Return the announced replica moves by broker, except those away from a broker that has returned."""
         scheduled = sorted(self.scheduled_moves.items())

@@ -156,3 +156,19 @@ def test_a_fenced_controller_that_resigns_holds_master_until_its_session_ends() 
     assert log.model.state.controller == Leadership(4, 1)
     log.add(2_000, "registration_ended", broker=4, by="session_timeout")
     assert log.model.state.controller is None
+
+
+@pytest.mark.parametrize(
+    ("znode", "setting", "affected"),
+    [
+        ("/config/cluster", "min.insync.replicas", [T0]),
+        ("/config/topics/t", "min.insync.replicas", [T0]),
+        ("/config/topics/t", "retention.ms", []),
+        ("/config/topics/other", "min.insync.replicas", []),
+    ],
+)
+def test_a_setting_concerns_only_its_partitions(znode, setting, affected) -> None:
+    """Otherwise the creation of a thousand topics with a setting each would take quadratic time."""
+    state = Log().model.state
+    (change,) = state.apply({"event": "config_applied", "t_ns": 0, "znode": znode, "changed": {setting: 1}})
+    assert list(state.affected_by(change)) == affected
