@@ -11,9 +11,7 @@ A replay has one or more parts, called acts. The page plays each act as soon as 
 A replay ends at the latest when the next fault begins.
 """
 
-import math
 from collections.abc import Sequence
-from itertools import islice
 from typing import Any, Final
 
 from brokerdemo.dashboard.captions.target import opening
@@ -21,7 +19,7 @@ from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.quiz import questions
 from brokerdemo.dashboard.replay import steps
 from brokerdemo.dashboard.sample_values import SampleValues
-from brokerdemo.durations import readable_ms
+from brokerdemo.durations import NS_PER_S, readable_ms
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.event_types import ClientChecked, Event
 from brokerdemo.observe.events import describe_given_up
@@ -36,6 +34,7 @@ from brokerdemo.plurals import noun_for, plural
 
 EVENTS_PER_FAULT_MAX: Final = 5_000
 VISIBLE_MS: Final = 400
+OUTCOME_WITHIN_NS: Final = 2 * NS_PER_S
 _FIRST_EVENTS: Final = {
     "failover": "fault_injected",
     "return": "fault_healed",
@@ -126,10 +125,16 @@ class FaultRecord:
                 self._end_ns = self._model.now_ns
 
     def _shown_events(self) -> list[Event]:
-        """Return the events up to the end of the replay, and the first sample after it, which shows the outcome."""
-        end_ns = math.inf if self._end_ns is None else self._end_ns
-        later = (event for event in self._events if event["t_ns"] > end_ns and event["event"] == "brokers_sampled")
-        return [*(event for event in self._events if event["t_ns"] <= end_ns), *islice(later, 1)]
+        """Return the events up to the end of the replay, and the next sample with its ISRs, which shows the outcome."""
+        if (end_ns := self._end_ns) is None:
+            return list(self._events)
+        later = (one["t_ns"] for one in self._events if one["event"] == "brokers_sampled" and one["t_ns"] > end_ns)
+        sampled_ns = next((t_ns for t_ns in later if t_ns - end_ns < OUTCOME_WITHIN_NS), end_ns)
+        return [
+            event
+            for event in self._events
+            if event["t_ns"] <= (sampled_ns if event["event"] in ("brokers_sampled", "isr_changed") else end_ns)
+        ]
 
     def _report(self) -> FaultReport:
         return joint_report([self._model.report(fault) for fault in self._faults])

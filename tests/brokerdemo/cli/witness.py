@@ -41,6 +41,7 @@ class Version(NamedTuple):
     seen: float
     zxid: float
     value: dict | None
+    number: int = 0
 
 
 class Witness:
@@ -91,7 +92,8 @@ class Witness:
     def _on_znode(self, path: str, last_zxid: list[int], data: bytes | None, stat) -> None:
         """Record a version, unless another client has seen it first. A deletion follows this client's last version."""
         last_zxid[0] = stat.mzxid if stat else last_zxid[0]
-        version = Version(time.monotonic(), last_zxid[0] + (stat is None) / 2, json.loads(data) if data else None)
+        value, number = json.loads(data) if data else None, stat.version if stat else 0
+        version = Version(time.monotonic(), last_zxid[0] + (stat is None) / 2, value, number)
         with self._lock:
             if version.zxid <= self.znodes[path][-1].zxid:
                 return
@@ -143,6 +145,11 @@ class Witness:
         """Return the values that a znode had at some time between `begin` and `end`."""
         versions = self.znodes[path]
         return [one.value for one, later in pairwise([*versions, None]) if one.seen <= end and _lasts(later, begin)]
+
+    def missed(self, path: str, begin: float, end: float) -> list[tuple[dict, dict]]:
+        """Return the values before and after each version that the watches skipped between `begin` and `end`."""
+        pairs = ((one, later) for one, later in pairwise(self.znodes[path]) if one.value and later.value)
+        return [(a.value, b.value) for a, b in pairs if b.number > a.number + 1 and a.seen <= end and b.seen >= begin]
 
     def deletions(self, path: str) -> list[float]:
         return [now.seen for before, now in pairwise(self.znodes[path]) if before.value and not now.value]

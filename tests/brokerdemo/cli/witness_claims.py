@@ -100,6 +100,9 @@ def _displays(sequence: Sequence) -> Iterator[str]:
                 if shot.headline["title"] == "Every partition is served.":
                     yield f"headline {number} does not show the outage of {name}"
             stored = [(one["leader"], sorted(one["isr"])) for one in witness.values(state_path(name), begin, end)]
+            for before, after in witness.missed(state_path(name), begin, end):
+                # A replica has joined the ISR, and an election has followed before the watch could read that.
+                stored.append((before["leader"], sorted({*before["isr"], *after["isr"]})))
             if (shown.get("elected_leader", shown["leader"]), sorted(shown["isr"])) not in stored:
                 yield f"status {number} shows {name} as {shown}, and the znode had {stored}"
             if ((on_page := shot.page[f"partition {name}"])["leader"], sorted(on_page["isr"])) not in stored:

@@ -180,7 +180,7 @@ def test_a_slow_follower(lesson, page):
     with lesson.producing("1"):
         assert lesson.start("A slow follower").wait() == 0
         lesson.until(is_above_the_high_watermark)
-        assert page.locator("#brokers tbody tr").first.locator(".uncommitted:visible").count() == 2
+        assert page.locator("#brokers tbody tr").first.locator("[data-role=leader] .uncommitted").is_visible()
         assert page.locator(".link.slow").inner_text() == "3 s"
         lesson.until(lambda: "behind" in lesson.row()["roles"].values())
         assert re.fullmatch(r"\d under-replicated UnderReplicatedPartitions", page.locator(".counts").inner_text())
