@@ -27,6 +27,7 @@ class Replica:
         "flush_waiters",
         "follower_starts",
         "is_acknowledging",
+        "is_discarding",
         "log",
         "notified_high_watermark",
         "number",
@@ -48,6 +49,8 @@ class Replica:
         self.flush_waiters: deque[FlushWaiter] = deque()
         self.is_acknowledging = False
         """True while the replica manager is calling this replica's acknowledgements."""
+        self.is_discarding = False
+        """True while a follower discards its log, and for good if that fails: the log's end is then unknown."""
 
     def has_log_start(self, follower: int) -> bool:
         """Return True if a follower has deleted the records that this leader has deleted.

@@ -415,6 +415,8 @@ class ReplicaFetcher:
             )
         replica.partition.fail_unacknowledged()  # nothing shows that the leader ever had these records
         self._manager.before_shortening(*replica.where, replica.topic_id)  # it is empty before it gets its new start
+        replica.is_discarding = True
         replica.log.restart_at(offset)
+        replica.is_discarding = False
         self._manager.copied(replica, offset)
         return True

@@ -479,7 +479,8 @@ class ReplicaManager:
                 replica.log.close()
 
     def _write_checkpoint(self) -> None:
-        offsets = {(r.topic, r.number, r.topic_id): r.partition.high_watermark for r in self.replicas.values()}
+        replicas = (replica for replica in self.replicas.values() if not replica.is_discarding)
+        offsets = {(r.topic, r.number, r.topic_id): r.partition.high_watermark for r in replicas}
         if not self.metadata.complete:
             offsets = self._checkpointed | offsets  # some logs are not open yet
         self._store_checkpoint(offsets)

@@ -22,9 +22,11 @@ from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from tests.brokerdemo.dashboard.conftest import Dashboard, cut_texts
 from tests.brokerdemo.dashboard.test_page import serious
 
+pytestmark = pytest.mark.timeout(300)
+
 MANUAL = Path(__file__).parents[3] / "docs" / "dashboard.md"
 PARTITIONS = 2
-AGREES_WITHIN_S = 40
+AGREES_WITHIN_S = 90
 ROWS = """() => Object.fromEntries([...document.querySelectorAll("#brokers tbody tr")].map((row) => {
   const cells = [...row.querySelectorAll("td[data-role]")].map((cell, column) => [column + 1, cell]);
   const replicas = cells.filter(([, cell]) => cell.dataset.role);

@@ -1,5 +1,6 @@
 """A follower's replica fetcher, against a leader that the test plays."""
 
+import errno
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -404,3 +405,27 @@ async def test_a_follower_copies_the_log_again_if_it_was_compacted_by_records_th
     with trio.fail_after(20):
         await asked_again.wait()
     assert fetch_offsets == [4, kept]
+
+
+async def test_a_log_stays_out_of_the_checkpoint_if_discarding_it_fails(follow, tmp_path: Path, monkeypatch) -> None:
+    """The next start would take the emptied log for a loss of data."""
+    append(PartitionLog.open(tmp_path, "t", 0, TOPIC_ID, LogSettings()))
+    write_offsets(str(tmp_path / HIGH_WATERMARKS), {("t", 0, TOPIC_ID): 1})
+    behind = PartitionData(partition_index=0, error_code=ErrorCode.OFFSET_OUT_OF_RANGE, high_watermark=9)
+    behind.log_start_offset, has_failed = 7, trio.Event()
+
+    async def leader(request: FetchRequest) -> FetchResponse:
+        return FetchResponse(
+            responses=[FetchableTopicResponse(topic_id=TOPIC_ID, partitions=[behind]) for _ in request.topics]
+        )
+
+    def fail(*_arguments) -> None:
+        has_failed.set()
+        raise OSError(errno.ENOSPC, "the disk is full")
+
+    replicas = await follow(leader, 1, [])
+    monkeypatch.setattr(PartitionLog, "_begin_at", fail)
+    with trio.fail_after(20):
+        await has_failed.wait()
+    replicas._write_checkpoint()
+    assert read_offsets(str(tmp_path / HIGH_WATERMARKS)) == {}
