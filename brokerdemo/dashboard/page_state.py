@@ -11,6 +11,7 @@ deleted.
     broker N            {state, port, session, faults, away}     state: starting, live, paused, stale, fenced or dead
     partition TOPIC/P   {leader, epoch, serving, isr, replicas}  user topics only; leader is -1 if it is offline
     problems TOPIC/P    {outage, why, counts}                    absent for a healthy partition
+    move TOPIC/P        {adding, removing}                       the replicas of a reassignment in progress
     link A B            {delay_ms, one_way}                      between two processes; delay_ms is None for a cut
     znode PATH          a description of its value
 
@@ -178,6 +179,8 @@ class PageState:
             text = f"{who}, epoch {epoch}, isr {','.join(map(str, sorted(isr)))}"
         self._set(f"partition {key}", shown)
         self._show_problems([key])
+        move = partition and partition.moving and {"adding": partition.adding, "removing": partition.removing}
+        self._set(f"move {key}", move or None)
         self._set(f"znode /topics/{key.topic}/partitions/{key.partition}/state", text)
 
 

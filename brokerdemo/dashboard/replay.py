@@ -222,7 +222,7 @@ class _Captions:
         if event["event"] != "log_truncated" or event["topic"] in OWN_TOPICS or event["broker"] not in self._brokers:
             return None
         records = plural(event["to_offset"] - event["from_offset"], "record")
-        detail = f"It removes {records} from offset {event['from_offset']} on, which the leader does not have."
+        detail = f"It removes {records} that the leader lacks. With acks=1, such records were already acknowledged."
         stands_s, self._has_truncation = GLANCE_S if self._has_truncation else READING_S, True
         return Caption(f"Broker {event['broker']} truncates {partition_of(event)}.", detail, stands_s)
 

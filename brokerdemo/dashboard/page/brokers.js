@@ -30,7 +30,9 @@ class Brokers {
     this.table = element("table", { class: "partitions" });
     this.buttons = element("div", { class: "buttons", hidden: !act });
     this.counts = element("p", { class: "counts" });
-    this.legend = Object.entries(LEGEND).map(([kind, text]) => element("span", {}, element("i", { class: kind }), text));
+    this.legend = Object.entries(LEGEND).map(([kind, text]) =>
+      element("span", {}, element("i", { class: kind }), text),
+    );
     // Of a thousand partitions, only the logs on the screen are drawn.
     this.observer = new IntersectionObserver((entries) => {
       for (const { target, isIntersecting } of entries) target.row.isVisible = isIntersecting;
@@ -135,7 +137,8 @@ class Brokers {
     const heads = [...this.heads.values()];
     const corner = count > partitions.length ? `${partitions.length} of ${count} partitions` : "";
     const columns = element("small", {}, element("span", {}, "owner"), element("span", {}, "lag"));
-    const group = hasGroup && element("th", { scope: "col", class: "consumer" }, this.groupName, this.groupState, columns);
+    const group =
+      hasGroup && element("th", { scope: "col", class: "consumer" }, this.groupName, this.groupState, columns);
     const { classList, style } = this.table.parentNode;
     classList.toggle("many", brokers.length > 5);
     classList.toggle("with-group", hasGroup);

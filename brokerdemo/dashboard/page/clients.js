@@ -23,7 +23,11 @@ class Clients {
   }
 
   buildTraffic() {
-    this.acks = element("select", { "aria-label": "acks" }, ...ACKS.map((acks) => element("option", { value: acks }, acks)));
+    this.acks = element(
+      "select",
+      { "aria-label": "acks" },
+      ...ACKS.map((acks) => element("option", { value: acks }, acks)),
+    );
     this.start = button({ onclick: () => this.act("traffic start", this.acks.value) });
     this.add = button({ onclick: () => this.act("traffic add", "") }, "Add consumer");
     this.stop = button({ onclick: () => this.act("traffic stop", "") }, "Stop traffic");
@@ -69,9 +73,15 @@ class Clients {
     const acks = values[`demo ${name}`]?.acks;
     const facts = [acks && `acks=${acks}`, rate !== null && `${Math.round(rate)} records/s`];
     this.drawClient(row, name, facts.filter(Boolean).join(", "), values);
-    if (!row.gap) row.append((row.gap = element("p", { class: "gap" })), (row.errors = element("p", { class: "errors" })));
+    if (!row.gap)
+      row.append((row.gap = element("p", { class: "gap" })), (row.errors = element("p", { class: "errors" })));
     setText(row.gap, gap ? `longest gap after ${faultName(gap.fault)}: ${duration(gap.ms)} on ${gap.partition}` : "");
-    setText(row.errors, Object.entries(errors).map(([error, count]) => `${count} × ${error}`).join(", "));
+    setText(
+      row.errors,
+      Object.entries(errors)
+        .map(([error, count]) => `${count} × ${error}`)
+        .join(", "),
+    );
   }
 
   drawGroup(row, name, values, isChosen) {

@@ -6,9 +6,13 @@ function linksOf(values, brokers) {
   const column = (end) => (end === "clients" ? brokers.length : /^\d/.test(end) ? brokers.indexOf(Number(end)) : -1);
   const arcs = new Map();
   for (const ends of keysOf(values, "link ")) {
-    const [from, to] = ends.split(" ").map(column).sort((a, b) => a - b);
+    const [from, to] = ends
+      .split(" ")
+      .map(column)
+      .sort((a, b) => a - b);
     const link = values[`link ${ends}`];
-    if (from !== to && !(arcs.get(`${from} ${to}`)?.delay_ms === null)) arcs.set(`${from} ${to}`, { ...link, from, to });
+    if (from !== to && !(arcs.get(`${from} ${to}`)?.delay_ms === null))
+      arcs.set(`${from} ${to}`, { ...link, from, to });
   }
   const x = (place) => {
     if (place < 0) return "2.6rem";

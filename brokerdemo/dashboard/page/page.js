@@ -161,7 +161,9 @@ function drawHeadline({ title = "", detail = "", more = [] }) {
 
 /** Show the latest fault that lost records, or else the latest whose records are duplicated or cannot be read. */
 function drawHarm() {
-  const harmful = faultsInOrder().map(faultOf).filter((fault) => fault.harm);
+  const harmful = faultsInOrder()
+    .map(faultOf)
+    .filter((fault) => fault.harm);
   const fault = harmful.findLast(({ lost }) => lost) ?? harmful.at(-1);
   at("harm").hidden = !fault;
   setText(at("harm"), fault ? `${fault.harm} (${fault.name})` : "");

@@ -39,7 +39,7 @@ class PartitionDetail {
     const rows = bounds.flatMap((from, index) => {
       const to = bounds[index + 1];
       if (to === undefined) return marksAt(from);
-      const cells = partition.replicas.map((id) => epochCell(logs.replicas.get(id), from));
+      const cells = partition.replicas.map((id) => epochCell(logs.replicas.get(id), logs.leader, from));
       return [...marksAt(from), row("", to - from > 1 ? `${from}–${to - 1}` : `${from}`, cells)];
     });
     const heads = partition.replicas.map((id) => {
@@ -63,12 +63,15 @@ function boundsOf({ replicas, highWatermark }, consumed) {
   return [...bounds].sort((a, b) => a - b).slice(-OFFSET_ROWS - 1);
 }
 
-/** Return the cell for a log's records from `offset` on, which all have the same leader epoch. */
-function epochCell(log, offset) {
+/** Return the cell for a log's records from `offset` on, and mark it if the leader has other records there. */
+function epochCell(log, leader, offset) {
+  const has = (one) => offset < one?.end && offset >= (one.start ?? Infinity);
+  const epochOf = (one) => one.epochs.findLast(([, start]) => start <= offset)?.[0];
   const wasRemoved = offset >= log?.truncated?.[0] && offset < log.truncated[1];
-  if (!log || offset >= log.end || offset < (log.start ?? Infinity))
-    return element("td", { class: wasRemoved && "was-removed" }, wasRemoved ? "✂ removed" : "");
-  const epoch = log.epochs.findLast(([, start]) => start <= offset)?.[0];
-  const colour = epoch === undefined ? "" : `epoch-${epoch % EPOCH_COLOURS}`;
-  return element("td", { class: colour }, wasRemoved ? "✂ " : "", epoch === undefined ? "older" : `epoch ${epoch}`);
+  if (!has(log)) return element("td", { class: wasRemoved && "was-removed" }, wasRemoved ? "✂ removed" : "");
+  const epoch = epochOf(log);
+  if (epoch === undefined) return element("td", {}, "older");
+  const diverges = has(leader) && epoch < epochOf(leader);
+  const text = `${wasRemoved ? "✂ " : ""}${diverges ? "≠ " : ""}epoch ${epoch}`;
+  return element("td", { class: `epoch-${epoch % EPOCH_COLOURS}${diverges ? " diverges" : ""}` }, text);
 }

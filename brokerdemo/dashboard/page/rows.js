@@ -1,6 +1,6 @@
 // Draws the row of one partition: whether it takes writes, a log on each of its brokers, and its consumer.
 //
-// A disc marks the leader. A log has a solid frame while its replica is in the ISR, and is grey while its broker is away.
+// A disc marks the leader. A log has a solid frame while it is in the ISR, and is grey while its broker is away.
 "use strict";
 
 const ROLES = {
@@ -32,7 +32,9 @@ class PartitionRow {
 
   /** Draw the roles of the replicas. */
   drawRoles(values, isMoving, isSelected) {
+    const { adding = [], removing = [] } = values[`move ${this.name}`] ?? {};
     for (const [id, cell] of this.cells) {
+      cell.dataset.move = adding.includes(id) ? "new" : removing.includes(id) ? "leaves" : "";
       const role = roleOf(id, this.name, values);
       if (cell.dataset.role === role) continue;
       cell.dataset.role = role;

@@ -25,11 +25,13 @@ class Waterfall {
     if (now === this.drawn) return;
     this.drawn = now;
     this.empty.hidden = faults.length > 0;
-    this.legend.hidden = faults.length === 0;
+    this.legend.hidden = !faults.some((fault) => fault.stages.length);
     const longestMs = Math.max(1, ...faults.map((fault) => fault.total_ms));
     faults.sort((a, b) => b.t_ms - a.t_ms);
     const { moments = [] } = faults.find((fault) => fault.id === chosen) ?? faults[0] ?? {};
-    this.moments.replaceChildren(...moments.map(([name, when]) => element("span", {}, `${name}: `, element("b", {}, when))));
+    this.moments.replaceChildren(
+      ...moments.map(([name, when]) => element("span", {}, `${name}: `, element("b", {}, when))),
+    );
     this.list.replaceChildren(...faults.map((fault) => this.row(fault, fault.id === chosen, longestMs)));
   }
 

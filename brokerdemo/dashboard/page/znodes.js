@@ -53,7 +53,12 @@ class Znodes {
       if (parent !== group && parent) lines.push(element("p", { class: "parent" }, parent));
       group = parent;
       const row = { text: element("span", { class: "value" }), value: null };
-      row.line = element("p", { class: parent.startsWith("/config") ? "child wide" : parent && "child" }, element("span", { class: "path" }, name), row.text);
+      row.line = element(
+        "p",
+        { class: parent.startsWith("/config") ? "child wide" : parent && "child" },
+        element("span", { class: "path" }, name),
+        row.text,
+      );
       this.rows.set(path, row);
       lines.push(row.line);
     }

@@ -104,7 +104,7 @@ def test_the_projector_shows_what_the_plan_promises(lecture, page, tmp_path):
     page.keyboard.press("f")
     lecture.type("restart")
     lecture.type("cut")
-    lecture.sees(r"Broker \d truncates demo/0", "which the leader does not have")
+    lecture.sees(r"Broker \d truncates demo/0", "that the leader lacks")
 
     # Minute 45: the exercise runs in the terminal.
     lecture.type("exercise 7")

@@ -239,6 +239,8 @@ def test_a_reassignment_under_load(lesson, page):
         shell = lesson.start("A reassignment under load")
         lesson.until(is_filling)
         assert list(lesson.row()["roles"]) == ["1", "2", "3", "4"]
+        cells = page.locator("#brokers tbody tr").first.locator("td")
+        assert [cell.get_attribute("data-move") for cell in cells.all()] == ["", "", "leaves", "new"]
         assert "1 moving ReassigningPartitions" in page.locator(".counts").inner_text()
         lesson.screenshots("reassignment")
         assert shell.wait() == 0
