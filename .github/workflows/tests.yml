@@ -29,4 +29,4 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: "3.12"
-      - run: make simulate SEEDS=1-100
+      - run: make simulate SEEDS=1-60

@@ -36,7 +36,7 @@ class Holders:
 
     @property
     def programs(self) -> list[Program]:
-        """The live programs whose blocks run."""
+        """The programs that are alive and inside the block that the recipe protects."""
         return [holder.program for holder in self._holders if holder.program.is_alive]
 
     @contextmanager

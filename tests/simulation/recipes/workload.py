@@ -39,7 +39,7 @@ class Workload:
         """Provide what a step may rightly wait for. At the end this is repeated until all steps have finished."""
 
     def may_remain(self, path: str) -> bool:
-        """Return True if a znode at or below `self.path` may outlast the steps."""
+        """Return True if a znode at or below `self.path` may remain after all programs have finished."""
         return False
 
     def fail(self, reason: str) -> None:
