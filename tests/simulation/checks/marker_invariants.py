@@ -2,6 +2,7 @@
 
 from brokerdemo.broker.coordinators.transaction_coordinator_service import TransactionCoordinatorService
 from brokerdemo.coordinator.transaction import Stored, Transaction
+from brokerdemo.kafka.transaction_versions import V2
 from tests.simulation.cluster import Cluster, Observer
 from tests.simulation.hooks import before_each_call
 from tests.simulation.stored_state import Key
@@ -25,11 +26,14 @@ class MarkerInvariants(Observer):
     def _note_decision(self, _service: object, _shard: object, transaction: Transaction) -> None:
         decision = transaction.stored
         last_batches = self._last_batches[decision] = {}
+        # A marker of version 2 has the next epoch. Records with that epoch belong to a later transaction, which can
+        # precede the decision if the coordinator has lost the end of its log.
+        epoch = decision.producer.epoch - (decision.marker_version == V2)
         for key, model in self._logs.items():
             if (model.topic, model.number) in decision.partitions:
                 batches = (each for each in reversed(model.batches) if each.header.producer_id == decision.producer.id)
                 last = next(batches, None)
-                if last is not None and last.records and last.header.producer_epoch <= decision.producer.epoch:
+                if last is not None and last.records and last.header.producer_epoch <= epoch:
                     last_batches[key] = last
 
     def _check_markers(self, transaction: Transaction, _now_ms: int) -> None:
