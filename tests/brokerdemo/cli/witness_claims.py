@@ -195,7 +195,7 @@ def _unreported_outages(sequence: Sequence) -> Iterator[str]:
         for began, ended in sequence.witness.gaps(name, OUTAGE_S):
             is_operation = any(step.began <= ended and began <= step.ended + LATE_S for step in operations)
             if not is_operation and not any(t0 <= ended and ended - LATE_S <= writable for t0, writable in covered):
-                yield f"no writable_ms covers the outage of {name} that lasted {ended - began:.1f} s"
+                yield f"no writable_ms covers the outage of {name} from {began:.3f} to {ended:.3f} s"
 
 
 def _stages(sequence: Sequence) -> Iterator[str]:
