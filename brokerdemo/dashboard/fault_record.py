@@ -5,6 +5,7 @@ A replay has one or more parts, called acts. The page plays each act as soon as 
     failover      until the prober has checked its records. If partitions take no writes, it can be played after the
                   prober's first check, and grows until clients can write again.
     return        a broker that was replaced while it was paused or cut off is back, and has registered again.
+    truncation    such a broker, or one that was restarted, has removed records that the new leader lacks.
     reassignment  the replicas of a broker that stayed away have moved to other brokers.
     client        another client than the prober has reported what it has lost.
 
@@ -20,7 +21,7 @@ from brokerdemo.dashboard.quiz import questions
 from brokerdemo.dashboard.replay import steps
 from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.durations import NS_PER_S, readable_ms
-from brokerdemo.internal_topics import PROBER_TOPIC
+from brokerdemo.internal_topics import OWN_TOPICS, PROBER_TOPIC
 from brokerdemo.observe.event_types import ClientChecked, Event
 from brokerdemo.observe.events import describe_given_up
 from brokerdemo.observe.fault_chart import Chart, chart_of, longest_wait_ms, records_of
@@ -38,6 +39,7 @@ OUTCOME_WITHIN_NS: Final = 2 * NS_PER_S
 _FIRST_EVENTS: Final = {
     "failover": "fault_injected",
     "return": "fault_healed",
+    "truncation": "log_truncated",
     "reassignment": "replica_moves_scheduled",
     "client": "client_checked",
 }
@@ -87,9 +89,10 @@ class FaultRecord:
         return len(self._acts) > acts
 
     def _is_truncation(self, event: Event) -> bool:
-        """Return True if a target has truncated its log. That happens only after it has registered again."""
-        is_target = any(fault.target == event.get("broker") for fault in self._faults)
-        return event["event"] == "log_truncated" and is_target and not self._is_followed
+        """Return True if a target has truncated the log of a user's partition, before any later fault."""
+        if event["event"] != "log_truncated" or event["topic"] in OWN_TOPICS or self._is_followed:
+            return False
+        return any(fault.target == event["broker"] for fault in self._faults)
 
     def _complete(self, act: str) -> None:
         if act not in self._acts:
@@ -111,6 +114,8 @@ class FaultRecord:
                 self._healed.add(event["target"])
             case "broker_registered" if event["broker"] in returning & self._healed:
                 self._returned.add(event["broker"])
+            case "log_truncated" if self._acts and self._is_truncation(event):
+                self._complete("truncation")
             case "replica_moves_finished" if self._acts and (moves := self._report()["replica_moves"]):
                 if moves["finished_ms"] is not None:
                     self._complete("reassignment")
@@ -187,6 +192,8 @@ class FaultRecord:
                 "title": f"{who} {woke}.",
                 "detail": f"{noun_for(count, 'Its session has', 'Their sessions have')} ended. {know}",
             }
+        if act == "truncation":
+            return {"title": "A log is truncated.", "detail": "It had records that the new leader lacks."}
         if act == "reassignment":
             return {"title": "Replicas have moved.", "detail": f"Others have replaced {_targets(report)}. Here is how."}
         if act == "client" and self._client:

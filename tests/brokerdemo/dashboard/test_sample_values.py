@@ -82,3 +82,21 @@ def test_a_replay_skips_a_wait_in_which_nothing_happens_but_not_an_expiring_sess
     steps = Recording(log.events).replay("f1")["steps"]
     assert [(step["event"], step["skipped_ms"]) for step in steps if step["skipped_ms"]] == [("fault_healed", 28_480)]
     assert steps[-1]["at_s"] - sum(step["stands_s"] for step in steps[:-1]) < 5
+
+
+def test_a_truncation_after_a_brokers_return_is_an_act_so_that_an_open_replay_gets_it():
+    log = Log()
+    log.inject(0, "pause", 1)
+    log.lose(1_500, 1, "session_timeout")
+    log.elect(1_510, 2, [2, 3])
+    log.check(1_600)
+    log.heal(3_000, "f1")
+    log.register(3_010, 1)
+    recording = Recording(log.events)
+    acts = recording.values["fault f1"]["acts"]
+    assert recording.apply(truncation(3_100))["fault f1"]["acts"] == acts + 1
+    replay = recording.replay("f1")
+    assert (replay["steps"][-1]["title"], replay["steps"][-1]["at_s"]) == (
+        "Broker 1 truncates t/0.",
+        replay["acts_at_s"][-1],
+    )
