@@ -225,7 +225,7 @@ class _Display:
         exploration, now_s = self._exploration, time.monotonic()
         self._draw_bar("")
         if self._progress is None:
-            self._progress = Progress(exploration, now_s, exploration.jobs)
+            self._progress = Progress(exploration, now_s - exploration.head_start_s, exploration.jobs)
             self._show_introduction()
             screen.say(self._progress.opening())
             for earlier in exploration.outcomes:

@@ -30,7 +30,7 @@ BROKERS = 3
 SESSION_TIMEOUT_MS = 10_000
 """The brokers' session timeout. No explored fault waits for it, so it is long enough for a busy machine."""
 JOBS_PER_CORE, JOBS_MAX = 4, 12
-"""The most runs at once. Each has a cluster, whose CPU time and memory the clean runs do not measure."""
+"""The usual limit of parallel runs. Only runs that mostly wait may exceed it; see `explore/exploration.py`."""
 RECORDS_DEFAULT, RECORDS_MAX = 12, 10_000
 INSTANCES_MAX = 16
 NOT_SAVED = "(not saved)"

@@ -21,13 +21,13 @@ Each observation below has two possible explanations, and its control tells them
 import os
 from collections.abc import Sequence
 from dataclasses import replace
-from functools import partial
 from itertools import count
 
 import trio
 
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.explore.capacity import cpu_seconds
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.confirmation import SHORT_FAILURES, VOID_RUNS_MAX
 from brokerdemo.explore.evidence import is_void, may_depend_on_timing
@@ -36,7 +36,7 @@ from brokerdemo.explore.long_waits import control_linger, longer_linger
 from brokerdemo.explore.plan import Kind
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import State
-from brokerdemo.explore.runner_pool import Runner, RunnerPool, cpu_seconds
+from brokerdemo.explore.runner_pool import HeadStart, Runner, RunnerPool
 from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLE
 
 EXTRA_CLEAN_RUNS_MAX = 2
@@ -50,7 +50,9 @@ class Controls:
 
     def __init__(self, pool: RunnerPool, clean: CleanRuns, notes: list[str]) -> None:
         self.cores_per_run = 0.0
-        """The CPU time of the first clean runs, divided by their duration."""
+        """The CPU time of the first clean runs so far, without their clusters, divided by their duration."""
+        self.cluster_cores_per_run = 0.0
+        """The CPU time of the clusters of those runs, divided by the same duration."""
         self._pool = pool
         self._clean = clean
         self._notes = notes
@@ -60,12 +62,15 @@ class Controls:
         self._has_lingered = False
         self._run_seconds = 0.0
         """The total duration of the clean runs so far."""
+        self._cluster_cpu_s = 0.0
+        self._began_cpu_s: float | None = None
+        """The CPU time before the first clean runs, or None once they are over."""
 
     async def establish_baseline(self) -> Run:
         """Make two clean runs and their controls, and return the first. Raises ClusterError if there is no verdict."""
-        clean, began_cpu_s = self._clean, cpu_seconds()
+        clean, self._began_cpu_s = self._clean, cpu_seconds()
         runs = await self._two_clean_runs()
-        self.cores_per_run = (cpu_seconds() - began_cpu_s) / self._run_seconds
+        self._began_cpu_s = None
         if self._may_need_its_own_zookeeper(runs):
             runs = await self._without_zookeeper_variable(runs)
         while await self._has_ended_too_soon(runs):
@@ -131,6 +136,10 @@ class Controls:
             run = self._clean.new_run(None, sample, linger_ns)
             await self._pool.execute(runner, run, self._clean.references)
             self._run_seconds += run.seconds
+            if self._began_cpu_s is not None:
+                self._cluster_cpu_s += run.cluster_cpu_s
+                self.cores_per_run = (cpu_seconds() - self._began_cpu_s) / self._run_seconds
+                self.cluster_cores_per_run = self._cluster_cpu_s / self._run_seconds
             if not is_void(run):
                 break
         return run
@@ -213,48 +222,82 @@ class Controls:
         return True
 
     async def are_runs_isolated(self) -> bool:
-        """Return whether runs with a setup or a feed command can be active at once without sharing their state."""
-        pool, clean = self._pool, self._clean
-        async with trio.open_nursery() as nursery:
-            for _ in range(ISOLATION_RUNNERS - len(pool.runners)):
-                nursery.start_soon(pool.add_runner)
-        runs, control = [clean.new_run(None, 0) for _ in range(2)], clean.new_run(None, 0)
-        reason = "two runs at once did not finish"
-        try:
-            # A setup may wait for a lock of another run, and a program for input that another one has taken.
-            with trio.move_on_after(2 * self._run_seconds + clean.plan.within_ns / NS_PER_S):
-                await self._overlap(runs, control)
-                reason = self._sign_of_shared_state(runs, control)
-        except* SetupError:
-            reason = "the setup failed beside another run"
-        if reason:
+        """Return whether runs with a setup or a feed command can be active at once without sharing their state.
+
+        The test uses the first `ISOLATION_RUNNERS` runners, which must exist.
+        """
+        if reason := await self._test_isolation(are_together=False):
             self._notes.append(
                 f"the runs take turns, because {reason}; use $BROKERDEMO_RUN and $BROKERDEMO_PORT to keep them apart"
             )
         return not reason
 
-    async def _overlap(self, runs: Sequence[Run], control: Run) -> None:
+    async def are_runs_isolated_beside(self, others: HeadStart) -> bool:
+        """Make the test of `are_runs_isolated` while other runs are active.
+
+        If it passes, the user's database also has room for that many runs. A failure may have either cause.
+        """
+        for _ in range(others.runs):
+            with trio.move_on_after(self._isolation_within_s) as waiting:
+                await others.set_up.acquire()
+            if waiting.cancelled_caught:
+                return False
+        # The other runs are ahead, so the second program need not wait for the first to leave its traces. But with a
+        # feed command or without input, the programs could divide a shared input evenly between them.
+        plan = self._clean.plan
+        return not await self._test_isolation(are_together=bool(plan.inputs) and not plan.has_feed_command)
+
+    @property
+    def _isolation_within_s(self) -> float:
+        """A setup may wait forever for a lock of another run, and a program for input that another one has taken."""
+        return 2 * self._run_seconds + self._clean.plan.within_ns / NS_PER_S
+
+    async def _test_isolation(self, *, are_together: bool) -> str:
+        """Return what shows that runs share state, or an empty string."""
+        runs, control = [self._clean.new_run(None, 0) for _ in range(2)], self._clean.new_run(None, 0)
+        reason = "two runs at once did not finish"
+        try:
+            with trio.move_on_after(self._isolation_within_s):
+                await self._overlap(runs, control, are_together=are_together)
+                reason = self._sign_of_shared_state(runs, control)
+        except* SetupError:
+            reason = "the setup failed beside another run"
+        return reason
+
+    async def _overlap(self, runs: Sequence[Run], control: Run, *, are_together: bool) -> None:
         """Overlap two clean runs in the order in which shared state is certain to show.
 
         1. All setups run first, so that no setup erases the work of another run before it can be noticed.
-        2. The second program starts when the first has finished. It fails if they share their input or a port.
+        2. The second program starts when the first has finished, or with it if `are_together`. It fails if they share
+           their input or a port.
         3. The check of `control`, which has no program, runs. It passes if it sees the results of the other two.
         4. One more setup runs, and then the two runs are checked. They fail if that setup has erased their results.
         """
         pool, references = self._pool, self._clean.references
+        first_has_finished, second_is_checked = trio.Event(), trio.Event()
         async with (
             pool.prepared(pool.runners[0], runs[0], references) as first,
             pool.prepared(pool.runners[1], runs[1], references) as second,
             pool.prepared(pool.runners[2], control, ()) as without_program,
+            trio.open_nursery() as nursery,
         ):
 
+            async def keep_running() -> None:
+                first_has_finished.set()
+                await second_is_checked.wait()
+
             async def interfere() -> None:
+                await first_has_finished.wait()
                 if self._clean.plan.has_check:
                     await without_program.check_without_program()
                 async with pool.prepared(pool.runners[2], self._clean.new_run(None, 0), ()):
                     pass
 
-            await first.execute(before_end=partial(second.execute, before_end=interfere))
+            nursery.start_soon(first.execute, keep_running)
+            if not are_together:
+                await first_has_finished.wait()
+            await second.execute(before_end=interfere)
+            second_is_checked.set()
 
     def _sign_of_shared_state(self, runs: Sequence[Run], control: Run) -> str:
         """Return a description of what shows that the runs of `_overlap` share state, or an empty string."""

@@ -7,6 +7,7 @@ action of ours is noted for the diagram.
 import signal
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -151,8 +152,17 @@ class Execution:
         await self._copy_files(self._copies.share)
         self._kafka.begin_history()
 
-    async def execute(self, before_end: Callable[[], Awaitable[None]] | None = None) -> None:
-        """Make the run. `before_end` is called when the program has finished, before it is stopped and checked."""
+    async def execute(
+        self,
+        before_end: Callable[[], Awaitable[None]] | None = None,
+        around_check: AbstractAsyncContextManager[None] | None = None,
+    ) -> None:
+        """Make the run.
+
+        Args:
+            before_end: Called when the program has finished, before it is stopped.
+            around_check: Entered for the final check, after the program was stopped, even if there is no check.
+        """
         run = self._run
         try:
             await self._feed_before_start(range(0) if run.baseline.starts_at_end else run.next_instalment)
@@ -171,8 +181,9 @@ class Execution:
             for program in filter(None, (*self._instances.programs.values(), self._second)):
                 await program.kill()
         has_failed_in_zookeeper = run.zookeeper.is_used and (run.is_stuck or run.gave_up)
-        if not self._is_checked and not has_failed_in_zookeeper:
-            run.check_failure = await self._check()
+        async with around_check or nullcontext():
+            if not self._is_checked and not has_failed_in_zookeeper:
+                run.check_failure = await self._check()
         if run.point is None:
             output = run.kafka.offers.refusal if run.kafka.is_offering else run.check_failure
             output = run.last_output if run.crashes or not output else output

@@ -1,19 +1,25 @@
-"""Schedules an exploration: clean (fault-free) runs, then one run per fault point, in parallel on several clusters."""
+"""Schedules an exploration: clean (fault-free) runs, then one run per fault point, in parallel on several clusters.
 
-import os
+The number of parallel runs has two limits. The *usual* one follows from the cores, or from `--jobs`. Runs that mostly
+wait, for example for a commit on a timer, may exceed it as far as CPU time and memory allow, and are then *crowded*.
+Other limits are unknown to us, such as the connections that the user's database accepts. So the first failure of a
+crowded run restores the usual limit, and only a run within that limit can confirm a failure.
+"""
+
 import shutil
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import trio
 
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import cause
+from brokerdemo.errors import ClusterError, cause
+from brokerdemo.explore import capacity
 from brokerdemo.explore.clean_runs import CleanRuns
-from brokerdemo.explore.controls import Controls
+from brokerdemo.explore.controls import ISOLATION_RUNNERS, Controls
 from brokerdemo.explore.description import Description, described
 from brokerdemo.explore.evidence import doubts, evidence_of, has_crashed_after_early_commit, is_void, rests_on_timeout
 from brokerdemo.explore.execution import Subject
@@ -28,7 +34,7 @@ from brokerdemo.explore.points import (
     points_of,
 )
 from brokerdemo.explore.run import Run
-from brokerdemo.explore.runner_pool import Runner, RunnerPool, affordable_jobs
+from brokerdemo.explore.runner_pool import HeadStart, Runner, RunnerPool
 from brokerdemo.explore.zookeeper.causes import classic_cause, may_be_harmless
 from brokerdemo.explore.zookeeper.points import zookeeper_points
 from brokerdemo.judge.known_bugs import known_bug
@@ -36,6 +42,8 @@ from brokerdemo.kafka.request_faults import INPUT, ODD_INPUTS, Point
 
 IDLE_CORE_S = 0.25
 """How often to look for an idle core. A cluster takes about that long to start."""
+CLUSTER_STARTS_MAX = 2
+"""How many clusters are started at once during the clean runs."""
 SPARE_S = 20
 """How long a user who tries a fix with `--at` can be expected to wait for more runs of the point."""
 
@@ -59,17 +67,20 @@ class Exploration(Results[Description]):
     jobs: int = 1
     """The most runs at once. Each has its own cluster, unless the program uses only ZooKeeper.
 
-    After the clean runs, it is replaced by the number that is actually used, which is 1 if runs disturb each other.
+    After the clean runs, it is replaced by the number that is actually used. That is 1 if runs disturb each other, and
+    may be higher than before if they mostly wait.
     """
     zookeeper_jobs: int = 1
     """`jobs` for a program that uses ZooKeeper, if its clean runs also pass in parallel."""
     are_jobs_chosen: bool = False
-    """True if the user has set `jobs`, so that the CPU time of the program does not lower it."""
+    """True if the user has set `jobs`, so that the CPU time of the program does not change it."""
     cores: int = 1
     spare_s: float = SPARE_S
     notes: list[str] = field(default_factory=list)
     runs: int = 0
     seconds: float = 0
+    head_start_s: float = 0
+    """How long the first points had been running when progress was first reported."""
 
 
 Notify = Callable[[Outcome[Description] | None], None]
@@ -111,59 +122,150 @@ class _Explorer:
         """
         self._confirming = 0
         """With `--first`, the number of failures that are being reproduced. No new point is started meanwhile."""
+        self._usual_jobs = exploration.jobs
+        self._slots = trio.CapacityLimiter(exploration.jobs)
+        """One token for each run that may be active."""
+        self._free_bytes = capacity.free_bytes()
+        self._needs_spare_clusters = not exploration.only_lists
 
     async def run(self) -> None:
         try:
-            await self._explore()
+            async with trio.open_nursery() as nursery:
+                for _ in range(min(self._exploration.cores, CLUSTER_STARTS_MAX)):
+                    nursery.start_soon(self._start_spare_clusters)
+                await self._explore()
+                nursery.cancel_scope.cancel()
         finally:
             await self.pool.stop_servers()
 
     async def _explore(self) -> None:
         exploration, pool = self._exploration, self.pool
-        async with trio.open_nursery() as nursery:
-            for _ in range(1 if pool.subject.needs_isolation else min(2, exploration.jobs)):
-                nursery.start_soon(pool.add_runner)
+        await pool.grow_to(1 if pool.subject.needs_isolation else min(2, exploration.jobs))
         clean_run = await self._controls.establish_baseline()
+        self._needs_spare_clusters = False
         pool.uses_kafka, pool.uses_zookeeper = self._clean.uses_kafka, self._clean.zookeeper.tree is not None
         exploration.derived = self._points(clean_run)
         if exploration.only_lists:
             exploration.points = exploration.points or [one for one in exploration.derived if await self._applies(one)]
             return
         exploration.points = exploration.points or list(exploration.derived)
-        self._remaining.extend(exploration.remaining)
-        exploration.jobs = jobs = await self._choose_jobs()
         self._methods = self._clean.methods
-        self._notify(None)
+        jobs = self._usual_jobs = await self._choose_usual_jobs()
+        if not pool.subject.needs_isolation:
+            jobs = self._most_jobs()
+        elif jobs > 1 and len(exploration.remaining) > 1:
+            if await self._try_points_with_head_start():
+                return
+            await pool.grow_to(ISOLATION_RUNNERS)
+            jobs = jobs if await self._controls.are_runs_isolated() else 1
+        else:
+            jobs = 1
+        await self._use_runners(jobs)
         async with trio.open_nursery() as nursery:
-            for runner in pool.runners[:jobs]:
-                nursery.start_soon(self._work, runner, nursery.cancel_scope)
-            # Most runs wait most of the time, so add a runner whenever a core is idle.
-            while len(pool.runners) < jobs and len(self._remaining) > len(pool.runners) // 2:
-                await trio.sleep(IDLE_CORE_S)
-                has_idle_core = pool.cores.available_tokens and not pool.turns.entrance.locked()
-                if has_idle_core and self._remaining and not self._confirming:
-                    async with pool.cores:
-                        nursery.start_soon(self._work, await pool.add_runner(), nursery.cancel_scope)
+            await self._try_points(pool.runners, nursery)
 
-    async def _choose_jobs(self) -> int:
-        """Return how many runs may be active at once."""
+    # --- how many runs are active
+
+    async def _choose_usual_jobs(self) -> int:
+        """Return the usual limit of parallel runs, which the test of isolation may still lower."""
         exploration = self._exploration
         if not self._clean.runs_in_parallel:
             return 1
-        load_per_core = os.getloadavg()[0] / (os.cpu_count() or 1)
-        affordable = affordable_jobs(self._controls.cores_per_run, exploration.cores, load_per_core)
+        affordable = capacity.affordable_jobs(self._controls.cores_per_run, exploration.cores, capacity.load_per_core())
         jobs = exploration.jobs if exploration.are_jobs_chosen else min(affordable, exploration.jobs)
-        if exploration.subject.needs_isolation:
-            is_worthwhile = jobs > 1 and len(self._remaining) > 1
-            return jobs if is_worthwhile and await self._controls.are_runs_isolated() else 1
         isolated_jobs = min(affordable, exploration.zookeeper_jobs)
-        if isolated_jobs > exploration.jobs and len(self._remaining) > 1:
+        may_be_more = isolated_jobs > exploration.jobs and not exploration.subject.needs_isolation
+        if may_be_more and len(exploration.remaining) > 1:
             if not self._clean.zookeeper.tree:
                 hint = f"if all state is in the working directory, --jobs {isolated_jobs} is faster"
                 exploration.notes.append(f"the runs take turns because of --check; {hint}")
             elif await self._controls.allows_parallel_runs():
                 return isolated_jobs
         return jobs
+
+    def _most_jobs(self) -> int:
+        """Return how many runs may be active at once, by what the clean runs have used so far.
+
+        Runs are never crowded with `--at` or `--strict`, where a single failure counts, or if the program uses
+        ZooKeeper, where many results rest on timeouts.
+        """
+        exploration, controls = self._exploration, self._controls
+        is_fixed = exploration.are_jobs_chosen or exploration.are_chosen or exploration.strict
+        if is_fixed or self._clean.zookeeper.tree or self._usual_jobs == 1 or not controls.cores_per_run:
+            return self._usual_jobs
+        jobs = capacity.waiting_jobs(
+            controls.cores_per_run + controls.cluster_cores_per_run, exploration.cores, capacity.load_per_core(),
+            capacity.program_bytes(), self._free_bytes,
+        )  # fmt: skip
+        return max(self._usual_jobs, jobs)
+
+    async def _start_spare_clusters(self) -> None:
+        """Start the clusters for the points while the clean runs leave the cores idle."""
+        exploration, pool = self._exploration, self.pool
+        points = len(exploration.remaining) if exploration.points else capacity.WAITING_JOBS_MAX
+        while self._needs_spare_clusters:
+            has_room = capacity.load_per_core() <= capacity.USUAL_LOAD_PER_CORE
+            if pool.is_waiting and has_room and pool.size < min(points, self._most_jobs()):
+                await pool.add_spare_cluster()
+            else:
+                await trio.sleep(IDLE_CORE_S)
+
+    async def _use_runners(self, jobs: int) -> None:
+        """Set the limit of parallel runs, give each cluster within it a runner, and stop the others."""
+        self._exploration.jobs = self._slots.total_tokens = jobs
+        self._remaining = deque(self._exploration.remaining)
+        await self.pool.shrink_to(jobs)
+        await self.pool.grow_to(self.pool.size)
+
+    async def _try_points(self, idle_runners: Sequence[Runner], nursery: trio.Nursery) -> None:
+        """Report the start, and try the remaining points in `nursery`, which `--first` may cancel."""
+        pool = self.pool
+        self._notify(None)
+        for runner in idle_runners:
+            nursery.start_soon(self._work, runner, nursery.cancel_scope)
+        # Most runs wait most of the time, so add a runner whenever a core is idle.
+        while len(pool.runners) < self._exploration.jobs and len(self._remaining) > len(pool.runners) // 2:
+            await trio.sleep(IDLE_CORE_S)
+            has_idle_core = pool.cores.available_tokens and not pool.turns.entrance.locked()
+            if has_idle_core and self._remaining and not self._confirming:
+                async with pool.cores:
+                    nursery.start_soon(self._work, await pool.add_runner(), nursery.cancel_scope)
+
+    async def _try_points_with_head_start(self) -> bool:
+        """Try the points, the first of them during the test of isolation. Return False if they have not been tried.
+
+        This needs spare clusters. If the test fails, the points that have begun are discarded. If it passes, it has
+        also shown how many runs the user's database accepts, and no more than these become crowded.
+
+        It is not done for the points of `--at`, whose number of runs depends on their duration, or for a program that
+        uses ZooKeeper, which is checked while it runs.
+        """
+        exploration, pool = self._exploration, self.pool
+        size = min(pool.size, self._most_jobs(), len(exploration.remaining))
+        if size <= ISOLATION_RUNNERS or exploration.are_chosen or pool.uses_zookeeper:
+            return False
+        await self._use_runners(max(size, self._usual_jobs))
+        began_s, head_start = trio.current_time(), HeadStart(len(pool.runners[ISOLATION_RUNNERS:size]))
+        pool.head_start = head_start
+        try:
+            async with trio.open_nursery() as nursery:
+                for runner in pool.runners[ISOLATION_RUNNERS:size]:
+                    nursery.start_soon(self._work, runner, nursery.cancel_scope)
+                if await self._controls.are_runs_isolated_beside(head_start):
+                    pool.head_start, exploration.head_start_s = None, trio.current_time() - began_s
+                    head_start.has_passed.set()
+                    await self._try_points(pool.runners[:ISOLATION_RUNNERS] + pool.runners[size:], nursery)
+                else:
+                    nursery.cancel_scope.cancel()
+        except* ClusterError:  # for example, a setup has failed
+            if head_start.has_passed.is_set():
+                raise
+        if not head_start.has_passed.is_set():
+            pool.head_start = None
+            await pool.shrink_to(ISOLATION_RUNNERS)  # the other clusters may be in the middle of a fault
+        return head_start.has_passed.is_set()
+
+    # --- the points
 
     def _points(self, clean_run: Run) -> list[Point]:
         baseline, kafka = self._clean.baseline, clean_run.kafka
@@ -212,7 +314,8 @@ class _Explorer:
     async def _try_point(self, runner: Runner, point: Point) -> Outcome[Run]:
         """Run a fault point until its result is established."""
         exploration, linger = self._exploration, self._clean.linger
-        outcomes = [await self._attempt(runner, point)]
+        first, was_crowded = await self._first_attempt(runner, point)
+        outcomes = [first]
         is_confirming = exploration.first and outcomes[0].status is Status.FAILED
         self._confirming += is_confirming
         while (again := exploration.next_point(outcomes)) is not None:
@@ -227,7 +330,29 @@ class _Explorer:
             self._clean.linger = longer_linger(self._clean.linger, result.run)
         if result.needs_control and self._clean.linger != linger:
             return await self._try_point(runner, point)
+        if was_crowded and result.status is Status.NOT_REPEATED:
+            hint = f"more than {self._usual_jobs} runs were active; --jobs helps if a server limits its connections"
+            return replace(result, cause=result.cause or hint)
         return result
+
+    async def _first_attempt(self, runner: Runner, point: Point) -> tuple[Outcome[Run], bool]:
+        """Run a point once, and return its outcome and whether the run was crowded. Its failure ends the crowding.
+
+        A crowded run that cannot be made, for example because its setup cannot connect, is repeated.
+        """
+        exploration, limit, outcome = self._exploration, self._exploration.jobs, None
+
+        def is_crowded() -> bool:
+            return min(limit, len(self.pool.runners)) > self._usual_jobs
+
+        try:
+            outcome = await self._attempt(runner, point)
+        except* ClusterError:
+            if self.pool.head_start or not is_crowded():
+                raise
+        if is_crowded() and (outcome is None or outcome.status is Status.FAILED):
+            exploration.jobs = self._slots.total_tokens = self._usual_jobs
+        return (outcome, is_crowded()) if outcome else (await self._attempt(runner, point), False)
 
     async def _attempt(
         self, runner: Runner, point: Point, *, alone: bool = False, is_control: bool = False
@@ -237,8 +362,9 @@ class _Explorer:
         run.kafka.instalments = self._early_commits.get(point, run.kafka.instalments)
         if is_control:
             run.kafka.linger = control_linger(run)
-        await self.pool.execute(runner, run, clean.references_of(run), alone=alone)
-        await self._controls.compare_with_more_samples(runner, run)
+        async with self._slots:
+            await self.pool.execute(runner, run, clean.references_of(run), alone=alone)
+            await self._controls.compare_with_more_samples(runner, run)
         if clean.methods != self._methods and not self._exploration.only_lists:
             self._methods = clean.methods
             self._notify(None)

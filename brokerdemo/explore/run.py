@@ -97,6 +97,8 @@ class Run:
     outside_files: list[str] = field(default_factory=list)
     """The files outside its working directory that the program had open for writing in a clean run."""
     seconds: float = 0
+    cluster_cpu_s: float = 0
+    """The CPU time of the run's cluster, including its reset. It is meaningless if the run has killed a broker."""
     was_alone: bool = True
     """False if another run was active at the same time."""
     _observed: Baseline = field(default_factory=Baseline)

@@ -1,14 +1,15 @@
-"""Starts the clusters and servers on which the program runs, and decides how many runs are active at once.
+"""Starts the clusters and servers on which the program runs, and lets runs take turns on them.
 
 A verdict must not depend on the load of the machine. So the pool measures the CPU time that runs use, and can make a
 run while no other is active.
 """
 
 import os
-from collections.abc import AsyncIterator, Sequence
+import time
+from collections.abc import AsyncIterator, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import count
 from pathlib import Path
 
@@ -17,16 +18,18 @@ import trio
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.explore.capacity import cpu_seconds_of
 from brokerdemo.explore.execution import Execution, Subject
 from brokerdemo.explore.kafka_driver import kafka_driver, prepare_cluster, reset_cluster
+from brokerdemo.explore.kafka_observations import QUIET_NS
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.zookeeper.server import Server
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from brokerdemo.judge.reference import Reference
 
-USUAL_LOAD_PER_CORE = 2
-"""The load average per core that an exploration causes by itself. A higher one shows that the machine is shared."""
+CHECKS_PER_CORE = 2
+"""How many checks may run at once. Runs that wait for the same timer end together, and each check may connect."""
 
 
 @dataclass(slots=True)
@@ -38,12 +41,30 @@ class Runner:
     previous: Run | None = None
 
 
+@dataclass(slots=True)
+class HeadStart:
+    """Runs that begin before the test of isolation has shown that they may.
+
+    If they share state with the test's runs, their setups and checks could erase what the test looks for. So the test
+    begins when all their setups have ended, and their checks wait until the test has passed.
+    """
+
+    runs: int
+    set_up: trio.Semaphore = field(default_factory=lambda: trio.Semaphore(0))
+    """Released once for each setup that has ended."""
+    has_passed: trio.Event = field(default_factory=trio.Event)
+
+
 class Turns:
     """Lets runs be active together, except those that ask to be alone. Runs begin in the order in which they ask."""
 
     def __init__(self) -> None:
         self.entrance = trio.Lock()
         self._active: dict[Run, trio.Event] = {}
+
+    @property
+    def active(self) -> Iterable[Run]:
+        return self._active.keys()
 
     @asynccontextmanager
     async def take(self, run: Run, *, alone: bool) -> AsyncIterator[None]:
@@ -78,29 +99,68 @@ class RunnerPool:
         self.turns = Turns()
         self.runs = 0
         self.uses_kafka = self.uses_zookeeper = True
+        self.head_start: HeadStart | None = None
+        self.spare_clusters: list[Cluster] = []
+        """The clusters that were started ahead of time, and have no runner yet."""
         self._options = cluster
-        self._clusters: list[ExitStack] = []
+        self._stacks: list[ExitStack] = []
+        self._stack_of: dict[Cluster, ExitStack] = {}
+        self._checks = trio.CapacityLimiter(CHECKS_PER_CORE * max(2, cores))
         self._servers: list[Server] = []
         self._setting_up = trio.Lock()
         """Setups take turns, because concurrent changes of a database's catalog can fail even in separate schemas."""
         # A resumed exploration keeps the folders of its earlier runs.
         self._directories = (path for number in count(1) if not (path := directory / f"run-{number}").exists())
 
+    @property
+    def size(self) -> int:
+        """The number of runs for which there are clusters."""
+        return len(self.runners) + len(self.spare_clusters)
+
+    @property
+    def is_waiting(self) -> bool:
+        """True if each active run has worked with Kafka and is now idle, as it is before a periodic commit."""
+        now_ns, observations = time.monotonic_ns(), [run.kafka for run in self.turns.active]
+        return bool(observations) and all(
+            one.observed.startup_ns and one.idle_ns(now_ns) > QUIET_NS for one in observations
+        )
+
     async def add_runner(self) -> Runner:
         self._servers.append(server := Server())
         async with trio.open_nursery() as nursery:
             if self.uses_zookeeper:
                 nursery.start_soon(server.address)  # its start must not count against the program's connection timeout
-            cluster = await self._start_cluster() if self.uses_kafka else self.runners[0].cluster
+            if not self.uses_kafka:
+                cluster = self.runners[0].cluster
+            else:
+                cluster = self.spare_clusters.pop() if self.spare_clusters else await self._start_cluster()
         self.runners.append(runner := Runner(cluster, server))
         return runner
 
+    async def grow_to(self, runners: int) -> None:
+        async with trio.open_nursery() as nursery:
+            for _ in range(runners - len(self.runners)):
+                nursery.start_soon(self.add_runner)
+
+    async def add_spare_cluster(self) -> None:
+        cluster = await self._start_cluster()
+        self.spare_clusters.append(cluster)
+
+    async def shrink_to(self, size: int) -> None:
+        """Stop the clusters that are not needed for `size` runs at once. No run may be active on them."""
+        del self.runners[size:]
+        del self.spare_clusters[size - len(self.runners) :]
+        surplus = self._stack_of.keys() - {*self.spare_clusters, *(runner.cluster for runner in self.runners)}
+        await trio.to_thread.run_sync(_close_all, [self._stack_of.pop(cluster) for cluster in surplus])
+
     async def _start_cluster(self) -> Cluster:
-        options = replace(self._options, name=f"explore-{os.getpid()}-{len(self._clusters)}")
-        self._clusters.append(stack := ExitStack())
+        options = replace(self._options, name=f"explore-{os.getpid()}-{len(self._stacks)}")
+        self._stacks.append(stack := ExitStack())
         name = await trio.to_thread.run_sync(stack.enter_context, fresh_cluster(options))
         cluster = Cluster(AsyncControlClient(state_dir.layout(name).socket_path))
         await prepare_cluster(cluster)
+        await cluster.refresh()
+        self._stack_of[cluster] = stack
         return cluster
 
     async def stop_servers(self) -> None:
@@ -108,12 +168,22 @@ class RunnerPool:
             await server.stop()
 
     def stop_clusters(self) -> None:
-        with ThreadPoolExecutor() as threads:
-            list(threads.map(ExitStack.close, self._clusters))
+        _close_all(self._stacks)
 
     async def execute(self, runner: Runner, run: Run, references: Sequence[Reference], *, alone: bool = False) -> None:
+        head_start, began_cpu_s = self.head_start, _cpu_seconds(runner.cluster)
         async with self.turns.take(run, alone=alone), self.prepared(runner, run, references) as execution:
-            await execution.execute()
+            if head_start:
+                head_start.set_up.release()
+            await execution.execute(around_check=self._turn_to_check(head_start))
+        run.cluster_cpu_s = _cpu_seconds(runner.cluster) - began_cpu_s
+
+    @asynccontextmanager
+    async def _turn_to_check(self, head_start: HeadStart | None) -> AsyncIterator[None]:
+        if head_start:
+            await head_start.has_passed.wait()
+        async with self._checks:
+            yield
 
     async def check_without_program(self, runner: Runner, run: Run) -> None:
         async with self.prepared(runner, run, ()) as execution:
@@ -144,19 +214,12 @@ class RunnerPool:
         run.seconds = trio.current_time() - began_s
 
 
-def cpu_seconds() -> float:
-    """Return the CPU time of this process, which runs the proxy and the judge, and of the programs that have ended."""
-    times = os.times()
-    return times.user + times.system + times.children_user + times.children_system
+def _cpu_seconds(cluster: Cluster) -> float:
+    """Return the CPU time of the processes that a cluster had at its last refresh."""
+    status = cluster.view.status
+    return cpu_seconds_of(one["pid"] for one in (status["supervisor"], status["coordination"], *status["brokers"]))
 
 
-def affordable_jobs(cores_per_run: float, cores: int, load_per_core: float) -> int:
-    """Return how many runs can be active at once, if each keeps `cores_per_run` cores busy.
-
-    The number is lower if `load_per_core` shows that other processes use the machine too.
-    """
-    if load_per_core > USUAL_LOAD_PER_CORE:
-        # The factor applies twice. Other processes leave us only a part of each core. They have also prolonged the
-        # clean runs, so that `cores_per_run`, their CPU time divided by their duration, was measured too low.
-        cores_per_run *= (load_per_core / USUAL_LOAD_PER_CORE) ** 2
-    return max(1, round(cores / max(cores_per_run, 0.01)))
+def _close_all(stacks: Iterable[ExitStack]) -> None:
+    with ThreadPoolExecutor() as threads:
+        list(threads.map(ExitStack.close, stacks))

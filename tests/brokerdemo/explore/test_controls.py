@@ -9,13 +9,14 @@ import trio.testing
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import ClusterError
 from brokerdemo.explore import report
+from brokerdemo.explore.capacity import affordable_jobs, free_bytes, waiting_jobs
 from brokerdemo.explore.clean_runs import CHECK_CANNOT_FAIL, CleanRuns
 from brokerdemo.explore.controls import Controls
 from brokerdemo.explore.execution import Subject
 from brokerdemo.explore.exploration import Exploration
 from brokerdemo.explore.plan import Plan
 from brokerdemo.explore.run_states import Step
-from brokerdemo.explore.runner_pool import Turns, affordable_jobs
+from brokerdemo.explore.runner_pool import Turns
 from brokerdemo.harness.zookeeper.history import Call, Operation
 from tests.brokerdemo.explore.test_run import ORDERS, Service, healthy
 
@@ -165,3 +166,31 @@ async def test_a_run_that_confirms_a_timeout_is_alone():
 )
 def test_the_number_of_parallel_runs_follows_from_their_cpu_time_and_the_load(cores_per_run, load, jobs):
     assert affordable_jobs(cores_per_run, 2, load) == jobs
+
+
+@pytest.mark.parametrize(
+    ("cores_per_run", "cores", "load", "program_mib", "free_mib", "jobs"),
+    [
+        (0.15, 2, 0.5, 30, 16_000, 20),
+        (0.5, 64, 0.5, 30, 16_000, 9),
+        (0.01, 2, 0.5, 30, 16_000, 32),
+        (0.15, 2, 4, 30, 16_000, 5),
+        (0.15, 2, 0.5, 872, 16_000, 8),
+        (0.15, 2, 0.5, 30, 0, 0),
+    ],
+)
+def test_runs_that_wait_are_limited_by_cpu_time_and_memory(cores_per_run, cores, load, program_mib, free_mib, jobs):
+    assert waiting_jobs(cores_per_run, cores, load, program_mib << 20, free_mib << 20) == jobs
+
+
+@pytest.mark.parametrize(("limit", "free"), [("max", 8192), ("5000", 4000), (None, 0)])
+def test_the_free_memory_is_that_of_the_container(tmp_path, limit, free):
+    files = {
+        "sys/fs/cgroup/memory.max": limit,
+        "sys/fs/cgroup/memory.current": 1000,
+        "proc/meminfo": "MemAvailable: 8 kB",
+    }
+    for name, content in files.items() if limit else ():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{content}\n")
+    assert free_bytes(tmp_path) == free

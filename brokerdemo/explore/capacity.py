@@ -1,0 +1,80 @@
+"""Measures the CPU time and the memory that runs use, and derives how many can be active at once."""
+
+import os
+import resource
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+
+USUAL_LOAD_PER_CORE = 2
+"""The load average per core that an exploration causes by itself. A higher one shows that the machine is shared."""
+WAITING_JOBS_MAX = 32
+"""The most runs at once if they mostly wait. More would shorten an exploration of about 60 points very little."""
+WAITING_CORES_MAX = 3
+"""How many cores such runs may fill. One process follows and judges all of them, and it cannot keep up with more."""
+OVERBOOKING = 1.5
+"""Clean runs overstate the load: they are the first on their clusters, and runs with a fault wait longer."""
+CLUSTER_BYTES = 128 << 20
+"""The memory of one cluster, with shared pages counted once."""
+_CGROUP_FILES = (("memory.max", "memory.current"), ("memory/memory.limit_in_bytes", "memory/memory.usage_in_bytes"))
+"""The files with a container's memory limit and its usage, in versions 2 and 1 of cgroups."""
+
+
+def cpu_seconds() -> float:
+    """Return the CPU time of this process, which runs the proxy and the judge, and of the programs that have ended."""
+    times = os.times()
+    return times.user + times.system + times.children_user + times.children_system
+
+
+def cpu_seconds_of(pids: Iterable[int | None]) -> float:
+    """Return the CPU time of these processes. Those that have exited are left out, and so are all without /proc."""
+    ticks = 0
+    for pid in filter(None, pids):
+        with suppress(OSError):
+            user, system = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[11:13]
+            ticks += int(user) + int(system)
+    return ticks / os.sysconf("SC_CLK_TCK")
+
+
+def load_per_core() -> float:
+    return os.getloadavg()[0] / (os.cpu_count() or 1)
+
+
+def affordable_jobs(cores_per_run: float, cores: int, load_per_core: float) -> int:
+    """Return how many runs can be active at once, if each keeps `cores_per_run` cores busy.
+
+    The number is lower if `load_per_core` shows that other processes use the machine too.
+    """
+    if load_per_core > USUAL_LOAD_PER_CORE:
+        # The factor applies twice. Other processes leave us only a part of each core. They have also prolonged the
+        # clean runs, so that `cores_per_run`, their CPU time divided by their duration, was measured too low.
+        cores_per_run *= (load_per_core / USUAL_LOAD_PER_CORE) ** 2
+    return max(1, round(cores / max(cores_per_run, 0.01)))
+
+
+def waiting_jobs(cores_per_run: float, cores: int, load_per_core: float, program_bytes: int, free_bytes: int) -> int:
+    """Return how many runs fit into the CPUs and into half of the free memory.
+
+    `cores_per_run` includes the run's cluster. The other half of the memory is left for the machine's other work, for
+    second instances, and for programs that consist of several processes.
+    """
+    by_cpu = affordable_jobs(cores_per_run / OVERBOOKING, min(cores, WAITING_CORES_MAX), load_per_core)
+    return min(WAITING_JOBS_MAX, by_cpu, free_bytes // 2 // (CLUSTER_BYTES + program_bytes))
+
+
+def program_bytes() -> int:
+    """Return the peak memory of the largest process that a run has started and that has ended (Linux only)."""
+    return resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss << 10
+
+
+def free_bytes(root: Path = Path("/")) -> int:
+    """Return the available memory, within the limit of this container if there is one. Return 0 without /proc."""
+    try:
+        amounts = [int((root / "proc/meminfo").read_text().split("MemAvailable:")[1].split()[0]) << 10]
+    except (OSError, IndexError):
+        return 0
+    for names in _CGROUP_FILES:
+        with suppress(OSError, ValueError):  # the limit is `max` if there is none
+            limit, usage = (int((root / "sys/fs/cgroup" / name).read_text()) for name in names)
+            amounts.append(max(0, limit - usage))
+    return min(amounts)

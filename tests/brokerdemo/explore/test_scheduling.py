@@ -1,0 +1,142 @@
+"""How many runs are active at once, with a simulated service that commits on a timer and uses a database."""
+
+from collections import Counter
+from contextlib import ExitStack, asynccontextmanager, nullcontext
+from types import SimpleNamespace
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from brokerdemo.durations import NS_PER_S
+from brokerdemo.errors import Code
+from brokerdemo.explore import capacity, exploration, runner_pool
+from brokerdemo.explore.clean_runs import CleanRuns
+from brokerdemo.explore.destination import parse_point
+from brokerdemo.explore.execution import SetupError, Subject
+from brokerdemo.explore.exploration import Exploration
+from brokerdemo.explore.outcomes import Status
+from brokerdemo.explore.plan import Plan
+from brokerdemo.explore.run_states import Step
+from brokerdemo.judge.verdict import Verdict
+from tests.brokerdemo.explore.test_run import ORDERS, Service
+
+POINTS = [parse_point(f"Produce#{nth}:after:drop") for nth in range(1, 41)]
+RUN_S, USUAL_JOBS, WAITING_JOBS = 10, 4, 12
+
+
+class SimulatedPool(runner_pool.RunnerPool):
+    """Runs the service for `RUN_S`. The setup empties its table, and it exits if it gets no connection."""
+
+    connections_max, has_one_table, loses_once_at = 100, False, ()
+
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self.uses_zookeeper, self.connections, self.most_connections, self.tables = False, 0, 0, {}
+        self.attempts = Counter()
+
+    @property
+    def is_waiting(self):
+        return bool(self.turns.active)
+
+    async def _start_cluster(self):
+        await trio.sleep(1)
+        self._stack_of[cluster := object()] = ExitStack()
+        return cluster
+
+    @asynccontextmanager
+    async def prepared(self, runner, run, references):
+        table, run.seconds, run.directory = self.has_one_table or run, RUN_S, next(self._directories)
+        await trio.sleep(0.1 if run.point else 0.01)
+        if self.subject.setup and self.connections == self.connections_max:
+            raise SetupError(Code.SCENARIO_BROKEN, "too many connections")
+        self.tables[table] = False
+
+        async def check():
+            assert not (run.point and self.head_start), "this check could erase what the test of isolation looks for"
+            run.check_failure = "no rows" * (run.plan.has_check and not self.tables[table])
+
+        async def execute(before_end=trio.lowlevel.checkpoint, around_check=None):
+            if self.head_start and not run.point:
+                assert self.tables.keys() >= {self.has_one_table or one for one in self.turns.active}, "a late setup"
+            service = Service(self.clean, run=run)
+            service.join()
+            if run.point:
+                service.strike(str(run.point))
+            if self.connections == self.connections_max:
+                while service.exit(1) is Step.START:
+                    service.start()
+                return
+            self.connections += 1
+            self.most_connections = max(self.connections, self.most_connections)
+            try:
+                await trio.sleep(RUN_S)
+                self.attempts[run.point] += 1
+                is_lost = run.point in self.loses_once_at and self.attempts[run.point] == 1
+                service.work(skip=[3] * is_lost)
+                self.tables[table] = True
+                await before_end()
+            finally:
+                self.connections -= 1
+            service.compare()
+            async with around_check or nullcontext():
+                await check()
+
+        yield SimpleNamespace(execute=execute, check_without_program=check)
+
+
+@pytest.fixture
+def explored(monkeypatch, tmp_path):
+    monkeypatch.setattr(exploration, "RunnerPool", SimulatedPool)
+    monkeypatch.setattr(exploration._Explorer, "_points", lambda *_: POINTS)
+    monkeypatch.setattr(runner_pool, "_cpu_seconds", lambda _: 0)
+    monkeypatch.setattr("brokerdemo.explore.controls.cpu_seconds", lambda: 1 + trio.current_time() / 1000)
+    monkeypatch.setattr(capacity, "load_per_core", lambda: 0)
+    monkeypatch.setattr(capacity, "waiting_jobs", lambda *_: WAITING_JOBS)
+
+    def explore(*, has_setup, options=(), **database):
+        plan = Plan(inputs=ORDERS, partitions=1, within_ns=15 * NS_PER_S, has_check=has_setup, has_setup=has_setup)
+        result = Exploration(
+            subject=Subject(command="app", plan=plan, setup="setup" * has_setup), clean=CleanRuns(plan), cluster=None,
+            directory=tmp_path, jobs=USUAL_JOBS, cores=2, **dict(options),
+        )  # fmt: skip
+        explorer = exploration._Explorer(result, lambda _: None)
+        vars(explorer.pool).update(database, clean=result.clean)
+        trio.run(explorer.run, clock=(clock := MockClock(autojump_threshold=0)))
+        result.seconds = clock.current_time()
+        return result, explorer.pool
+
+    return explore
+
+
+@pytest.mark.parametrize("has_setup", [False, True])
+@pytest.mark.parametrize("options", [{}, {"are_jobs_chosen": True}, {"strict": True}])
+def test_runs_that_wait_exceed_the_usual_limit_unless_the_user_has_set_it(explored, has_setup, options):
+    result, pool = explored(has_setup=has_setup, options=options)
+    assert (result.verdict, pool.most_connections) == (Verdict.PASSED, USUAL_JOBS if options else WAITING_JOBS)
+
+
+def test_the_clusters_start_during_the_clean_runs_and_the_first_points_during_the_test_of_isolation(explored):
+    result, _ = explored(has_setup=True)
+    clean_runs, rounds = 2, (len(POINTS) + 3) // WAITING_JOBS + 1
+    assert result.seconds < (clean_runs + rounds) * RUN_S + 2
+
+
+def test_the_first_points_are_discarded_if_runs_share_their_table(explored):
+    result, pool = explored(has_setup=True, has_one_table=True)
+    assert (result.verdict, len(result.outcomes), "take turns" in result.notes[0]) == (Verdict.PASSED, 40, True)
+    assert len(pool._stack_of) == 1
+
+
+@pytest.mark.parametrize("has_setup", [False, True])
+def test_a_program_passes_if_its_database_has_room_for_only_the_usual_runs(explored, has_setup):
+    result, _ = explored(has_setup=has_setup, connections_max=USUAL_JOBS + 2)
+    assert (result.verdict, result.jobs, result.notes) == (Verdict.PASSED, USUAL_JOBS, [])
+    for outcome in (one for one in result.outcomes if one.status is not Status.SURVIVED):
+        assert (has_setup, "--jobs helps" in "".join(outcome.run.details)) == (False, True)
+
+
+def test_a_loss_in_a_crowded_run_is_not_dismissed(explored):
+    result, _ = explored(has_setup=True, loses_once_at=[POINTS[20]])
+    statuses = Counter(outcome.status for outcome in result.outcomes)
+    assert (result.verdict, statuses[Status.NOT_REPEATED]) == (Verdict.NOT_JUDGED, 1)
