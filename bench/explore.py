@@ -28,12 +28,22 @@ from typing import Any, NamedTuple
 from bench import postgres
 
 ROOT = Path(__file__).resolve().parent.parent
+PACKAGES = ("brokerdemo", "coordination")
 ORDERS = ("--topic", "orders:2", "--topic", "invoices:2", "--feed", "12")
+
+
+def _command(module: str, variant: str) -> str:
+    return shlex.join([sys.executable, "-m", f"bench.{module}", variant])
+
+
 OPTIONS = {
     "programs.billing": ORDERS,
     "programs.payments": ("--topic", "payments:1"),
-    "programs.ledger": (*ORDERS, "--check", shlex.join([sys.executable, "-m", "bench.programs.ledger", "check"])),
-}
+    "programs.ledger": (*ORDERS, "--check", _command("programs.ledger", "check")),
+    "programs.shipping": (
+        *ORDERS, "--setup", _command("programs.shipping", "setup"), "--check", _command("programs.shipping", "check"),
+    ),
+}  # fmt: skip
 """The `explore` options that provide input, by module. The other programs expect JSON with keys."""
 
 
@@ -56,6 +66,7 @@ CORPUS = (
     Program("programs.billing", "transactions", has_bug=False, once=True),
     Program("programs.payments", "healthy", has_bug=False, once=True),
     Program("programs.ledger", "healthy", has_bug=False),
+    Program("programs.shipping", "healthy", has_bug=False),
     Program("programs.totals", "healthy", has_bug=False),
     Program("services.with_aiokafka", "healthy", has_bug=False),
     Program("services.with_kafka_python", "healthy", has_bug=False),
@@ -87,8 +98,9 @@ TIMED: tuple[tuple[Program, *tuple[str, ...]], ...] = (
     (Program("programs.billing", "commit_first"), "--first"),
     (Program("programs.ledger", "healthy"),),
     (Program("programs.ledger", "healthy"), "--jobs", "8"),
+    (Program("programs.shipping", "healthy"),),
 )
-"""The explorations that `--against` compares, with their options. The ledger has a `--check`."""
+"""The explorations that `--against` compares, with their options. The ledger has a `--check`, and so takes turns."""
 POSTGRES = "examples/postgres"
 POSTGRES_RATIO_MAX = 1.5
 """A setup, a check and a destination may make an exploration this much slower than one from topic to topic."""
@@ -96,7 +108,7 @@ POSTGRES_RATIO_MAX = 1.5
 
 def explore(program: Program, *more: str, checkout: Path = ROOT) -> dict[str, Any]:
     """Explore a program, and return the JSON result with the exit code and the duration of the whole command."""
-    command = shlex.join([sys.executable, "-m", f"bench.{program.module}", program.variant])
+    command = _command(program.module, program.variant)
     with tempfile.TemporaryDirectory() as directory:
         feed = Path(directory, "orders.jsonl")
         feed.write_text("".join(f'{key}:{{"id": {{n}}, "items": 2}}\n' for key in ("anna", "bert", "carl", "dora")))
@@ -104,15 +116,17 @@ def explore(program: Program, *more: str, checkout: Path = ROOT) -> dict[str, An
             *OPTIONS.get(program.module, (*ORDERS, "--feed-from", str(feed), "-K", ":")),
             *["--once"] * program.once,
         ]
-        return explore_command(command, [*options, *more], checkout)
+        return explore_command(command, [*options, *more], checkout, SHIPPING_DATABASE=f"{directory}/shipping.db")
 
 
 def explore_command(command: str, options: Sequence[str], checkout: Path = ROOT, **variables: str) -> dict[str, Any]:
+    """Run the `explore` of a checkout. $PYTHONPATH makes the clusters that it starts use that checkout too."""
     with tempfile.TemporaryDirectory() as home:
         start_s = time.monotonic()
         done = subprocess.run(
-            [sys.executable, "-m", "brokerdemo", "explore", command, *options, "--json"], cwd=checkout,
-            env={**os.environ, **variables, "BROKERDEMO_HOME": home}, capture_output=True, text=True, check=False,
+            [sys.executable, "-P", "-m", "brokerdemo", "explore", command, *options, "--json"], cwd=ROOT,
+            env={**os.environ, **variables, "BROKERDEMO_HOME": home, "PYTHONPATH": str(checkout)},
+            capture_output=True, text=True, check=False,
         )  # fmt: skip
     seconds = round(time.monotonic() - start_s, 1)
     return {
@@ -181,11 +195,10 @@ def measure_all(words: Sequence[str], repeat: int) -> Iterator[dict[str, Any]]:
 def compare_with(commit: str) -> None:
     """Print how long this checkout takes, relative to an earlier commit, for a whole exploration and a first bug."""
     with tempfile.TemporaryDirectory() as earlier:
-        archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=True).stdout
-        subprocess.run(["tar", "-x", "-C", earlier], input=archive, check=True)
-        subprocess.run(
-            [sys.executable, "-m", "compileall", "-q", "brokerdemo", "coordination"], cwd=earlier, check=True
-        )
+        archive = subprocess.run(["git", "archive", commit, *PACKAGES], cwd=ROOT, capture_output=True, check=True)
+        subprocess.run(["tar", "-x", "-C", earlier], input=archive.stdout, check=True)
+        for checkout in (Path(earlier), ROOT):
+            subprocess.run([sys.executable, "-m", "compileall", "-q", *PACKAGES], cwd=checkout, check=True)
         for program, *options in TIMED:
             before, now = (explore(program, *options, checkout=checkout) for checkout in (Path(earlier), ROOT))
             results = [f"{len(one['points'])} points in {one['seconds']:.0f} s" for one in (now, before)]
