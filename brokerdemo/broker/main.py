@@ -58,6 +58,7 @@ from brokerdemo.broker.reassignment.controller_loop import ControllerLoop
 from brokerdemo.broker.replicas.metadata_watch import MetadataWatch
 from brokerdemo.broker.replicas.replica_manager import ReplicaManager
 from brokerdemo.broker.replicas.stray_logs import delete_stray_logs
+from brokerdemo.broker.sample import sample_of
 from brokerdemo.broker.serving import listener
 from brokerdemo.broker.serving.hanging_transactions import HangingTransactions
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
@@ -179,16 +180,17 @@ class Broker:
         self._id = start.broker_id
         self._channel = channel
         self._incarnation = str(uuid.uuid4())
-        self._fence = Fence(
-            lambda reason: channel.emit({"event": "broker_fenced", "broker": channel.broker_id, "reason": reason}),
-            is_off=not start.fences,
-        )
+        self._fence = Fence(self._report_fenced, is_off=not start.fences)
         channel.before_emit = self._fence.check
         self._controller_loop: ControllerLoop | None = None
         self._disk_failure = ""
         self.metadata = MetadataCache()
         self._topics = CurrentTopics(self.metadata)
         self._timers = Timers()
+
+    def _report_fenced(self, reason: str) -> None:
+        znode = self._fence.deleted_znode
+        self._channel.emit({"event": "broker_fenced", "broker": self._id, "reason": reason, "deleted_znode": znode})
 
     def may_serve(self) -> bool:
         """Return False while the broker is fenced. Handlers check this before acknowledging or serving records."""
@@ -267,6 +269,7 @@ class Broker:
             timers=self._timers,
             request_log=request_log,
         )
+        self._channel.take_sample = partial(sample_of, self._apis)
         nursery.start_soon(HangingTransactions(self._apis, brokers).run)
 
     async def _end_on_stop(self, everything: trio.CancelScope) -> None:
