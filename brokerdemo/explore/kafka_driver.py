@@ -10,7 +10,9 @@ import trio
 
 from brokerdemo.broker.serving.request_tally import Tally
 from brokerdemo.client.admin import AdminClient, connected
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.up_options import TopicSpec
+from brokerdemo.durations import parse_ms
 from brokerdemo.explore.feed_proxy import start_feed_proxy
 from brokerdemo.explore.odd_input import write_odd_input
 from brokerdemo.explore.process_faults import is_held
@@ -46,21 +48,23 @@ async def reset_cluster(cluster: Cluster, previous: Run | None, topics: Sequence
     """Remove the topics, groups and open transactions of the previous run, and create fresh topics."""
     if (await cluster.refresh()).not_steady():
         await cluster.heal()
-    history = previous.kafka.history if previous else ProgramHistory(0)
+    history, within_ms = previous.kafka.history if previous else ProgramHistory(0), parse_ms(CLUSTER_WITHIN)
     async with connected(parse_bootstrap(cluster.bootstrap)) as admin, trio.open_nursery() as nursery:
         for transactional_id in {entry.transactional_id for entry in history.requests} - {""}:
             await admin.fence_producer(transactional_id)
-        for topic in cluster.view.status["topics"]:
-            nursery.start_soon(partial(cluster.delete_topic, topic["name"], within=CLUSTER_WITHIN))
+        deletions = [
+            verbs.topics_delete(name=topic["name"], within_ms=within_ms) for topic in cluster.view.status["topics"]
+        ]
+        nursery.start_soon(cluster._do_together, deletions)
         groups = history.group_ids
         if previous and (previous.plan.has_setup or previous.plan.has_feed_command):
             groups |= {group.group_id for group in await admin.groups()}  # the history lacks those of the commands
         for group in groups:
             await admin.remove_group(group)
-    async with trio.open_nursery() as nursery:
-        for spec in topics:
-            create = partial(cluster.create_topic, partitions=spec.partitions, rf=spec.rf, within=CLUSTER_WITHIN)
-            nursery.start_soon(create, spec.name)
+    await cluster._do_together(
+        verbs.topics_create(name=spec.name, partitions=spec.partitions, rf=spec.rf, configs={}, within_ms=within_ms)
+        for spec in topics
+    )
     await cluster.in_sync(within=CLUSTER_WITHIN)
 
 

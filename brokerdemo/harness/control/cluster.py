@@ -11,7 +11,7 @@ waiting when the new leaders are already serving.
 
 import random
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, cast
@@ -583,6 +583,14 @@ class Cluster(ClusterObserver):
         found = await self._ask(call)
         await self.refresh()
         return found
+
+    async def _do_together(self, calls: Iterable[verbs.Call[Any]]) -> None:
+        """Send several requests at once as `_do` does, and refresh the view once."""
+        self._since = await self.now()
+        async with trio.open_nursery() as nursery:
+            for call in calls:
+                nursery.start_soon(self._ask, call)
+        await self.refresh()
 
     async def _inject(self, call: verbs.Call[FaultsReply]) -> tuple[Fault, ...]:
         self._since = await self.now()
