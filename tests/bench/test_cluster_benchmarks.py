@@ -1,11 +1,11 @@
-"""The benchmarks of many partitions and of an idle cluster run and print their results. The figures do not matter."""
+"""The benchmarks of many partitions, an idle cluster and latency run and print results. The figures do not matter."""
 
 import json
 from pathlib import Path
 
 import pytest
 
-from bench import idle, many_partitions
+from bench import idle, latency, many_partitions
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
@@ -25,3 +25,8 @@ def test_many_partitions(capsys: pytest.CaptureFixture[str]) -> None:
 def test_idle(capsys: pytest.CaptureFixture[str]) -> None:
     assert idle.main(["--seconds", "0.5", "--json"]) == 0
     assert [line["wakeups_per_s"] > 0 for line in json.loads(capsys.readouterr().out)["lines"]] == [True, True]
+
+
+def test_latency(capsys: pytest.CaptureFixture[str]) -> None:
+    assert latency.main(["--tiny", "--json"]) == 0
+    assert [line["latency_ms"]["ours"] > 0 for line in json.loads(capsys.readouterr().out)["lines"]] == [True, True]

@@ -1,0 +1,102 @@
+"""Measures the latency of a single record and of a transaction, on our brokers and on Apache Kafka.
+
+    python -m bench.latency           # two minutes; compares with Apache Kafka if Java and Maven are there
+    python -m bench.latency --quick
+
+One client (confluent-kafka, acks=all, linger.ms=0) writes one record of 1 KiB at a time to a partition with three
+replicas. A transaction holds one such record, and lasts from `begin_transaction` until `commit_transaction` returns.
+Transactions are `TRANSACTION_PAUSE_S` apart, so that none waits for the markers of the previous one.
+
+Both clusters have three brokers. They run all the time and are measured in turn, so that other load on the machine
+affects both. A round yields the median of its latencies, and the table shows the median of the rounds. The rounds that
+warm up the JVMs do not count.
+"""
+
+import argparse
+import json
+import statistics
+import sys
+import time
+from contextlib import ExitStack
+from itertools import product
+
+from confluent_kafka import Producer
+from confluent_kafka.admin import AdminClient, NewTopic
+
+from bench.failover import running
+from bench.flush import latency_ms
+from bench.kafka_client import READ_TIMEOUT_S
+from bench.kafka_peer import kafka
+from bench.load import load_average
+from bench.throughput import BROKERS, RECORD
+from coordination.testing import apache
+
+TOPIC = "latency"
+RECORDS_PER_TRANSACTION = 10
+"""A round writes this many single records for each of its transactions, which take longer."""
+TRANSACTION_PAUSE_S = 0.02
+
+
+def transaction_ms(bootstrap: str, topic: str, transactions: int) -> float:
+    """Return the median duration of a transaction with one record."""
+    producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": topic, "linger.ms": 0, "log_level": 0})
+    producer.init_transactions(READ_TIMEOUT_S)
+    durations_s = []
+    for _ in range(transactions):
+        time.sleep(TRANSACTION_PAUSE_S)
+        began_s = time.perf_counter()
+        producer.begin_transaction()
+        producer.produce(topic, RECORD)
+        producer.commit_transaction(READ_TIMEOUT_S)
+        durations_s.append(time.perf_counter() - began_s)
+    return statistics.median(durations_s) * 1000
+
+
+def measure(bootstraps: dict[str, str], warm_ups: int, rounds: int, transactions: int) -> dict[str, dict[str, float]]:
+    """Return the latency in ms of each kind of write, by the name of the cluster."""
+    for bootstrap in bootstraps.values():
+        admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
+        admin.create_topics([NewTopic(TOPIC, 1, BROKERS)])[TOPIC].result()
+    writes = {
+        "one record": (latency_ms, transactions * RECORDS_PER_TRANSACTION),
+        "a transaction": (transaction_ms, transactions),
+    }
+    measured: dict[str, dict[str, list[float]]] = {kind: {name: [] for name in bootstraps} for kind in writes}
+    for _, (kind, (write, count)), name in product(range(warm_ups + rounds), writes.items(), bootstraps):
+        measured[kind][name].append(write(bootstraps[name], TOPIC, count))
+    return {
+        kind: {name: statistics.median(values[warm_ups:]) for name, values in by_cluster.items()}
+        for kind, by_cluster in measured.items()
+    }
+
+
+def main(argv: list[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
+    parser.add_argument("--quick", action="store_true", help="short rounds, too few to warm up the JVMs")
+    parser.add_argument("--tiny", action="store_true", help="only shows that it runs, without Apache Kafka")
+    parser.add_argument("--json", action="store_true", help="print one JSON object instead of a table")
+    options = parser.parse_args(argv)
+    warm_ups, rounds, transactions = (0, 1, 3) if options.tiny else (1, 3, 15) if options.quick else (8, 5, 100)
+    reason = "not asked for" if options.tiny else apache.why_unavailable()
+    with ExitStack() as stack:
+        bootstraps = {"ours": stack.enter_context(running(BROKERS)).bootstrap()}
+        if reason is None:
+            bootstraps["kafka"], _ = stack.enter_context(kafka(BROKERS))
+        medians = measure(bootstraps, warm_ups, rounds, transactions)
+    if options.json:
+        lines = [{"name": kind, "n": rounds, "latency_ms": ms} for kind, ms in medians.items()]
+        print(json.dumps({"schema": "brokerdemo.bench.latency/1", "load_average": load_average(), "lines": lines}))
+        return 0
+    if reason:
+        print(f"without Apache Kafka: {reason}")
+    print(
+        f"load average {load_average():.2f}, medians of {rounds} rounds\n{'ms':<16}{'ours':>8}{'Kafka':>8}{'ratio':>8}"
+    )
+    for kind, ms in medians.items():
+        peer = f"{ms['kafka']:>8.2f}{ms['ours'] / ms['kafka']:>8.2f}" if "kafka" in ms else f"{'-':>8}{'-':>8}"
+        print(f"{kind:<16}{ms['ours']:>8.2f}{peer}")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
