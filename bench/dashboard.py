@@ -1,6 +1,6 @@
 """Measures what an open dashboard costs a producer at full speed, and how responsive the page stays (Linux only).
 
-    python -m bench.dashboard             # about three minutes; needs Chromium
+    python -m bench.dashboard             # about five minutes; needs Chromium
 
 The cluster has five brokers, 1,000 partitions and 100 consumer groups with committed offsets for ten partitions each.
 One client writes records of 1 KiB to ten partitions as fast as it can. Periods with and without an open page alternate,
@@ -78,17 +78,19 @@ def with_page(browser: Browser, url: str, producer: Producer, seconds: float) ->
     with browser.new_page(viewport={"width": 1280, "height": 720}) as page:
         page.goto(url)
         page.locator(".groups li").first.wait_for()
-        records_per_s(producer, 1)  # the browser is still busy with the first frames
+        time.sleep(1)  # the browser is still busy with the first frames
         page.evaluate(DELAYS)
-        return records_per_s(producer, seconds), page.evaluate("longestDelayMs")
+        result = records_per_s(producer, seconds), page.evaluate("longestDelayMs")
+    time.sleep(1)  # so that both kinds of period follow a pause, and the page's process has exited
+    return result
 
 
 def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--rounds", type=int, default=10, help="pairs of periods (default: 10)")
+    parser.add_argument("--rounds", type=int, default=20, help="pairs of periods (default: 20)")
     parser.add_argument("--tiny", action="store_true", help="only shows that it runs")
     options = parser.parse_args(argv)
-    partitions, groups, rounds, seconds = (10, 2, 1, 0.2) if options.tiny else (PARTITIONS, GROUPS, options.rounds, 5.0)
+    partitions, groups, rounds, seconds = (10, 2, 1, 0.2) if options.tiny else (PARTITIONS, GROUPS, options.rounds, 4.0)
     if (chromium := shutil.which("chromium")) is None:
         sys.exit("Chromium was not found; install it with: apt install chromium")
     with running(BROKERS, load_per_s=20) as cluster, served(cluster.name) as url, sync_playwright() as playwright:

@@ -21,11 +21,10 @@ from brokerdemo.observe.fault_kinds import KINDS
 
 COALESCE_S: Final = 0.03
 HEARTBEAT_S: Final = 2.0
-ACKS_EVERY_S: Final = 0.25
 ACKS_WINDOW_NS: Final = 20_000_000_000
 SAMPLE_EVERY_S: Final = 0.25
-PAUSE_PER_VALUE_S: Final = 0.0003
-"""A sample with many logs and offsets is followed by a longer pause, which keeps its share of the CPU time small."""
+PAUSE_PER_VALUE_S: Final = 0.0005
+"""A sample with many logs and offsets slows all polling down, which keeps its share of the CPU time small."""
 STATUS_EVERY_S: Final = 0.25
 STATUS_EVERY_MAX_S: Final = 2.0
 PAUSE_PER_STATUS: Final = 10
@@ -76,6 +75,8 @@ class Feed:
         self._sampled = SampleValues()
         self._viewers: set[Viewer] = set()
         self._has_viewers = trio.Event()
+        self._has_event = trio.Event()
+        self._poll_every_s = SAMPLE_EVERY_S
 
     @contextmanager
     def viewer(self) -> Iterator[Viewer]:
@@ -138,6 +139,7 @@ class Feed:
             async for answer in answers:
                 event: Event = answer["event"]
                 changes = self.recording.apply(event)
+                self._has_event.set()
                 if self._viewers and event["event"] != "brokers_sampled":  # the polled samples are complete
                     changes |= self._sampled.apply(event)
                 if changes and self._viewers:
@@ -153,7 +155,7 @@ class Feed:
         """
         while True:
             await self._has_viewers.wait()
-            began_s, status = trio.current_time(), None
+            began_s, status, self._has_event = trio.current_time(), None, trio.Event()
             with suppress(ClusterError), trio.move_on_after(STATUS_WITHIN_S):
                 status = await self.client.call(verbs.status())
             if self._viewers:
@@ -161,6 +163,8 @@ class Feed:
                 self._notify(changes={"headline": headline(self.recording.values, status)})
             pause_s = PAUSE_PER_STATUS * (trio.current_time() - began_s)
             await trio.sleep(min(max(pause_s, STATUS_EVERY_S), STATUS_EVERY_MAX_S))
+            with trio.move_on_after(self._poll_every_s - SAMPLE_EVERY_S):
+                await self._has_event.wait()
 
     async def _poll_samples(self) -> None:
         """Poll the logs and the clients while any page is open. A supervisor of an earlier release has no samples."""
@@ -173,7 +177,8 @@ class Feed:
                 size += sum(len(group["offsets"]) for group in sample["groups"].values())
                 if self._viewers and (changes := self._sampled.replace(sample, began_ns, sample["demo_clients"])):
                     self._notify(changes=changes)
-            await trio.sleep(max(SAMPLE_EVERY_S, size * PAUSE_PER_VALUE_S))
+            self._poll_every_s = max(SAMPLE_EVERY_S, size * PAUSE_PER_VALUE_S)
+            await trio.sleep(self._poll_every_s)
 
     async def _count_acks(self) -> None:
         """Poll the prober's recent acknowledgements and send them to the viewers, while any page is open."""
@@ -186,4 +191,4 @@ class Feed:
             prober = self._status.get("prober") if self._status else None
             topic = prober["topic"] if prober else PROBER_TOPIC
             self._notify(acks={"since_ms": since_ns / 1e6, "topic": topic, "partitions": partitions})
-            await trio.sleep(ACKS_EVERY_S)
+            await trio.sleep(self._poll_every_s)

@@ -197,6 +197,9 @@ class StateLog(Generic[State]):
             await outcome(partial(self.append, batch))
             for batch in self._latest_in_batches(log.settings.max_message_bytes // 2)
         ]
+        if errors and not self.closed and partition.high_watermark < log.log_end_offset:
+            # A key that was removed meanwhile has no copy, so its tombstone must be committed too.
+            errors.append(await outcome(partial(self._replicas.when_committed, self._replica)))
         is_copied = bool(errors) and not any(errors) and not self.closed
         if is_copied:
             self._replicas.delete_records(self._replica, begin)

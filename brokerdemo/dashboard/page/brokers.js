@@ -7,6 +7,7 @@
 const CROWN = "M20 8L18 -6l8 6l6 -9l6 9l8 -6l-2 14z";
 const RING = 2 * Math.PI * 27;
 const ROWS_MAX = 6; // a longer table has lower rows, and scrolls
+const WINDOW_ROWS = 60; // only the rows around the visible ones exist, because the browser is slow with thousands
 const LEGEND = {
   "token leader": "leader",
   "log behind": "not in sync",
@@ -33,11 +34,6 @@ class Brokers {
     this.legend = Object.entries(LEGEND).map(([kind, text]) =>
       element("span", {}, element("i", { class: kind }), text),
     );
-    // Of a thousand partitions, only the logs on the screen are drawn.
-    this.observer = new IntersectionObserver((entries) => {
-      for (const { target, isIntersecting } of entries) target.row.isVisible = isIntersecting;
-      this.drawLogs(this.values, this.group);
-    });
     section.append(
       element(
         "h2",
@@ -53,6 +49,7 @@ class Brokers {
       ),
       this.counts,
     );
+    this.table.parentNode.addEventListener("scroll", () => this.isWindowStale() && this.drawRows(), { passive: true });
     this.rowsMax = Infinity;
     if (act) section.append(this.buildMore());
   }
@@ -95,19 +92,58 @@ class Brokers {
     if (shapeNow !== this.shape) this.build(brokers, partitions, all.length, group !== undefined);
     this.shape = shapeNow;
     for (const id of brokers) this.drawBroker(id, values);
-    for (const row of this.rows) row.drawRoles(values, first.has(row.name), row.name === selected);
     this.links.replaceChildren(...linksOf(values, brokers));
     this.drawCounts(all, values);
-    this.drawLogs(values, group);
+    Object.assign(this, { values, group, selected, first });
+    this.drawRows();
     this.tick(nowMs);
+  }
+
+  /** Return the number of the row at which the window should begin, so that the visible rows are in its middle. */
+  windowStart() {
+    if (this.partitions.length <= WINDOW_ROWS) return 0;
+    const { scrollTop, clientHeight } = this.table.parentNode;
+    const middle = Math.round((scrollTop + clientHeight / 2) / this.rowHeight());
+    return Math.max(0, Math.min(middle - WINDOW_ROWS / 2, this.partitions.length - WINDOW_ROWS));
+  }
+
+  rowHeight() {
+    return this.rows[0]?.line.getBoundingClientRect().height || Infinity;
+  }
+
+  isWindowStale() {
+    const start = this.windowStart();
+    const isAtEdge = start === 0 || start === this.partitions.length - WINDOW_ROWS;
+    return Math.abs(start - this.start) > (isAtEdge ? 0 : WINDOW_ROWS / 10);
+  }
+
+  /** Draw the rows in the window. Two empty rows stand in for those above and below it. */
+  drawRows() {
+    if (!this.rows.length || this.isWindowStale()) {
+      const known = new Map(this.rows.map((row) => [row.name, row]));
+      const create = (name) => new PartitionRow(name, [...this.heads.keys()], this.group !== undefined, this.select);
+      this.start = this.windowStart();
+      this.rows = this.partitions
+        .slice(this.start, this.start + WINDOW_ROWS)
+        .map((one) => known.get(one) ?? create(one));
+      const counts = [this.start, this.partitions.length - this.start - this.rows.length];
+      const [above, below] = counts.map((count) => (count ? [element("tr", { "aria-hidden": "true" })] : []));
+      const { scrollTop } = this.table.parentNode;
+      this.table.tBodies[0].replaceChildren(...above, ...this.rows.map((row) => row.line), ...below);
+      [above, below].forEach(
+        ([filler], side) => filler && (filler.style.height = `${counts[side] * this.rowHeight()}px`),
+      );
+      this.table.parentNode.scrollTop = scrollTop;
+    }
+    for (const row of this.rows) row.drawRoles(this.values, this.first.has(row.name), row.name === this.selected);
+    this.drawLogs(this.values, this.group);
   }
 
   /** Draw what changes with each record: the logs and the consumer group. */
   drawLogs(values, name) {
     [this.values, this.group] = [values, name];
     const group = values[`group ${name}`];
-    const rows = this.rows.filter((row) => row.isVisible && `partition ${row.name}` in values);
-    for (const row of rows) row.drawLogs(values, group);
+    for (const row of this.rows) row.drawLogs(values, group);
     this.legend.at(-1).hidden = !group;
     setText(this.groupName, name ?? "");
     setText(this.groupState, group ? stateOfGroup(group, values) : "");
@@ -126,12 +162,7 @@ class Brokers {
 
   build(brokers, partitions, count, hasGroup) {
     this.heads = new Map(brokers.map((id) => [id, this.buildHead(id)]));
-    this.rows = partitions.map((name) => new PartitionRow(name, brokers, hasGroup, this.select));
-    this.observer.disconnect();
-    this.rows.forEach((row, number) => {
-      row.isVisible = number < ROWS_MAX;
-      if (number >= ROWS_MAX) this.observer.observe(row.line);
-    });
+    [this.partitions, this.rows] = [partitions, []];
     [this.groupName, this.groupState] = [element("b", { class: "name" }), element("span", { class: "state" })];
     this.links = element("div", { class: "links" });
     const heads = [...this.heads.values()];
@@ -147,7 +178,7 @@ class Brokers {
     const names = element("td", {}, corner, this.links);
     this.table.replaceChildren(
       element("thead", {}, element("tr", {}, names, ...heads.map((part) => part.head), group)),
-      element("tbody", {}, ...this.rows.map((row) => row.line)),
+      element("tbody"),
     );
     if (this.act) this.buttons.replaceChildren(...heads.map((part) => part.buttons));
   }

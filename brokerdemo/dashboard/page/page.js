@@ -346,7 +346,7 @@ if (recording) {
   const tick = () => {
     if (!player.open && connected) brokers.tick(nowMs());
     if (!connected) drawConnection(false);
-    setTimeout(() => requestAnimationFrame(tick), still.matches ? 1000 : 50);
+    setTimeout(tick, still.matches ? 1000 : 50);
   };
   tick();
 }

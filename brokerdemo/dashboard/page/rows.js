@@ -27,11 +27,11 @@ class PartitionRow {
     [this.owner, this.lag] = [element("span"), element("b", { class: "lag" })];
     const consumer = hasGroup && element("td", { class: "consumer" }, this.owner, this.lag);
     this.line = element("tr", {}, element("th", { scope: "row" }, this.button), ...this.cells.values(), consumer);
-    this.line.row = this;
   }
 
   /** Draw the roles of the replicas. */
   drawRoles(values, isMoving, isSelected) {
+    if (!values[`partition ${this.name}`]) return;
     const { adding = [], removing = [] } = values[`move ${this.name}`] ?? {};
     for (const [id, cell] of this.cells) {
       cell.dataset.move = adding.includes(id) ? "new" : removing.includes(id) ? "leaves" : "";
@@ -55,7 +55,7 @@ class PartitionRow {
   /** Animate the leader's disc from the old leader's column to the new leader's. */
   moveLeader(from, to) {
     const [old, now] = [this.cells.get(from), this.cells.get(to)];
-    if (!old || !now?.firstChild || !this.isVisible || still.matches) return;
+    if (!old || !now?.firstChild || still.matches) return;
     const way = old.getBoundingClientRect().left - now.getBoundingClientRect().left;
     now.firstChild.animate([{ transform: `translateX(${way}px)` }, { transform: "none" }], {
       duration: 700,
@@ -65,6 +65,7 @@ class PartitionRow {
 
   /** Draw the logs, and the partition's consumer in `group`, if there is such a group. */
   drawLogs(values, group) {
+    if (!values[`partition ${this.name}`]) return; // it was deleted, and the table has yet to be rebuilt
     const logs = logsOf(this.name, values);
     const [scale, { leader }] = [scaleOf(logs), values[`partition ${this.name}`]];
     for (const [id, log] of this.logs)

@@ -266,3 +266,14 @@ def test_the_buttons_control_the_demo_clients(acks, lesson, page):
     assert f"acks={acks}" in page.locator(".producers").inner_text()
     page.get_by_role("button", name="Stop traffic").click()
     lesson.until(page.get_by_role("button", name="Start traffic").is_visible)
+
+
+@pytest.mark.long
+def test_a_long_table_has_only_the_rows_around_the_visible_ones(lesson, page):
+    lesson.cluster.call("topics_create", name="many", partitions=200, rf=1)
+    lesson.until(lambda: "many/0" in page.evaluate("brokers.rows.map((row) => row.name)"))
+    lesson.until(lambda: page.evaluate("brokers.partitions.length") == 202)
+    page.locator("#brokers .scroll").evaluate("(table) => table.scrollTo(0, table.scrollHeight)")
+    page.get_by_role("button", name="many/199 HW 0").click()
+    assert page.locator("#partition-title").inner_text() == "Offsets of many/199"
+    assert page.locator("#brokers tbody th").count() < 100
