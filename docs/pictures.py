@@ -2,7 +2,7 @@
 
 Two kinds of faults are recorded: the death of the controller, and the death of the leader of five coordination servers.
 The controller is killed in several clusters, and the run with the median recovery time is drawn. The dashboard
-shows another run, with the demo clients.
+shows the median of three more runs, with the demo clients.
 """
 
 import os
@@ -25,7 +25,7 @@ from brokerdemo.observe.waterfall import draw
 DOCS = Path(__file__).parent
 RUNS = 5
 WARM_S = 3.0  # the first writes after a start are slow
-TRAFFIC_S = 12.0
+TRAFFIC_S = 8.0
 SIZE = {"width": 1280, "height": 720}
 
 
@@ -61,7 +61,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as home, sync_playwright() as playwright:
         controller = sorted(record(home, "controller", 1) for _ in range(RUNS))[RUNS // 2]
         (DOCS / "failover.svg").write_text(controller.svg, encoding="utf-8")
-        with_traffic = record(home, "controller", 1, traffic=True)
+        with_traffic = sorted(record(home, "controller", 1, traffic=True) for _ in range(3))[1]
         election = record(home, "coordination-leader", 5)
         browser = playwright.chromium.launch(
             executable_path=chromium, args=["--no-sandbox"] if os.getuid() == 0 else []
@@ -76,7 +76,9 @@ def main() -> None:
         page.goto(election.page.as_uri())
         page.keyboard.press("f")
         page.evaluate("player.seek(player.captioned.find((step) => step.event === 'coordination_leading').at_s)")
-        page.keyboard.press("ArrowLeft")  # to the last vote
+        page.keyboard.press("ArrowLeft")
+        while page.evaluate("player.replay.steps[player.index].event") != "coordination_voted":
+            page.keyboard.press("ArrowLeft")
         page.screenshot(path=DOCS / "election.png")
         browser.close()
 

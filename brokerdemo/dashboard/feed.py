@@ -25,10 +25,14 @@ ACKS_WINDOW_NS: Final = 20_000_000_000
 SAMPLE_EVERY_S: Final = 0.25
 PAUSE_PER_VALUE_S: Final = 0.0005
 """A sample with many logs and offsets slows all polling down, which keeps its share of the CPU time small."""
+BUSY_AFTER_NS: Final = 80_000_000
+"""A sample that takes longer shows that the machine is busy, which doubles that pause."""
 STATUS_EVERY_S: Final = 0.25
 STATUS_EVERY_MAX_S: Final = 2.0
 PAUSE_PER_STATUS: Final = 10
 """A slow `status` request is followed by a pause this many times as long, so that the supervisor stays responsive."""
+QUIET_STATUS_SLOWER: Final = 4
+"""Without events, the status of a large cluster is polled this much less often than its samples."""
 STATUS_WITHIN_S: Final = 10.0
 RECHECK_S: Final = 0.3
 """How often the feed checks whether a stopped cluster has been started again. There is no notification for that."""
@@ -163,7 +167,7 @@ class Feed:
                 self._notify(changes={"headline": headline(self.recording.values, status)})
             pause_s = PAUSE_PER_STATUS * (trio.current_time() - began_s)
             await trio.sleep(min(max(pause_s, STATUS_EVERY_S), STATUS_EVERY_MAX_S))
-            with trio.move_on_after(self._poll_every_s - SAMPLE_EVERY_S):
+            with trio.move_on_after(QUIET_STATUS_SLOWER * (self._poll_every_s - SAMPLE_EVERY_S)):
                 await self._has_event.wait()
 
     async def _poll_samples(self) -> None:
@@ -177,7 +181,8 @@ class Feed:
                 size += sum(len(group["offsets"]) for group in sample["groups"].values())
                 if self._viewers and (changes := self._sampled.replace(sample, began_ns, sample["demo_clients"])):
                     self._notify(changes=changes)
-            self._poll_every_s = max(SAMPLE_EVERY_S, size * PAUSE_PER_VALUE_S)
+            is_busy = time.monotonic_ns() - began_ns > BUSY_AFTER_NS
+            self._poll_every_s = max(SAMPLE_EVERY_S, size * PAUSE_PER_VALUE_S * (2 if is_busy else 1))
             await trio.sleep(self._poll_every_s)
 
     async def _count_acks(self) -> None:

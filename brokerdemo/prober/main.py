@@ -2,7 +2,7 @@
 
 The supervisor sends each request as one JSON line:
 
-    {"do": "watch", "fault": "f1", "since_ns": ...}
+    {"do": "watch", "fault": "f1", "since_ns": ..., "is_crash": ...}
         A fault begins. Write to every partition at once, and at a higher rate until the fault's check is complete.
     {"do": "check", "since_ns": ..., "within_ms": ..., "about": {...}}
         Read all records back, and report the waits and losses since `since_ns`; if that is null, the waits from now
@@ -185,7 +185,9 @@ class Prober:
     def ask(self, request: dict[str, Any]) -> None:
         """Handle one request from the supervisor."""
         if request["do"] == "watch":
-            self._producer.watch(request["fault"], request["since_ns"], time.monotonic_ns())
+            self._producer.watch(
+                request["fault"], request["since_ns"], time.monotonic_ns(), is_crash=request.get("is_crash", False)
+            )
             self._sending.recheck()
         elif request["do"] == "grow":
             self._nursery.start_soon(self._grow, request["partitions"])

@@ -96,6 +96,8 @@ class Waits:
         )
 
 
+FAILOVER_NS = 100 * NS_PER_MS
+"""For how long after a crash the higher write rate waits at most."""
 WATCHED_NS_MAX = 10 * NS_PER_S
 """How long the higher write rate lasts at most. It is limited because a fault can last for hours."""
 
@@ -114,6 +116,8 @@ class ScheduledProducer(Producer):
         self._usual_per_s = schedule.rate_per_s
         self._watched: dict[str, int] = {}
         """For each fault that is being measured, the time at which the higher write rate ends."""
+        self._crashed_ns: int | None = None
+        """The time of a crash whose first writes are still pending."""
         self._wall_clock_ns = wall_clock_ns
         self._turn = 0
         self._written: list[int] = []
@@ -132,8 +136,13 @@ class ScheduledProducer(Producer):
         """The number of scheduled writes that were dropped because the backlog was full."""
         return self._schedule.skipped
 
-    def watch(self, fault: str, since_ns: int, now_ns: int) -> None:
-        """Start measuring a fault: write to every partition at once, and raise the write rate."""
+    def watch(self, fault: str, since_ns: int, now_ns: int, *, is_crash: bool = False) -> None:
+        """Start measuring a fault: write to every partition at once, and raise the write rate.
+
+        Every outage after a crash begins with it, so these first writes measure it exactly. The higher rate would only
+        slow the failover down, and waits until they are acknowledged.
+        """
+        self._crashed_ns = since_ns if is_crash else None
         self._watched[fault] = now_ns + WATCHED_NS_MAX
         self.write_everywhere(since_ns)
 
@@ -207,7 +216,9 @@ class ScheduledProducer(Producer):
         return by_partition
 
     def take(self, now_ns: int) -> list[Action]:
-        watching = any(until_ns > now_ns for until_ns in self._watched.values())
+        if (crashed_ns := self._crashed_ns) and (self.written(crashed_ns) or now_ns > crashed_ns + FAILOVER_NS):
+            self._crashed_ns = None
+        watching = not self._crashed_ns and any(until_ns > now_ns for until_ns in self._watched.values())
         self._schedule.change_rate(max(self._usual_per_s, WATCHING_PER_S) if watching else self._usual_per_s, now_ns)
         waiting_max = BACKLOG_MAX // len(self.histories)  # so that one offline partition does not stop the others
         room = sum(max(0, waiting_max - len(partition.due)) for partition in self._partitions)

@@ -89,9 +89,9 @@ class ProberProcess(Process):
 
     # --- requests
 
-    def watch(self, fault: str, since_ns: int) -> None:
+    def watch(self, fault: str, since_ns: int, *, is_crash: bool = False) -> None:
         """Make the prober write to every partition now and at a higher rate, to measure a fault from its start."""
-        self._ask({"do": "watch", "fault": fault, "since_ns": since_ns})
+        self._ask({"do": "watch", "fault": fault, "since_ns": since_ns, "is_crash": is_crash})
 
     def serve_brokers(self, brokers: int) -> None:
         """Grow the prober's own topic to one partition per broker, so that every broker can lead one."""

@@ -160,6 +160,9 @@ def test_a_loss_with_acks_1(lesson, page, tmp_path):
     assert re.search(rf"longest gap after cut broker {old_leader}: .* on demo/0", producers)
     page.get_by_role("button", name="demo/0").click()
     assert {"epoch 0", "epoch 1"} <= set(page.locator(".offsets td").all_inner_texts())
+    page.keyboard.press("f")
+    assert page.locator(".offsets").is_visible()  # the projector shows it instead of the grid
+    page.keyboard.press("f")
     assert "secret value" not in page.content()
 
     # A saved replay has the same truncation, without the live page's samples.

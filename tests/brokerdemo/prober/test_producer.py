@@ -240,6 +240,27 @@ def test_the_write_rate_rises_during_a_fault() -> None:
     assert script.producer.next_ns - script.now_ns > 50 * MS
 
 
+@pytest.mark.parametrize("is_acknowledged", [True, False])
+def test_after_a_crash_the_rate_rises_only_once_the_failover_should_be_over(is_acknowledged: bool) -> None:
+    script = Script()
+    script.producer.metadata(leaders((1, 0)))
+    script.answer(script.sent(), answer(offset=0))
+    script.now_ns = 10 * MS
+    script.producer.watch("f1", 9 * MS, script.now_ns, is_crash=True)
+    first = script.sent()
+    script.now_ns = 60 * MS
+    script.take()
+    assert (first.batch.due_ns, script.producer.waiting) == (9 * MS, [1])
+    if is_acknowledged:
+        script.answer(first, answer(offset=1))
+    else:
+        script.now_ns = 110 * MS
+    script.take()
+    script.now_ns += 20 * MS
+    script.take()
+    assert script.producer.waiting[0] >= 4
+
+
 # --- the schedule does not depend on responses
 
 
