@@ -149,7 +149,15 @@ class Sampler:
         content = [logs["partitions"] for logs in sample["logs"]], sample["groups"], sample["producers"]
         if any(content[0]) and (even_if_unchanged or content != self._recorded):
             self._recorded = content
-            self._log.emit(BrokersSampled(event="brokers_sampled", t_ns=began_ns, **sample))
+            self._log.emit(
+                BrokersSampled(
+                    event="brokers_sampled",
+                    t_ns=began_ns,
+                    logs=sample["logs"],
+                    groups=sample["groups"],
+                    producers=sample["producers"],
+                )
+            )
 
 
 def _shortened(sample: Sample) -> Sample:
