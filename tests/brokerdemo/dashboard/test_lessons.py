@@ -132,3 +132,16 @@ def test_the_headline_says_why_clients_cannot_write(start):
     assert detail.startswith(f"Clients cannot write to t/0 until broker 2 returns: {reason}")
     cluster.call("config_set", scope="topic:t", settings={"min.insync.replicas": "1"})
     assert health.unwritable(cluster.call("status")) == []
+
+
+def test_a_replay_does_not_claim_writes_that_are_not_judged(start):
+    cluster = start(topics=(TopicSpec(name="t", partitions=1, rf=2),), session_timeout_ms=LONG_TIMEOUT_MS, load_per_s=0)
+    cluster.call("config_set", scope="cluster", settings={"reassign.delay.ms": "1000"})
+    leader, follower = cluster.call("status")["topics"][0]["partitions"][0]["replicas"]
+    cluster.call("slow", targets=follower, peers="clients", delay_ms=2_000)
+    cluster.call("kill", targets=leader)
+    elected = wait_for(cluster, "leader_started", topic="t", leader_epoch=1)
+    cluster.call("await", event={"event": "partitions_checked", "outages": [[]]}, since=elected["seq"])
+    titles = titles_of(recording_of(cluster).replay("f2"))
+    assert "Every partition has a leader and enough in-sync replicas again." in titles
+    assert "Clients can write again." not in titles
