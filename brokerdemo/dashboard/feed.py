@@ -49,7 +49,10 @@ class Viewer:
         self._wake = trio.Event()
 
     def notify(self, **message: Any) -> None:
-        """Add fields to the next message. `changes` and `causes` are merged; `values` discards all that is pending."""
+        """Add fields to the next message for this page.
+
+        `changes` and `causes` are merged with those not yet sent. `values` is the whole state, so it replaces them.
+        """
         if "values" in message:
             self._pending.clear()
         for name in ("changes", "causes"):

@@ -54,7 +54,10 @@ class Producers:
         self._fault: Fault | None = None
 
     def measure_gaps_after(self, fault: Fault | None) -> None:
-        """Forget the gaps so far. Pass None for a fault that no sample has preceded: its first gaps are unknown."""
+        """Reset each producer's longest gap between acknowledged writes, and measure it from `fault` on.
+
+        Pass None if no sample was taken before the fault, because a gap that began then cannot be measured.
+        """
         self._fault = fault
         for producer in self._producers.values():
             producer.longest_gap = None
