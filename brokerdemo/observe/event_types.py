@@ -651,6 +651,7 @@ class LeaderStarted(Inferable):
     topic: str
     partition: int
     leader_epoch: int
+    isr: NotRequired[list[int]]
     log_end_offset: NotRequired[int]
     high_watermark: NotRequired[int]
 
@@ -664,6 +665,7 @@ class FollowerStarted(Attributable):
     partition: int
     leader_epoch: int
     leader: NotRequired[int]
+    isr: NotRequired[list[int]]
     log_end_offset: NotRequired[int]
     high_watermark: NotRequired[int]
 

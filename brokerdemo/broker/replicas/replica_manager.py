@@ -236,6 +236,7 @@ class ReplicaManager:
                     "leader_epoch": partition.leader_epoch,
                     "log_end_offset": log.log_end_offset,
                     "high_watermark": partition.high_watermark,
+                    "isr": list(partition.isr),
                 }
             )
         elif partition.role is Role.FOLLOWER:
@@ -252,6 +253,7 @@ class ReplicaManager:
                     "leader_epoch": partition.leader_epoch,
                     "log_end_offset": log.log_end_offset,
                     "high_watermark": partition.high_watermark,
+                    "isr": list(partition.isr),
                     "leader": partition.leader,
                 }
             )

@@ -147,10 +147,10 @@ class FailoverCaptions:
             return Caption(title, f"{'; '.join(describe_outages(lasting))}.", 2 * READING_S)
         if not event["outages"] and self._shown_moments == 1:
             self._shown_moments = 2
-            if reason := self._report["moments"].get("not_measured"):
+            writable_ms, reason = self._report["moments"]["writable_ms"], self._report["moments"].get("not_measured")
+            if writable_ms is None:
                 title = "Every partition has a leader and enough in-sync replicas again."
-                return Caption(title, f"Whether clients can write is not judged: {reason}.")
-            writable_ms = self._report["moments"]["writable_ms"]
+                return Caption(title, f"Whether clients can write is not judged: {reason}." if reason else "")
             return Caption(f"{WRITABLE.capitalize()}.", f"That took {readable_ms(writable_ms)}." if writable_ms else "")
         return None
 

@@ -291,8 +291,10 @@ class State:
         leader = broker if event["event"] == "leader_started" else event.get("leader")
         if leader is not None:
             known = self._elected(known, leader, epoch)
-        if not known.is_assigned and broker not in known.replicas:
-            known = _with_replicas(known, (*known.replicas, broker))
+        if "isr" in event and epoch > known.isr_stamp.leader_epoch:  # the controller's report has not arrived yet
+            known = known._replace(isr=tuple(event["isr"]), isr_stamp=IsrStamp(epoch))
+        if not known.is_assigned:
+            known = _with_replicas(known, tuple(dict.fromkeys((*known.replicas, *event.get("isr", ()), broker))))
         self._put_partition(key, known._replace(started={**known.started, broker: epoch}))
 
     def _on_isr_written(self, event: "IsrChanged | PartitionOffline") -> None:

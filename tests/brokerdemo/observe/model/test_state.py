@@ -61,6 +61,23 @@ def test_a_new_partition_has_a_full_isr_whichever_process_reports_first() -> Non
         assert (partition.leader, sorted(partition.isr), partition.is_served) == (4, [1, 4, 5], True), order
 
 
+@pytest.mark.parametrize(("event", "broker"), [("leader_started", 2), ("follower_started", 3)])
+def test_a_new_leader_is_not_shown_with_the_previous_isr_if_a_replica_reports_before_the_controller(
+    event: str, broker: int
+) -> None:
+    log = Log()
+    log.add(10, event, broker, broker=broker, topic="t", partition=0, leader_epoch=1, leader=2, isr=[2, 3])
+    partition = log.model.state.partitions[T0]
+    assert (partition.leader, partition.isr) == (2, (2, 3))
+
+
+def test_a_followers_late_report_does_not_undo_the_leaders_change_of_the_isr() -> None:
+    log = Log()
+    log.set_isr(10, [1, 2])
+    log.add(20, "follower_started", 3, broker=3, topic="t", partition=0, leader_epoch=0, leader=1, isr=[1, 2, 3])
+    assert log.model.state.partitions[T0].isr == (1, 2)
+
+
 def test_a_late_report_of_the_controller_does_not_undo_the_leaders_change_of_the_isr() -> None:
     log = Log()
     log.set_isr(10, [1, 2])
