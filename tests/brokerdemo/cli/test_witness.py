@@ -77,7 +77,9 @@ class Lecture:
         assert cli(f"config set cluster replica.lag.time.max.ms=1500 {delays}").code == 0
         self._client, self._recording = ControlClient.find(), Recording()
         self.status = self._client.call("status")
-        self.witness = Witness(self.status["coordination"]["connect"], "demo", PARTITIONS)
+        addresses, data = self.status["coordination"]["connect"].split(","), state_dir.select().coordination_dir
+        directories = [data / str(number) for number in range(1, servers + 1)] if servers > 1 else [data]
+        self.witness = Witness(dict(zip(addresses, directories, strict=True)), "demo", PARTITIONS)
         self._steps: list[Step] = []
         self._snapshots: list[Snapshot] = []
         self._log: list[str] = []
@@ -90,7 +92,7 @@ class Lecture:
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
         if error is not None:
             error.add_note("\n".join([*self._log, f"events: {state_dir.select().events}"]))
-        self._cli("heal")  # so that the witness can close its sessions
+        self._cli("heal")  # so that the witness's consumer can leave its group
         self._cli("resume all")
         self.witness.close()
 

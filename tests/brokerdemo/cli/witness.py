@@ -3,30 +3,31 @@
 * It writes to every partition of one topic, ten times a second, with `acks=all`. A stock producer stays on a dead
   connection for seconds, so each write is a Produce request of its own to the leader that the znodes name.
 * A stock consumer reads that topic in a group.
-* A stock ZooKeeper client for each coordination server watches the znodes.
+* `witness_znodes` records every version of the znodes.
 
 All times are seconds on the monotonic clock, which the cluster's events use too.
 """
 
 import asyncio
-import json
 import math
 import struct
 import threading
 import time
 from collections import defaultdict
 from contextlib import suppress
-from functools import partial
 from itertools import count, pairwise
+from pathlib import Path
 from typing import NamedTuple
 
 import crc32c
 from confluent_kafka import Consumer, TopicPartition
-from kazoo.client import KazooClient
+
+from tests.brokerdemo.cli.witness_znodes import Znodes
 
 WRITE_EVERY_S = 0.1
 WRITE_WITHIN_S = 1.5
-BROKERS_MAX = 8
+STALL_S = 0.5
+BROKERS_MAX = 10
 
 
 class Write(NamedTuple):
@@ -35,38 +36,19 @@ class Write(NamedTuple):
     offset: int
 
 
-class Version(NamedTuple):
-    """A value of a znode, and when the witness first saw it. The value is None while the znode does not exist."""
-
-    seen: float
-    zxid: float
-    value: dict | None
-    number: int = 0
-
-
 class Witness:
-    def __init__(self, connect: str, topic: str, partitions: int) -> None:
+    def __init__(self, servers: dict[str, Path], topic: str, partitions: int) -> None:
         self.topic = topic
         self.partitions = [f"{topic}/{number}" for number in range(partitions)]
         self.writes: dict[str, dict[bytes, Write]] = {name: {} for name in self.partitions}
         """The acknowledged writes to each partition, by their values."""
         self.reads: dict[str, list[float]] = defaultdict(list)
-        self.znodes: dict[str, list[Version]] = defaultdict(lambda: [Version(0.0, 0, None)])
-        self._addresses: dict[int, tuple[str, int]] = {}
-        self._lock = threading.Lock()
+        workers = [f"/workers/{broker}" for broker in range(1, BROKERS_MAX + 1)]
+        self.znodes = Znodes(servers, ["/master", f"/topics/{topic}", *workers, *map(state_path, self.partitions)])
+        self._stalls: list[tuple[float, float]] = []
+        """The periods in which the witness itself did not run, and so tried no write."""
         self._stopped = threading.Event()
         self._stopped_at = math.inf
-        retry = {"max_tries": -1, "max_delay": 0.1}
-        self._clients = [KazooClient(host, timeout=60, connection_retry=retry) for host in connect.split(",")]
-        workers = [f"/workers/{broker}" for broker in range(1, BROKERS_MAX + 1)]
-        for zk in self._clients:
-            zk.start(timeout=60)
-            for path in ("/master", f"/topics/{topic}", *workers, *map(state_path, self.partitions)):
-                zk.DataWatch(path, partial(self._on_znode, path, [0]))
-        with self._lock:
-            for versions in self.znodes.values():
-                if len(versions) > 1:  # the record begins with the values that the watches have found
-                    versions[:2] = [versions[1]._replace(seen=0.0)]
         self._threads = [
             threading.Thread(target=lambda: asyncio.run(self._write())),
             threading.Thread(target=self._read),
@@ -83,25 +65,9 @@ class Witness:
 
     def close(self) -> None:
         self.stop()
-        for zk in self._clients:
-            zk.stop()
-            zk.close()
+        self.znodes.close()
 
     # --- recording
-
-    def _on_znode(self, path: str, last_zxid: list[int], data: bytes | None, stat) -> None:
-        """Record a version, unless another client has seen it first. A deletion follows this client's last version."""
-        last_zxid[0] = stat.mzxid if stat else last_zxid[0]
-        value, number = json.loads(data) if data else None, stat.version if stat else 0
-        version = Version(time.monotonic(), last_zxid[0] + (stat is None) / 2, value, number)
-        with self._lock:
-            if version.zxid <= self.znodes[path][-1].zxid:
-                return
-            if path.startswith(("/workers", "/master")) and version.value and self.znodes[path][-1].value:
-                self.znodes[path].append(version._replace(value=None))  # it was deleted and created between two reads
-            self.znodes[path].append(version)
-            if path.startswith("/workers") and version.value:
-                self._addresses[int(path.rpartition("/")[2])] = version.value["host"], version.value["port"]
 
     async def _write(self) -> None:
         numbers = count()
@@ -109,7 +75,7 @@ class Witness:
         async def write_to(name: str) -> None:
             while not self._stopped.is_set():
                 leader, sent, value = self.leader(name), time.monotonic(), b"%d" % next(numbers)
-                attempt = asyncio.ensure_future(_produce(self._addresses.get(leader), name, value))
+                attempt = asyncio.ensure_future(_produce(self._address(leader), name, value))
                 while not attempt.done() and time.monotonic() - sent < WRITE_WITHIN_S and self.leader(name) == leader:
                     await asyncio.wait([attempt], timeout=WRITE_EVERY_S)
                 attempt.cancel()
@@ -118,10 +84,18 @@ class Witness:
                         self.writes[name][value] = Write(sent, time.monotonic(), offset)
                 await asyncio.sleep(WRITE_EVERY_S)
 
-        await asyncio.gather(*map(write_to, self.partitions))
+        async def record_stalls() -> None:
+            while not self._stopped.is_set():
+                due = time.monotonic() + WRITE_EVERY_S
+                await asyncio.sleep(WRITE_EVERY_S)
+                if (now := time.monotonic()) - due > STALL_S:
+                    self._stalls.append((due, now))
+
+        await asyncio.gather(record_stalls(), *map(write_to, self.partitions))
 
     def _consumer(self, **settings: object) -> Consumer:
-        servers = ",".join(f"{host}:{port}" for host, port in self._addresses.values())
+        addresses = filter(None, map(self._address, range(1, BROKERS_MAX + 1)))
+        servers = ",".join(f"{host}:{port}" for host, port in addresses)
         return Consumer({"bootstrap.servers": servers, "log_level": 0, "auto.offset.reset": "earliest", **settings})
 
     def _read(self) -> None:
@@ -135,31 +109,25 @@ class Witness:
     # --- queries
 
     def leader(self, name: str) -> int:
-        state = self.znodes[state_path(name)][-1].value
+        state = self.znodes.now(state_path(name))
         return state["leader"] if state else -1
 
-    def registered(self) -> list[int]:
-        return [broker for broker in self._addresses if self.znodes[f"/workers/{broker}"][-1].value]
+    def _address(self, broker: int) -> tuple[str, int] | None:
+        """Return the address with which a broker has last registered."""
+        registrations = (one.value for one in reversed(self.znodes.versions.get(f"/workers/{broker}", [])) if one.value)
+        return next(((one["host"], one["port"]) for one in registrations), None)
 
-    def values(self, path: str, begin: float, end: float) -> list[dict | None]:
-        """Return the values that a znode had at some time between `begin` and `end`."""
-        versions = self.znodes[path]
-        return [one.value for one, later in pairwise([*versions, None]) if one.seen <= end and _lasts(later, begin)]
-
-    def missed(self, path: str, begin: float, end: float) -> list[tuple[dict, dict]]:
-        """Return the values before and after each version that the watches skipped between `begin` and `end`."""
-        pairs = ((one, later) for one, later in pairwise(self.znodes[path]) if one.value and later.value)
-        return [(a.value, b.value) for a, b in pairs if b.number > a.number + 1 and a.seen <= end and b.seen >= begin]
-
-    def deletions(self, path: str) -> list[float]:
-        return [now.seen for before, now in pairwise(self.znodes[path]) if before.value and not now.value]
+    def stalled_s(self, begin: float, end: float) -> float:
+        """Return for how long the witness itself did not run between `begin` and `end`."""
+        return sum(max(0, min(end, ended) - max(begin, began)) for began, ended in self._stalls)
 
     def acks(self, name: str) -> list[float]:
         return [write.acked for write in list(self.writes[name].values())]
 
     def gaps(self, name: str, at_least_s: float) -> list[tuple[float, float]]:
-        """Return the periods between two acknowledgements from a partition that lasted this long."""
-        return [gap for gap in pairwise([*self.acks(name), self._stopped_at]) if gap[1] - gap[0] >= at_least_s]
+        """Return the periods between two acknowledgements from a partition in which writes were tried this long."""
+        gaps = pairwise([*self.acks(name), self._stopped_at])
+        return [(began, ended) for began, ended in gaps if ended - began - self.stalled_s(began, ended) >= at_least_s]
 
     def lost(self) -> set[tuple[str, int]]:
         """Read the topic, and return the partition and the offset of each acknowledged record that it lacks."""
@@ -181,10 +149,6 @@ class Witness:
 def state_path(name: str) -> str:
     topic, _, number = name.rpartition("/")
     return f"/topics/{topic}/partitions/{number}/state"
-
-
-def _lasts(successor: Version | None, until: float) -> bool:
-    return successor is None or successor.seen >= until
 
 
 async def _produce(address: tuple[str, int] | None, name: str, value: bytes) -> int | None:

@@ -57,19 +57,21 @@ class Sequence:
         return min((step.began for step in self.steps if step.began > after), default=math.inf)
 
     def fails_throughout(self, name: str, begin: float, end: float) -> bool:
-        return not any(begin <= acked <= end for acked in self.witness.acks(name))
+        """Return True if writes to a partition were tried without a pause, and none was acknowledged."""
+        is_tried = not self.witness.stalled_s(begin, end)
+        return is_tried and not any(begin <= acked <= end for acked in self.witness.acks(name))
 
     def succeeds_throughout(self, name: str, begin: float, end: float) -> bool:
         """Return True if writes to a partition were acknowledged without a pause, and its state did not change."""
         acks = [begin, *(acked for acked in self.witness.acks(name) if begin <= acked <= end), end]
-        is_steady = len(self.witness.values(state_path(name), begin, end)) == 1
+        is_steady = len(self.witness.znodes.values(state_path(name), begin, end)) == 1
         return is_steady and all(later - earlier < 2.5 * WRITE_EVERY_S for earlier, later in pairwise(acks))
 
     def around(self, path: str, t: float) -> list[dict | None]:
-        return self.witness.values(path, t - LATE_S, t + LATE_S)
+        return self.witness.znodes.values(path, t - LATE_S, t + LATE_S)
 
     def was_deleted(self, broker: int, begin: float, end: float) -> bool:
-        return any(begin <= seen <= end for seen in self.witness.deletions(f"/workers/{broker}"))
+        return self.witness.znodes.was_deleted(f"/workers/{broker}", begin, end)
 
 
 def false_statements(sequence: Sequence) -> list[str]:
@@ -99,20 +101,19 @@ def _displays(sequence: Sequence) -> Iterator[str]:
                     yield f"status {number} does not show the outage of {name}"
                 if shot.headline["title"] == "Every partition is served.":
                     yield f"headline {number} does not show the outage of {name}"
-            stored = [(one["leader"], sorted(one["isr"])) for one in witness.values(state_path(name), begin, end)]
-            for before, after in witness.missed(state_path(name), begin, end):
-                # A replica has joined the ISR, and an election has followed before the watch could read that.
-                stored.append((before["leader"], sorted({*before["isr"], *after["isr"]})))
+            stored = [
+                (one["leader"], sorted(one["isr"])) for one in witness.znodes.values(state_path(name), begin, end)
+            ]
             if (shown.get("elected_leader", shown["leader"]), sorted(shown["isr"])) not in stored:
                 yield f"status {number} shows {name} as {shown}, and the znode had {stored}"
             if ((on_page := shot.page[f"partition {name}"])["leader"], sorted(on_page["isr"])) not in stored:
                 yield f"page {number} shows {name} as {on_page}, and the znode had {stored}"
-        controllers = [one and one["broker"] for one in witness.values("/master", begin, end)]
+        controllers = [one and one["broker"] for one in witness.znodes.values("/master", begin, end)]
         if {status["controller"]["id"], shot.page["controller"]["broker"]} - set(controllers):
             yield f"status or page {number} shows another controller than {controllers}"
         for broker in status["brokers"]:
             path = f"/workers/{broker['id']}"
-            existed = {value is not None for value in witness.values(path, begin, end)}
+            existed = {value is not None for value in witness.znodes.values(path, begin, end)}
             if {broker["epoch"] is not None, f"znode {path}" in shot.page} - existed:
                 yield f"status or page {number} is wrong about {path}"
 
@@ -138,7 +139,10 @@ def _predictions(sequence: Sequence) -> Iterator[str]:
                         yield f"{said}, but it took a write before"
                 elif re.search("elected|ISR|caught up", outage["until"]):
                     within = shot.ended + 2 * sequence.session_timeout_s + LATE_S
-                    if within < until and len(witness.values(state_path(name), shot.began - LATE_S, within)) == 1:
+                    if (
+                        within < until
+                        and len(witness.znodes.values(state_path(name), shot.began - LATE_S, within)) == 1
+                    ):
                         yield f"{said}, but its state did not change"
 
 
@@ -250,7 +254,7 @@ def _captions(sequence: Sequence) -> Iterator[str]:
             if "Clients can write again" in text:
                 claims += [not sequence.fails_throughout(name, t - LATE_S, t + OUTAGE_S) for name in states]
             if "All sessions have survived" in text:
-                claims += [not sequence.was_deleted(broker, t0 + LATE_S, t) for broker in range(10)]
+                claims += [not sequence.was_deleted(broker, t0 + LATE_S, t) for broker in range(1, 10)]
             if "Its session has survived" in text and len(replay["steps"][0]["title"].split(",")) == 1:
                 claims.append(not sequence.was_deleted(target, t0, t))
             if not all(claims):
@@ -258,12 +262,12 @@ def _captions(sequence: Sequence) -> Iterator[str]:
 
 
 def _counts(sequence: Sequence) -> Iterator[str]:
-    """Check the metrics that count changes. The witness can miss one of two changes that follow each other closely."""
+    """Check the metrics that count changes. A controller can be killed before it reports its election."""
     witness, began = sequence.witness, sequence.steps[0].began
     events = [event for event in sequence.events if event["t_ns"] / 1e9 > began]
-    states = {name: witness.values(state_path(name), began, math.inf) for name in witness.partitions}
+    states = {name: witness.znodes.values(state_path(name), began, math.inf) for name in witness.partitions}
     counts = metrics.of_cluster(events, {name: (values[0]["leader"], 0) for name, values in states.items()})
-    masters = [master["controller_epoch"] for master in witness.values("/master", began, math.inf) if master]
+    masters = [master["controller_epoch"] for master in witness.znodes.values("/master", began, math.inf) if master]
     if not len(masters) - 2 <= counts["epoch_changes"] <= masters[-1] - masters[0]:
         yield f"epoch_changes is {counts['epoch_changes']}, and /master had the epochs {masters}"
     at_least = sum(values[0]["leader"] != values[-1]["leader"] for values in states.values())
