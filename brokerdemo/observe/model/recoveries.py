@@ -187,7 +187,8 @@ class BrokerFault(Fault):
         is_isolated = injected["kind"] == "cut" and self._may_end_sessions and state.is_isolated(broker)
         self._silences = self._is_signal or is_isolated
         """True if this fault ends the target's session for certain, provided that it lasts."""
-        is_doomed = injected.get("registered") is False or (state.broker(broker).silence and not self._silences)
+        is_leaving = injected.get("registered") is False or state.broker(broker).process is Process.STOPPING
+        is_doomed = is_leaving or (state.broker(broker).silence and not self._silences)
         self.is_superseded = not self._is_signal and (not self._may_end_sessions or bool(is_doomed))
         if injected.get("registered") is False and injected.get("signal") == "STOP":
             self._on_lost_before()
@@ -223,6 +224,8 @@ class BrokerFault(Fault):
             self._unclean |= {TopicPartition(event["topic"], event["partition"])} & self._was_offline.keys()
         elif event["event"] == "broker_registered" and event["t_ns"] >= self.t0_ns and not self._has_served(event):
             self._registered[event["broker"]] = event["t_ns"]
+        elif event["event"] == "broker_stopping" and event["broker"] == self._broker and event["t_ns"] < self.t0_ns:
+            self.is_superseded |= not self._is_signal  # it had begun to stop for another reason
         return super().feed(event, changes)
 
     def _has_served(self, event: Event) -> bool:

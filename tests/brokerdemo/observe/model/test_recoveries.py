@@ -194,6 +194,20 @@ def test_the_death_of_a_broker_that_was_lost_before_has_no_recovery_to_wait_for(
     assert "lost its session before" in timeline.report()["notes"][0]
 
 
+@pytest.mark.parametrize("is_reported_late", [False, True])
+def test_a_slow_link_does_not_take_the_failover_of_a_broker_that_was_stopping(is_reported_late: bool) -> None:
+    log = Log()
+    if not is_reported_late:
+        log.add(-5, "broker_stopping", 1)
+    log.inject(0, "slow", 1, peers=["coordination"], delay_ms=20)
+    if is_reported_late:
+        log.add(-5, "broker_stopping", 1)
+    log.elect(50, 2, [2, 3])
+    log.lose(100, 1, by="goodbye")
+    report = log.report()
+    assert (report["detected_by"], set(report["stages_ms"].values())) == (None, {None})
+
+
 def test_events_from_a_killed_broker_are_ignored() -> None:
     log = Log()
     log.inject(0, "kill", 1, 2)
