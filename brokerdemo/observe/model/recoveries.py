@@ -296,7 +296,16 @@ class BrokerFault(Fault):
             case "writes_refused":
                 self.clients.reject(TopicPartition(event["topic"], event["partition"]), event["leader_epoch"])
             case _:
-                return super()._apply(event, changes) or is_relevant
+                is_relevant |= super()._apply(event, changes)
+                return self._note_missing_controller() or is_relevant
+        self._note_missing_controller()
+        return True
+
+    def _note_missing_controller(self) -> bool:
+        """Fix the time of detection if no controller can report the loss. Return True if this call has fixed it."""
+        if "ended" not in self._at or "lost" in self._at or "unreported" in self._at or self._has_live_controller():
+            return False
+        self._at["unreported"] = min(self._at["ended"], self._at.get("certificate", self._at["ended"]))
         return True
 
     def _has_left(self) -> bool:
@@ -387,11 +396,12 @@ class BrokerFault(Fault):
             detected = min((self._at[what] for what in signs if what in self._at), default=None)
             if detected is None or elected is None:
                 # A live controller is about to report the loss, and that time counts.
-                return detected if self._controller_hit or (ended and not self._has_live_controller()) else None, None
+                return detected if self._controller_hit or "unreported" in self._at else None, None
             return detected, max(detected, elected)
         if self._shuts_down and not self._unwritten:
             lost = min(lost, self._at.get("written", lost))  # it handed over its partitions before it left
-        return lost, lost
+        detected = min(lost, self._at.get("unreported", lost))
+        return detected, detected
 
     def _has_live_controller(self) -> bool:
         controller = self._state.controller

@@ -208,6 +208,20 @@ def test_a_slow_link_does_not_take_the_failover_of_a_broker_that_was_stopping(is
     assert (report["detected_by"], set(report["stages_ms"].values())) == (None, {None})
 
 
+def test_a_detection_keeps_its_time_when_a_fenced_controller_reports_the_loss_later() -> None:
+    log = Log()
+    log.add(-100, "broker_fenced", 4, reason="")
+    log.inject(0, "kill", 1)
+    log.add(40, "registration_ended", broker=1, by="certificate")
+    assert log.report()["stages_ms"]["detected"] == 40
+    log.add(9_000, "broker_unfenced", 4, zxid=1)
+    assert log.report()["stages_ms"]["detected"] == 40
+    log.lose(9_010, 1)
+    log.elect(9_020, 2, [2, 3])
+    stages = log.report()["stages_ms"]
+    assert (stages["detected"], stages["serving"]) == (40, 9_030)
+
+
 def test_events_from_a_killed_broker_are_ignored() -> None:
     log = Log()
     log.inject(0, "kill", 1, 2)
