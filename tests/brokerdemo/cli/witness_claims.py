@@ -205,9 +205,11 @@ def _unreported_outages(sequence: Sequence) -> Iterator[str]:
 def _stages(sequence: Sequence) -> Iterator[str]:
     for report in sequence.reports:
         fault, target, by, t0 = report["fault"], report["target"], report["detected_by"], _at(report, 0)
+        injected = next(one for one in sequence.events if one["event"] == "fault_injected" and one["fault"] == fault)
+        may_give_way = 2 * injected.get("delay_ms", 0) / 1000 > sequence.session_timeout_s / 3
         possible = {
             "certificate": report["kind"] in ("kill", "exit", "disk") and sequence.has_certificates,
-            "goodbye": report["signal"] == "TERM" or report["kind"] in ("disk", "exit"),
+            "goodbye": report["signal"] == "TERM" or report["kind"] in ("disk", "exit") or may_give_way,
             "session_timeout": not set(report.get("peers", ["coordination"])) <= {"clients", *range(10)},
             "deletion": report["kind"] == "delete",
             "exit": isinstance(target, str) and report["kind"] in ("kill", "restart", "disk"),
