@@ -169,7 +169,7 @@ def _give_up(channel: Channel, code: int, message: str) -> int:
 
 
 class _BlockedError(Exception):
-    """The broker ends its session, because blocking calls keep it from acting."""
+    """The broker ends its session, because a slow disk or a slow link keeps it from acting."""
 
 
 class Broker:
@@ -395,6 +395,7 @@ class Broker:
                 nursery.start_soon(delete_stray_logs, zk, self.replicas)
                 nursery.start_soon(config.run)
                 nursery.start_soon(self._give_way_if_blocked, controller_loop)
+                nursery.start_soon(self._give_way_if_reconnections_fail, zk, controller_loop)
                 await watch_registration(zk, self._fence, path, epoch, self._owner, unfenced)
                 self._controller_loop.reason_to_end = "its registration is gone"
                 nursery.cancel_scope.cancel()
@@ -409,6 +410,14 @@ class Broker:
             blocked_s = await self._fence.until_blocked()
         self.replicas.pause_fetchers(True)  # each of their writes would delay the end of the session
         controller_loop.reason_to_end = f"it was blocked for {blocked_s:.1f} s (slow disk?)"
+        raise _BlockedError(controller_loop.reason_to_end)
+
+    async def _give_way_if_reconnections_fail(self, zk: "coordination.Client", controller_loop: ControllerLoop) -> None:
+        """Raise `_BlockedError` once a slow link keeps this broker fenced, but does not end its session."""
+        await self._fence.until_reconnections_fail(zk)
+        while self.metadata.brokers.keys() <= {self._id}:
+            await self._fence.until_reconnections_fail(zk)
+        controller_loop.reason_to_end = "its connections to the coordination service kept timing out (slow link?)"
         raise _BlockedError(controller_loop.reason_to_end)
 
     async def _apply_settings(self, zk: "coordination.Client", old: Settings, new: Settings) -> None:

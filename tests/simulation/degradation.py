@@ -77,6 +77,12 @@ class Degradation:
         servers = [server.host for server in self._cluster.service.servers.values()]
         return _slow_links(map(host_of, brokers), servers, self._random.choice(LATENCIES) * self._session_s)
 
+    def _crawling_link(self, broker_id: int) -> AbstractContextManager[None]:
+        """Make a round trip long enough to fence the broker, but too short to end its session."""
+        self._lost.add(broker_id)
+        servers = [server.host for server in self._cluster.service.servers.values()]
+        return _slow_links([host_of(broker_id)], servers, self._random.choice((0.35, 0.4, 0.45)) * self._session_s)
+
     def _slow_links_between_brokers(self, broker_id: int) -> AbstractContextManager[None]:
         hosts = [host_of(each) for each in self._cluster.brokers]
         lag_s = self._cluster.brokers[broker_id].broker._live.present.get(REPLICA_LAG_TIME_MAX_MS) / 1000

@@ -61,7 +61,7 @@ FIXED_TOPIC_SETTINGS = {
 DEGRADED_SHARE = 0.25
 DEGRADATIONS = (
     *("slow_link_to_coordination", "slow_link_to_coordination", "slow_links_between_brokers"),
-    *("slow_disk", "crawling_disk", "dead_broker"),
+    *("slow_disk", "crawling_disk", "crawling_link", "dead_broker"),
 )
 """The faults of `degradation.py`. On an ensemble, the death of a member replaces them in half of the histories."""
 

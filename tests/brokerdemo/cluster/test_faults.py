@@ -116,3 +116,19 @@ def test_a_write_that_stalls_on_a_slow_disk_delays_the_moment_when_clients_can_w
     check = {"event": "partitions_checked", "outages": []}
     cluster.call("await", event=check, since=stalled["seq"], within_ms=40_000)
     assert cluster.call("timeline")["moments"]["writable_ms"] > 1_000
+
+
+@pytest.mark.parametrize(
+    ("verb", "arguments", "reason"),
+    [
+        ("slow", {"peers": "coordination", "delay_ms": 800}, "slow link?"),
+        pytest.param("disk", {"kind": "slow", "delay_ms": 2_000}, "slow disk?", marks=pytest.mark.long),
+    ],
+)
+def test_a_controller_that_stays_fenced_with_a_live_session_gives_way(up: Up, verb, arguments, reason) -> None:
+    cluster = up(session_timeout_ms=2_000)
+    cluster.call("load", rate_per_s=20)
+    cluster.call(verb, targets="controller", **arguments)
+    resigned = cluster.call("await", event={"event": "controller_resigned"}, since="last-fault", within_ms=30_000)
+    assert reason in resigned["event"]["reason"]
+    cluster.call("await", event={"event": "controller_elected"}, since="last-fault", within_ms=30_000)
