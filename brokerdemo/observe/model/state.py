@@ -91,6 +91,7 @@ class State:
         self.written: dict[str, Mapping[str, str | None]] = {}
         """The settings that `config set` has written, by znode."""
         self.safety_off = SafetyOff()
+        self._removed: frozenset[int] = frozenset()
         self._controller_ns = 0
         self._changes: list[Change] = []
         self._event: Event
@@ -355,6 +356,7 @@ class State:
             case "broker_removed":
                 self._end_registration(event["broker"])
                 self._put_broker(event["broker"], None)
+                self._removed |= {event["broker"]}
             case "controller_elected" if event["controller_epoch"] > self.controller_epoch:
                 known = self.broker(event["broker"])
                 if known.is_registered or known.process is not Process.DEAD:
@@ -402,7 +404,9 @@ class State:
                 self._put_partition(key, partition._replace(started=started))
 
     def _end_registration(self, broker: int) -> None:
-        """Record that `/workers/<id>` is gone, unless the broker has just registered again."""
+        """Record that `/workers/<id>` is gone, unless the broker has just registered again or was removed."""
+        if broker in self._removed and broker not in self.brokers:
+            return
         known, t_ns = self.broker(broker), self._event["t_ns"]
         is_back = known.state == "live" and known.pid is not None and known.silence is None
         is_late = t_ns < known.epoch_ns or (is_back and t_ns - known.epoch_ns < LATE_REPORT_NS)

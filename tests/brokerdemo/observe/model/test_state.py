@@ -189,3 +189,12 @@ def test_a_setting_concerns_only_its_partitions(znode, setting, affected) -> Non
     state = Log().model.state
     (change,) = state.apply({"event": "config_applied", "t_ns": 0, "znode": znode, "changed": {setting: 1}})
     assert list(state.affected_by(change)) == affected
+
+
+def test_a_late_report_of_its_loss_does_not_bring_back_a_removed_broker() -> None:
+    log = Log()
+    log.add(0, "broker_removed", broker=3)
+    log.inject(1_000, "kill", 1)
+    log.lose(1_010, 1)
+    log.lose(1_010, 3, by="unknown")
+    assert (3 in log.model.state.brokers, log.report()["lost_brokers"]) == (False, [1])
