@@ -198,7 +198,9 @@ class BillingService:
         """Repeat an earlier transaction's marker, as a replaced coordinator may. Check that the offset is unchanged."""
         member, request = self._member, transactions.WriteTxnMarkersRequest(markers=[marker])
         kernel.situations[LATE_MARKER] += 1
+        await self._stay_in_group()
         await self._client.attempt(member.coordinator, transactions.WRITE_TXN_MARKERS, request)
+        await self._stay_in_group()
         await fetch_and_check_offset(self._client, member.ledger, member.group, Leader(member.topic, number))
 
     async def _send(self, output: Leader, names: list[bytes]) -> None:
