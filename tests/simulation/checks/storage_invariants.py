@@ -68,6 +68,10 @@ class StorageInvariants(Observer):
         broker, model = kernel.current, self._model_of(log)
         if model.topic in INTERNAL_TOPICS and offset < log.log_end_offset:
             latest = {record.key: record for record in model.visible_records() if record.offset < log.flushed_offset}
+            # A broker that has not learned of an unclean election yet still has the copies that the election has lost.
+            synced = read_log(log, offset, log.flushed_offset) if model.lost else []
+            for record in (record for batch in synced if batch in model.lost for record in batch.records):
+                latest[record.key] = record
             for record in latest.values():
                 if record.value is not None and log.log_start_offset <= record.offset < offset:
                     kernel.fail(f"{broker.name} deletes offset {record.offset} of {model} without a synced copy")

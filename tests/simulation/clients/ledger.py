@@ -129,6 +129,12 @@ class Ledger:
         is_deleted = any(name == names[0] and offset < log.deletable for offset, name in log.names)
         return is_deleted or any(batch.header.producer_id == producer_id for batch in log.lost)
 
+    def has_deleted_batches_of(self, where: Leader, producer_id: int, producer_epoch: int) -> bool:
+        """Return True if a producer epoch has batches in a partition, and a replica has deleted all of them."""
+        log, producer = self.log_of(where), (producer_id, producer_epoch)
+        ends = [one.end for one in log.batches if (one.header.producer_id, one.header.producer_epoch) == producer]
+        return bool(ends) and ends[-1] <= log.deleted
+
     def begin_transaction(self, transactional_id: str, orders: list[bytes]) -> Transaction:
         transaction = Transaction(b"t%d" % len(self.transactions), transactional_id, orders, wall_ms())
         self.transactions[transaction.name] = transaction

@@ -210,7 +210,10 @@ class BillingService:
             ledger.acknowledged(
                 self._client.name, output, response.responses[0].partition_responses[0].base_offset, names
             )
-        elif ledger.may_be_out_of_order(output, self._producer["producer_id"], names):
+        elif ledger.may_be_out_of_order(output, self._producer["producer_id"], names) or (
+            # As in Kafka, a leader that has copied none of them expects a transaction of version 2 to begin at 0.
+            self._uses_v2 and ledger.has_deleted_batches_of(output, **self._producer)
+        ):
             raise KafkaError(ErrorCode.INVALID_PRODUCER_EPOCH)  # a client also aborts, and begins a new epoch
         else:
             raise KafkaError(is_gap, f"{self._client.name} got {is_gap.name} for {names}")
