@@ -105,6 +105,7 @@ def _as_model(status: "Status") -> State:
             started = dict.fromkeys(stored["isr"], stored["leader_epoch"])
             partition = Partition(started=started).with_json(stored)
             state.partitions[TopicPartition(topic["name"], stored["partition"])] = partition
+    state.removed = frozenset(b for one in state.partitions.values() for b in one.replicas if b not in state.brokers)
     return state
 
 

@@ -166,9 +166,9 @@ class _Ends:
         return self._written(_End("replicas move", tuple(sorted(down)), due[lacking - 1]))
 
     def _return(self, brokers: set[int], needed: int) -> _End:
-        """Return the end of an outage that lasts until `needed` of these brokers are back."""
-        state, ids = self._state, tuple(sorted(brokers))
-        if needed not in (1, len(ids)):
+        """Return the end of an outage that lasts until `needed` of these brokers are back. Removed ones stay away."""
+        state, ids = self._state, tuple(sorted(brokers - self._state.removed))
+        if not ids or needed not in (1, len(ids)):
             return _End(waits_for=ids)
         timers = [
             healed_ns([fault for fault in state.faults_of(broker) if fault["kind"] in ("pause", "cut")])

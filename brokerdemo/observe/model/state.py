@@ -60,7 +60,7 @@ LATE_REPORT_NS: Final = NS_PER_S
 """For how long after a broker has registered a report of its loss may still be about its previous registration."""
 _SIGNALLED: Final = {"KILL": Process.DEAD, "STOP": Process.PAUSED, "TERM": Process.STOPPING, "INT": Process.STOPPING}
 _ROLES: Final[Mapping[str, ServerRole]] = {"coordination_following": "follower", "coordination_observing": "observer"}
-_NEW_BROKER, _NEW_PARTITION = Broker(), Partition()
+_NEW_BROKER, _REMOVED_BROKER, _NEW_PARTITION = Broker(), Broker(epoch=None), Partition()
 
 
 def is_evidence(event: "Event") -> bool:
@@ -75,6 +75,8 @@ class State:
         self.started: ClusterStarting | None = None
         self.phase: Literal["starting", "up", "stopping"] | None = None
         self.brokers: dict[int, Broker] = {}
+        self.removed: frozenset[int] = frozenset()
+        """The ids of the brokers that were removed. Partitions keep their replicas on them until those are moved."""
         self.servers: dict[str, Server] = {}
         """The coordination servers of this host, by name."""
         self.is_connected = True
@@ -91,7 +93,6 @@ class State:
         self.written: dict[str, Mapping[str, str | None]] = {}
         """The settings that `config set` has written, by znode."""
         self.safety_off = SafetyOff()
-        self._removed: frozenset[int] = frozenset()
         self._controller_ns = 0
         self._changes: list[Change] = []
         self._event: Event
@@ -107,7 +108,7 @@ class State:
 
     def broker(self, broker: int) -> Broker:
         """Return a broker. One that no event has named is taken to be a registered broker of another host."""
-        return self.brokers.get(broker, _NEW_BROKER)
+        return self.brokers.get(broker, _REMOVED_BROKER if broker in self.removed else _NEW_BROKER)
 
     def setting(self, name: str, topic: str) -> Any:
         """Return the value that brokers have applied for a topic's setting, or None if it has its default."""
@@ -220,6 +221,7 @@ class State:
                 del self.brokers[broker]
             else:
                 self.brokers[broker] = after
+                self.removed -= {broker}
 
     def _put_partition(self, key: TopicPartition, after: Partition | None) -> None:
         before = self.partitions.get(key)
@@ -356,7 +358,7 @@ class State:
             case "broker_removed":
                 self._end_registration(event["broker"])
                 self._put_broker(event["broker"], None)
-                self._removed |= {event["broker"]}
+                self.removed |= {event["broker"]}
             case "controller_elected" if event["controller_epoch"] > self.controller_epoch:
                 known = self.broker(event["broker"])
                 if known.is_registered or known.process is not Process.DEAD:
@@ -404,9 +406,7 @@ class State:
                 self._put_partition(key, partition._replace(started=started))
 
     def _end_registration(self, broker: int) -> None:
-        """Record that `/workers/<id>` is gone, unless the broker has just registered again or was removed."""
-        if broker in self._removed and broker not in self.brokers:
-            return
+        """Record that `/workers/<id>` is gone, unless the broker has just registered again."""
         known, t_ns = self.broker(broker), self._event["t_ns"]
         is_back = known.state == "live" and known.pid is not None and known.silence is None
         is_late = t_ns < known.epoch_ns or (is_back and t_ns - known.epoch_ns < LATE_REPORT_NS)

@@ -37,6 +37,11 @@ def status_of(brokers: dict[int, dict[str, Any]], **more: Any) -> Any:
             "rejects writes until broker 2 or 3 returns, in 2 s",
         ),
         (status_of({}), {"isr": [1]}, "rejects writes until a follower has caught up"),
+        (  # broker 9 was removed
+            status_of({2: DEAD, 3: DEAD, 4: DEAD}),
+            {"replicas": [1, 2, 9], "isr": [1]},
+            "rejects writes until broker 2 returns",
+        ),
         (status_of({1: DEAD}), {"leader": -1, "isr": [1]}, "is offline until broker 1 returns"),
         (status_of({1: PAUSED}), {}, "acknowledges no write until a new leader is elected"),
         (status_of({2: PAUSED}), {}, "acknowledges no write until the silent followers leave the ISR"),

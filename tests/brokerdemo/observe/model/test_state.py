@@ -198,3 +198,14 @@ def test_a_late_report_of_its_loss_does_not_bring_back_a_removed_broker() -> Non
     log.lose(1_010, 1)
     log.lose(1_010, 3, by="unknown")
     assert (3 in log.model.state.brokers, log.report()["lost_brokers"]) == (False, [1])
+
+
+def test_a_removed_broker_is_not_expected_to_catch_up_or_to_return() -> None:
+    log = Log()
+    log.set_isr(0, [1, 2])
+    log.add(10, "broker_removed", broker=3)
+    log.inject(1_000, "kill", 2, 4)
+    log.set_isr(1_020, [1])
+    log.check(1_030)
+    (outage,) = log.report()["moments"]["outages"]
+    assert (outage["until"], outage["waits_for"]) == ("broker 2 returns", [2])
