@@ -97,7 +97,7 @@ class Waits:
 
 
 FAILOVER_NS = 100 * NS_PER_MS
-"""For how long after a crash the higher write rate waits at most."""
+"""How long the prober keeps its usual write rate after a broker's crash, unless its writes are acknowledged sooner."""
 WATCHED_NS_MAX = 10 * NS_PER_S
 """How long the higher write rate lasts at most. It is limited because a fault can last for hours."""
 
@@ -117,7 +117,7 @@ class ScheduledProducer(Producer):
         self._watched: dict[str, int] = {}
         """For each fault that is being measured, the time at which the higher write rate ends."""
         self._crashed_ns: int | None = None
-        """The time of a crash whose first writes are still pending."""
+        """When a broker crashed, while the higher write rate is deferred for its failover; otherwise None."""
         self._wall_clock_ns = wall_clock_ns
         self._turn = 0
         self._written: list[int] = []

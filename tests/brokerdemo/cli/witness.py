@@ -125,7 +125,7 @@ class Witness:
         return [write.acked for write in list(self.writes[name].values())]
 
     def gaps(self, name: str, at_least_s: float) -> list[tuple[float, float]]:
-        """Return the periods between two acknowledgements from a partition in which writes were tried this long."""
+        """Return the gaps between a partition's acknowledgements that last `at_least_s`, not counting stalls."""
         gaps = pairwise([*self.acks(name), self._stopped_at])
         return [(began, ended) for began, ended in gaps if ended - began - self.stalled_s(began, ended) >= at_least_s]
 
