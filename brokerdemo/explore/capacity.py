@@ -5,6 +5,7 @@ import resource
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
+from statistics import mean
 
 USUAL_LOAD_PER_CORE = 2
 """The load average per core that an exploration causes by itself. A higher one shows that the machine is shared."""
@@ -36,8 +37,27 @@ def cpu_seconds_of(pids: Iterable[int | None]) -> float:
     return ticks / os.sysconf("SC_CLK_TCK")
 
 
-def load_per_core() -> float:
-    return os.getloadavg()[0] / (os.cpu_count() or 1)
+class Load:
+    """Measures how busy the machine is.
+
+    The load average covers the last minute, and so also counts an exploration that has just ended. Samples of the
+    number of runnable threads show whether that load is still there.
+    """
+
+    def __init__(self, root: Path = Path("/")) -> None:
+        self._path = root / "proc/loadavg"
+        self._samples: list[int] = []
+
+    def sample(self) -> None:
+        """Count the runnable threads other than the calling one (Linux only)."""
+        with suppress(OSError):
+            self._samples.append(max(0, int(self._path.read_text().split()[3].partition("/")[0]) - 1))
+
+    @property
+    def per_core(self) -> float:
+        """The load average or the mean of the samples, whichever is lower, divided by the number of cores."""
+        average = os.getloadavg()[0]
+        return min(average, mean(self._samples or [average])) / (os.cpu_count() or 1)
 
 
 def affordable_jobs(cores_per_run: float, cores: int, load_per_core: float) -> int:

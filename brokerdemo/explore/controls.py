@@ -19,7 +19,7 @@ Each observation below has two possible explanations, and its control tells them
 """
 
 import os
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from itertools import count
 
@@ -226,7 +226,7 @@ class Controls:
 
         The test uses the first `ISOLATION_RUNNERS` runners, which must exist.
         """
-        if reason := await self._test_isolation(are_together=False):
+        if reason := await self._test_isolation(HeadStart(runs=0), are_together=False):
             self._notes.append(
                 f"the runs take turns, because {reason}; use $BROKERDEMO_RUN and $BROKERDEMO_PORT to keep them apart"
             )
@@ -237,34 +237,38 @@ class Controls:
 
         If it passes, the user's database also has room for that many runs. A failure may have either cause.
         """
-        for _ in range(others.runs):
-            with trio.move_on_after(self._isolation_within_s) as waiting:
-                await others.set_up.acquire()
-            if waiting.cancelled_caught:
-                return False
         # The other runs are ahead, so the second program need not wait for the first to leave its traces. But with a
         # feed command or without input, the programs could divide a shared input evenly between them.
         plan = self._clean.plan
-        return not await self._test_isolation(are_together=bool(plan.inputs) and not plan.has_feed_command)
+        return not await self._test_isolation(others, are_together=bool(plan.inputs) and not plan.has_feed_command)
 
     @property
     def _isolation_within_s(self) -> float:
         """A setup may wait forever for a lock of another run, and a program for input that another one has taken."""
         return 2 * self._run_seconds + self._clean.plan.within_ns / NS_PER_S
 
-    async def _test_isolation(self, *, are_together: bool) -> str:
+    async def _test_isolation(self, others: HeadStart, *, are_together: bool) -> str:
         """Return what shows that runs share state, or an empty string."""
         runs, control = [self._clean.new_run(None, 0) for _ in range(2)], self._clean.new_run(None, 0)
         reason = "two runs at once did not finish"
+        timeout = trio.move_on_after(self._isolation_within_s)
+
+        async def wait_for_other_setups() -> None:
+            for _ in range(others.runs):
+                await others.set_up.acquire()
+                timeout.relative_deadline = self._isolation_within_s
+
         try:
-            with trio.move_on_after(self._isolation_within_s):
-                await self._overlap(runs, control, are_together=are_together)
+            with timeout:
+                await self._overlap(runs, control, wait_for_other_setups, are_together=are_together)
                 reason = self._sign_of_shared_state(runs, control)
         except* SetupError:
             reason = "the setup failed beside another run"
         return reason
 
-    async def _overlap(self, runs: Sequence[Run], control: Run, *, are_together: bool) -> None:
+    async def _overlap(
+        self, runs: Sequence[Run], control: Run, after_setups: Callable[[], Awaitable[None]], *, are_together: bool
+    ) -> None:
         """Overlap two clean runs in the order in which shared state is certain to show.
 
         1. All setups run first, so that no setup erases the work of another run before it can be noticed.
@@ -293,6 +297,7 @@ class Controls:
                 async with pool.prepared(pool.runners[2], self._clean.new_run(None, 0), ()):
                     pass
 
+            await after_setups()
             nursery.start_soon(first.execute, keep_running)
             if not are_together:
                 await first_has_finished.wait()

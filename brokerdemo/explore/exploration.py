@@ -126,6 +126,7 @@ class _Explorer:
         self._slots = trio.CapacityLimiter(exploration.jobs)
         """One token for each run that may be active."""
         self._free_bytes = capacity.free_bytes()
+        self._load = capacity.Load()
         self._needs_spare_clusters = not exploration.only_lists
 
     async def run(self) -> None:
@@ -171,7 +172,7 @@ class _Explorer:
         exploration = self._exploration
         if not self._clean.runs_in_parallel:
             return 1
-        affordable = capacity.affordable_jobs(self._controls.cores_per_run, exploration.cores, capacity.load_per_core())
+        affordable = capacity.affordable_jobs(self._controls.cores_per_run, exploration.cores, self._load.per_core)
         jobs = exploration.jobs if exploration.are_jobs_chosen else min(affordable, exploration.jobs)
         isolated_jobs = min(affordable, exploration.zookeeper_jobs)
         may_be_more = isolated_jobs > exploration.jobs and not exploration.subject.needs_isolation
@@ -194,17 +195,18 @@ class _Explorer:
         if is_fixed or self._clean.zookeeper.tree or self._usual_jobs == 1 or not controls.cores_per_run:
             return self._usual_jobs
         jobs = capacity.waiting_jobs(
-            controls.cores_per_run + controls.cluster_cores_per_run, exploration.cores, capacity.load_per_core(),
+            controls.cores_per_run + controls.cluster_cores_per_run, exploration.cores, self._load.per_core,
             capacity.program_bytes(), self._free_bytes,
         )  # fmt: skip
         return max(self._usual_jobs, jobs)
 
     async def _start_spare_clusters(self) -> None:
-        """Start the clusters for the points while the clean runs leave the cores idle."""
+        """Sample the load during the clean runs, and start the clusters for the points while the cores are idle."""
         exploration, pool = self._exploration, self.pool
         points = len(exploration.remaining) if exploration.points else capacity.WAITING_JOBS_MAX
         while self._needs_spare_clusters:
-            has_room = capacity.load_per_core() <= capacity.USUAL_LOAD_PER_CORE
+            self._load.sample()
+            has_room = self._load.per_core <= capacity.USUAL_LOAD_PER_CORE
             if pool.is_waiting and has_room and pool.size < min(points, self._most_jobs()):
                 await pool.add_spare_cluster()
             else:

@@ -17,6 +17,7 @@ import trio
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
+from brokerdemo.cluster.processes.fork_server import ForkServer
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.explore.capacity import cpu_seconds_of
 from brokerdemo.explore.execution import Execution, Subject
@@ -45,8 +46,10 @@ class Runner:
 class HeadStart:
     """Runs that begin before the test of isolation has shown that they may.
 
-    If they share state with the test's runs, their setups and checks could erase what the test looks for. So the test
-    begins when all their setups have ended, and their checks wait until the test has passed.
+    If they share state with the test's runs, their setups and checks could erase what the test looks for. So the test's
+    programs start when all setups have ended, and the checks of these runs wait until the test has passed.
+
+    No run can end before the test does. So the test's runs never wait for a core.
     """
 
     runs: int
@@ -103,6 +106,7 @@ class RunnerPool:
         self.spare_clusters: list[Cluster] = []
         """The clusters that were started ahead of time, and have no runner yet."""
         self._options = cluster
+        self._fork_server: ForkServer | None = None
         self._stacks: list[ExitStack] = []
         self._stack_of: dict[Cluster, ExitStack] = {}
         self._checks = trio.CapacityLimiter(CHECKS_PER_CORE * max(2, cores))
@@ -154,9 +158,10 @@ class RunnerPool:
         await trio.to_thread.run_sync(_close_all, [self._stack_of.pop(cluster) for cluster in surplus])
 
     async def _start_cluster(self) -> Cluster:
+        self._fork_server = self._fork_server or ForkServer()
         options = replace(self._options, name=f"explore-{os.getpid()}-{len(self._stacks)}")
         self._stacks.append(stack := ExitStack())
-        name = await trio.to_thread.run_sync(stack.enter_context, fresh_cluster(options))
+        name = await trio.to_thread.run_sync(stack.enter_context, fresh_cluster(options, self._fork_server.fork))
         cluster = Cluster(AsyncControlClient(state_dir.layout(name).socket_path))
         await prepare_cluster(cluster)
         await cluster.refresh()
@@ -169,6 +174,8 @@ class RunnerPool:
 
     def stop_clusters(self) -> None:
         _close_all(self._stacks)
+        if self._fork_server:
+            self._fork_server.close()
 
     async def execute(self, runner: Runner, run: Run, references: Sequence[Reference], *, alone: bool = False) -> None:
         head_start, began_cpu_s = self.head_start, _cpu_seconds(runner.cluster)
@@ -195,14 +202,15 @@ class RunnerPool:
         self.runs += 1
         run.directory = next(self._directories)
         (run.directory / "work").mkdir(parents=True)
-        async with self.cores:
+        cores = trio.CapacityLimiter(1) if self.head_start and run.point is None else self.cores
+        async with cores:
             began_s = trio.current_time()
             await runner.server.empty()
             if self.uses_kafka:
                 await reset_cluster(runner.cluster, runner.previous, self.subject.topics)
         async with kafka_driver(runner.cluster, run, self.subject.feed) as kafka, trio.open_nursery() as nursery:
             runner.previous = run
-            execution = Execution(run, references, self.subject, kafka, runner.server, self.cores, nursery)
+            execution = Execution(run, references, self.subject, kafka, runner.server, cores, nursery)
             try:
                 if self.subject.setup:
                     async with self._setting_up:

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -66,11 +66,14 @@ def load(directory: Path) -> SavedProgress:
 
 
 def _outcome_json(outcome: Outcome[Description]) -> dict[str, Any]:
-    fields = asdict(outcome)
+    # `asdict` is slow, and the diagrams of all outcomes are saved again after each point.
+    fields = asdict(replace(outcome, run=replace(outcome.run, diagram=[])))
     fields |= {"point": str(outcome.point), "smallest": str(outcome.smallest)}
     fields["repeats"] = str(outcome.repeats) if outcome.repeats else None
-    for message in fields["run"]["diagram"]:
-        message["kind"] = message["kind"].name
+    fields["run"]["diagram"] = [
+        {name: getattr(message, name) for name in Message.__slots__} | {"kind": message.kind.name}
+        for message in outcome.run.diagram
+    ]
     return fields
 
 

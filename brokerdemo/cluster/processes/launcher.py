@@ -12,7 +12,8 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Generator
+from collections.abc import Callable, Generator
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -23,23 +24,24 @@ RECEIVED = b"\n"
 
 
 class Zygote:
-    """The launcher's handle for a zygote process, with the pipes to it (`to_fd`) and from it (`from_fd`)."""
+    """The launcher's handle for a zygote process, with the pipes to it (`to_fd`) and from it (`from_fd`).
 
-    def __init__(self, pid: int, to_fd: int, from_fd: int) -> None:
+    `pid` is None if the zygote is not a child of this process.
+    """
+
+    def __init__(self, pid: int | None, to_fd: int, from_fd: int) -> None:
         self.pid = pid
         self.to_fd = to_fd
         self.from_fd = from_fd
         self.started_ns = time.monotonic_ns()
 
-    def abandon(self) -> None:
-        """Close the pipes. The zygote then exits, unless it is running a cluster."""
+    def abandon(self, *, wait: bool = False) -> None:
+        """Close the pipes. The zygote then exits, unless it is running a cluster. With `wait`, wait for that."""
         os.close(self.to_fd)
         os.close(self.from_fd)
-
-    def wait(self) -> None:
-        """Wait for the zygote to exit, and reap it."""
-        _spawned.discard(self.pid)
-        os.waitpid(self.pid, 0)
+        if wait and self.pid is not None:
+            _spawned.discard(self.pid)
+            os.waitpid(self.pid, 0)
 
 
 _early: Zygote | None = None
@@ -49,7 +51,7 @@ _spawned: set[int] = set()
 def spawn_early() -> None:
     """Start a zygote ahead of time, for the next call of `start` in this process."""
     global _early
-    _early = _early or _spawn()
+    _early = _early or spawn()
 
 
 def abandon_early() -> None:
@@ -60,18 +62,26 @@ def abandon_early() -> None:
         _early = None
 
 
-def _spawn() -> Zygote:
+def spawn() -> Zygote:
+    """Start a zygote in a new interpreter."""
     for pid in list(_spawned):  # reap zygotes that have exited
         if os.waitpid(pid, os.WNOHANG)[0] == pid:
             _spawned.discard(pid)
     to_read, to_write = os.pipe()
     from_read, from_write = os.pipe()
-    for fd in (to_read, from_write):
+    pid = spawn_main("brokerdemo.cluster.processes.zygote", to_read, from_write)
+    _spawned.add(pid)
+    return Zygote(pid, to_write, from_read)
+
+
+def spawn_main(module: str, *fds: int) -> int:
+    """Call `main(*fds)` of a module in a new interpreter, and return its pid. Close `fds` in this process."""
+    for fd in fds:
         os.set_inheritable(fd, True)
     # -c and not -m: runpy alone costs several ms. -P: a queue.py in the working directory must not be imported.
-    code = f"from brokerdemo.cluster.processes.zygote import main; raise SystemExit(main({to_read}, {from_write}))"
+    code = f"from {module} import main; raise SystemExit(main({', '.join(map(str, fds))}))"
     try:
-        pid = os.posix_spawn(
+        return os.posix_spawn(
             sys.executable,
             [sys.executable, "-P", "-c", code],
             os.environ,
@@ -79,16 +89,14 @@ def _spawn() -> Zygote:
                 (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
                 (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
             ],
-            setsigmask=[signal.SIGINT],  # block Ctrl-C until the zygote has detached from the terminal
+            setsigmask=[signal.SIGINT],  # block Ctrl-C until the process has detached from the terminal
         )
     finally:
-        os.close(to_read)
-        os.close(from_write)
-    _spawned.add(pid)
-    return Zygote(pid, to_write, from_read)
+        for fd in fds:
+            os.close(fd)
 
 
-def start(options: "UpOptions") -> Generator[dict[str, Any], None, None]:
+def start(options: "UpOptions", new_zygote: Callable[[], Zygote] = spawn) -> Generator[dict[str, Any], None, None]:
     """Start a cluster, and yield its progress.
 
     Yields `{"step": {"name", "detail", "ms"}}` for each finished step. Once every broker is registered and every
@@ -108,10 +116,11 @@ def start(options: "UpOptions") -> Generator[dict[str, Any], None, None]:
     if state_dir.is_running(place):
         abandon_early()
         raise state_dir.already_running(place)
-    zygote, _early = _early or _spawn(), None
+    zygote, _early = _early or new_zygote(), None
     started = False
     try:
-        os.write(zygote.to_fd, client.encode({"options": options.to_json(), "asked_ns": zygote.started_ns}))
+        with suppress(BrokenPipeError):  # a zygote that has died is reported below
+            os.write(zygote.to_fd, client.encode({"options": options.to_json(), "asked_ns": zygote.started_ns}))
         with open(zygote.from_fd, "rb", closefd=False) as lines:
             for line in lines:
                 answer = client.decode(line)
@@ -130,6 +139,4 @@ def start(options: "UpOptions") -> Generator[dict[str, Any], None, None]:
             "read supervisor.log in the state directory",
         )
     finally:
-        zygote.abandon()
-        if not started:
-            zygote.wait()  # the zygote exits after all of its children
+        zygote.abandon(wait=not started)  # the zygote exits after all of its children

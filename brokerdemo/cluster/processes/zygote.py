@@ -63,19 +63,28 @@ def main(from_launcher: int, to_launcher: int) -> int:
 
     The arguments are the inherited pipes from and to the launcher.
     """
+    return run(from_launcher, to_launcher, initialize())
+
+
+def initialize() -> dict[str, int]:
+    """Detach this process from the terminal, and import all modules. Return the timestamps of the steps."""
     os.setsid()  # Ctrl-C in the terminal must not reach the cluster; discard one that is already pending
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
     signal.signal(signal.SIGINT, signal.default_int_handler)
     prepare()
-    launcher = (from_launcher, to_launcher)
-    for fd in launcher:
-        os.set_inheritable(fd, False)
     loaded = _load()
     # Freeze the imported objects: the collector then never writes to them, so children keep sharing their pages.
     gc.freeze()
     gc.enable()
-    loaded["frozen"] = time.monotonic_ns()
+    return loaded | {"frozen": time.monotonic_ns()}
+
+
+def run(from_launcher: int, to_launcher: int, loaded: dict[str, int]) -> int:
+    """Start the cluster that the launcher asks for, and return the supervisor's exit code."""
+    launcher = (from_launcher, to_launcher)
+    for fd in launcher:
+        os.set_inheritable(fd, False)
     with open(from_launcher, "rb", closefd=False) as pipe:
         line = pipe.readline()
     if not line:

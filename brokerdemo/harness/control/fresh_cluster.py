@@ -2,7 +2,7 @@
 
 import shutil
 import socket
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 
@@ -16,7 +16,7 @@ _EVERY_ADDRESS = {"0.0.0.0", "::"}
 
 
 @contextmanager
-def fresh_cluster(options: UpOptions) -> Iterator[str]:
+def fresh_cluster(options: UpOptions, new_zygote: Callable[[], launcher.Zygote] = launcher.spawn) -> Iterator[str]:
     """Start a cluster and yield its name, then stop it and delete its files.
 
     It also stops if this process is killed.
@@ -26,7 +26,7 @@ def fresh_cluster(options: UpOptions) -> Iterator[str]:
     has_started = False
     try:
         with state_dir.own(place):
-            for _ in launcher.start(replace(options, ends_with_owner=True)):
+            for _ in launcher.start(replace(options, ends_with_owner=True), new_zygote):
                 pass
             has_started = True
             yield options.name

@@ -11,9 +11,11 @@ import pytest
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.processes import launcher
+from brokerdemo.cluster.processes.fork_server import ForkServer
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from tests.brokerdemo.cluster.conftest import HAS_PROC, Up, alive, wait_gone
 
 needs_proc = pytest.mark.skipif(not HAS_PROC, reason="only /proc tells when a process started, and who has a port")
@@ -114,6 +116,31 @@ def test_an_aborted_start_stops_all_processes(home: object, is_ready: bool) -> N
     assert not state_dir.is_running(place)
     left = {p["name"]: (p["pid"], p["start_time"]) for p in state_dir.read_cluster_json(place).get("processes", ())}
     assert wait_gone(left) == {}
+
+
+def test_a_fork_server_starts_clusters_that_outlive_it_and_waits_for_an_aborted_start(home: object) -> None:
+    forks = ForkServer()
+    aborted = launcher.start(UpOptions(name="aborted", base_port=0, brokers=1), forks.fork)
+    next(aborted)
+    aborted.close()
+    assert not state_dir.is_running(state_dir.layout("aborted"))
+    with fresh_cluster(UpOptions(name="forked", base_port=0, brokers=2), forks.fork) as name:
+        forks.close()
+        place = state_dir.layout(name)
+        for verb in ("kill", "restart"):
+            ControlClient(place.socket_path).call(verb, targets=1)
+        left = {p["name"]: (p["pid"], p["start_time"]) for p in state_dir.read_cluster_json(place)["processes"]}
+    assert wait_gone(left) == {}
+
+
+@needs_proc
+def test_a_start_fails_with_an_error_if_the_fork_server_has_died(home: object) -> None:
+    forks = ForkServer()
+    os.kill(forks._pid, signal.SIGKILL)
+    os.waitid(os.P_PID, forks._pid, os.WEXITED | os.WNOWAIT)
+    with pytest.raises(ClusterError, match="ended while it was starting"):
+        next(launcher.start(UpOptions(base_port=0), forks.fork))
+    forks.close()
 
 
 def test_down_keeps_the_data_on_request_and_stops_paused_brokers_gracefully(up: Up) -> None:

@@ -9,7 +9,7 @@ import trio.testing
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import ClusterError
 from brokerdemo.explore import report
-from brokerdemo.explore.capacity import affordable_jobs, free_bytes, waiting_jobs
+from brokerdemo.explore.capacity import Load, affordable_jobs, free_bytes, waiting_jobs
 from brokerdemo.explore.clean_runs import CHECK_CANNOT_FAIL, CleanRuns
 from brokerdemo.explore.controls import Controls
 from brokerdemo.explore.execution import Subject
@@ -194,3 +194,18 @@ def test_the_free_memory_is_that_of_the_container(tmp_path, limit, free):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(f"{content}\n")
     assert free_bytes(tmp_path) == free
+
+
+@pytest.mark.parametrize(
+    ("average", "runnable", "per_core"), [(12, [1, 5], 1), (12, [13], 6), (2, [13], 1), (12, [], 6)]
+)
+def test_the_load_average_counts_only_while_its_threads_are_there(monkeypatch, tmp_path, average, runnable, per_core):
+    monkeypatch.setattr("os.getloadavg", lambda: (average, 0, 0))
+    monkeypatch.setattr("os.cpu_count", lambda: 2)
+    load = Load(tmp_path)
+    load.sample()  # without /proc
+    (tmp_path / "proc").mkdir()
+    for threads in runnable:
+        (tmp_path / "proc/loadavg").write_text(f"{average}.00 4.17 3.89 {threads}/118 9249\n")
+        load.sample()
+    assert load.per_core == per_core

@@ -91,7 +91,7 @@ def explored(monkeypatch, tmp_path):
     monkeypatch.setattr(exploration._Explorer, "_points", lambda *_: POINTS)
     monkeypatch.setattr(runner_pool, "_cpu_seconds", lambda _: 0)
     monkeypatch.setattr("brokerdemo.explore.controls.cpu_seconds", lambda: 1 + trio.current_time() / 1000)
-    monkeypatch.setattr(capacity, "load_per_core", lambda: 0)
+    monkeypatch.setattr(capacity.Load, "per_core", 0)
     monkeypatch.setattr(capacity, "waiting_jobs", lambda *_: WAITING_JOBS)
 
     def explore(*, has_setup, options=(), **database):
