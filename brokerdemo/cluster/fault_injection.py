@@ -111,7 +111,8 @@ class FaultInjector:
             event["fault"], event["t_ns"] = fault_id, t_ns
             if len(ids) > 1:
                 event["injected_with"] = ids
-            self._prober.watch(fault_id, t_ns, is_crash=signum == signal.SIGKILL and isinstance(event["target"], int))
+            is_crash = signum == signal.SIGKILL and isinstance(event["target"], int)
+            self._prober.watch(fault_id, t_ns, killed_broker=int(event["target"]) if is_crash else None)
             self._log.emit(event)
         return [self._model.fault(fault_id) for fault_id in ids]
 

@@ -2,8 +2,9 @@
 
 The supervisor sends each request as one JSON line:
 
-    {"do": "watch", "fault": "f1", "since_ns": ..., "is_crash": ...}
-        A fault begins. Write to every partition at once, and at a higher rate until the fault's check is complete.
+    {"do": "watch", "fault": "f1", "since_ns": ..., "crash": ...}
+        A fault begins. Write at once, and at a higher rate until the fault's check is complete. `crash` is a `Crash`
+        or null.
     {"do": "check", "since_ns": ..., "within_ms": ..., "about": {...}}
         Read all records back, and report the waits and losses since `since_ns`; if that is null, the waits from now
         on and all losses. The reply is a `records_checked` event that includes the fields in `about`. It is sent
@@ -52,7 +53,7 @@ from brokerdemo.observe.event_types import LoadLimited, ProberEvent, RecordsChec
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.moments import STALL_NS
 from brokerdemo.prober.history import CheckResult, Reading
-from brokerdemo.prober.producer import Schedule, ScheduledProducer
+from brokerdemo.prober.producer import Crash, Schedule, ScheduledProducer
 
 CLIENT_ID = "prober"
 EVENTS_MAX = 10_000  # a supervisor that leaves this many events unread is hung
@@ -185,9 +186,8 @@ class Prober:
     def ask(self, request: dict[str, Any]) -> None:
         """Handle one request from the supervisor."""
         if request["do"] == "watch":
-            self._producer.watch(
-                request["fault"], request["since_ns"], time.monotonic_ns(), is_crash=request.get("is_crash", False)
-            )
+            crash = Crash(*request["crash"]) if request.get("crash") else None
+            self._producer.watch(request["fault"], request["since_ns"], time.monotonic_ns(), crash)
             self._sending.recheck()
         elif request["do"] == "grow":
             self._nursery.start_soon(self._grow, request["partitions"])

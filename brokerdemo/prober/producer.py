@@ -6,9 +6,11 @@ whatever the configured load is.
 
 from typing import NamedTuple
 
-from brokerdemo.client.producer import Action, Due, Producer, Report, Send
+from brokerdemo.client.partitions import AskMetadata
+from brokerdemo.client.producer import RETRY_MIN_NS, Action, Due, Producer, Report, Send
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.kafka import record_batch
+from brokerdemo.kafka.api.metadata import MetadataResponse
 from brokerdemo.kafka.api.produce import PartitionProduceResponse
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record
@@ -98,8 +100,20 @@ class Waits:
 
 FAILOVER_NS = 100 * NS_PER_MS
 """How long the prober keeps its usual write rate after a broker's crash, unless its writes are acknowledged sooner."""
+HELD_METADATA_NS = 20 * NS_PER_MS
+"""How long the prober waits for metadata after a crash before it asks another broker.
+
+A broker that has noticed the crash holds its response until the election, so more requests would learn nothing sooner.
+"""
 WATCHED_NS_MAX = 10 * NS_PER_S
 """How long the higher write rate lasts at most. It is limited because a fault can last for hours."""
+
+
+class Crash(NamedTuple):
+    """A broker that was killed, and the partitions of the producer's topic that have a replica on it."""
+
+    broker: int
+    partitions: list[int]
 
 
 class ScheduledProducer(Producer):
@@ -116,8 +130,9 @@ class ScheduledProducer(Producer):
         self._usual_per_s = schedule.rate_per_s
         self._watched: dict[str, int] = {}
         """For each fault that is being measured, the time at which the higher write rate ends."""
-        self._crashed_ns: int | None = None
-        """When a broker crashed, while the higher write rate is deferred for its failover; otherwise None."""
+        self._crashed_ns: dict[int, int] = {}
+        """When each broker crashed, while the higher write rate is deferred for their failover."""
+        self._asked_ns = 0  # for metadata, during that failover
         self._wall_clock_ns = wall_clock_ns
         self._turn = 0
         self._written: list[int] = []
@@ -136,15 +151,21 @@ class ScheduledProducer(Producer):
         """The number of scheduled writes that were dropped because the backlog was full."""
         return self._schedule.skipped
 
-    def watch(self, fault: str, since_ns: int, now_ns: int, *, is_crash: bool = False) -> None:
+    def watch(self, fault: str, since_ns: int, now_ns: int, crash: Crash | None = None) -> None:
         """Start measuring a fault: write to every partition at once, and raise the write rate.
 
-        Every outage after a crash begins with it, so these first writes measure it exactly. The higher rate would only
-        slow the failover down, and waits until they are acknowledged.
+        The outages after a crash begin with it, so one write to each of the broker's partitions measures them exactly.
+        Further writes would only slow the failover down, so the higher rate waits until these are acknowledged.
         """
-        self._crashed_ns = since_ns if is_crash else None
         self._watched[fault] = now_ns + WATCHED_NS_MAX
-        self.write_everywhere(since_ns)
+        if crash is None:
+            self._crashed_ns.clear()
+            self.write_everywhere(since_ns)
+            return
+        self._crashed_ns[crash.broker] = since_ns
+        for partition in crash.partitions:
+            if partition < len(self.histories):
+                self._write(partition, since_ns)
 
     def unwatch(self, fault: str) -> None:
         self._watched.pop(fault, None)
@@ -199,6 +220,9 @@ class ScheduledProducer(Producer):
             self.waits.add(batch.due_ns, now_ns)
         was_current = partition.batch is batch
         super().produced(attempt, response, now_ns)
+        if response is None and partition.leader == attempt.leader and attempt.leader.broker in self._crashed_ns:
+            # Reconnecting is futile. A new leader ends this backoff.
+            partition.retry_ns = self._crashed_ns[attempt.leader.broker] + FAILOVER_NS
         if was_current and partition.batch is None and partition.producer is None:
             # The batch has failed permanently. Queue its records again, with their original due time.
             records = reversed([*record_batch.records(batch.data)])
@@ -216,8 +240,9 @@ class ScheduledProducer(Producer):
         return by_partition
 
     def take(self, now_ns: int) -> list[Action]:
-        if (crashed_ns := self._crashed_ns) and (self.written(crashed_ns) or now_ns > crashed_ns + FAILOVER_NS):
-            self._crashed_ns = None
+        for broker, crashed_ns in list(self._crashed_ns.items()):
+            if self.written(crashed_ns) or now_ns > crashed_ns + FAILOVER_NS:
+                del self._crashed_ns[broker]
         watching = not self._crashed_ns and any(until_ns > now_ns for until_ns in self._watched.values())
         self._schedule.change_rate(max(self._usual_per_s, WATCHING_PER_S) if watching else self._usual_per_s, now_ns)
         waiting_max = BACKLOG_MAX // len(self.histories)  # so that one offline partition does not stop the others
@@ -228,7 +253,15 @@ class ScheduledProducer(Producer):
             else:
                 self._schedule.skipped += 1
             self._turn = (self._turn + 1) % len(self.histories)
-        return [*self.stall_reports(now_ns), *super().take(now_ns)]
+        actions = [*self.stall_reports(now_ns), *super().take(now_ns)]
+        if self._crashed_ns and AskMetadata() in actions:
+            self._asked_ns, self._metadata_ns = now_ns, now_ns + HELD_METADATA_NS
+        return actions
+
+    def metadata(self, response: MetadataResponse) -> None:
+        super().metadata(response)
+        if self._crashed_ns:
+            self._metadata_ns = min(self._metadata_ns, self._asked_ns + RETRY_MIN_NS)
 
     @property
     def next_ns(self) -> int:

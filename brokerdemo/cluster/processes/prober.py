@@ -20,7 +20,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.listeners import PLAINTEXT
 from brokerdemo.observe.event_types import Ack, RecordsChecked
-from brokerdemo.prober.producer import CHECK_WITHIN_MS, WATCHING_PER_S
+from brokerdemo.prober.producer import CHECK_WITHIN_MS, WATCHING_PER_S, Crash
 
 TOPIC = PROBER_TOPIC
 TOPIC_CONFIG = {"segment.bytes": "1048576", "retention.bytes": "1048576"}
@@ -89,9 +89,14 @@ class ProberProcess(Process):
 
     # --- requests
 
-    def watch(self, fault: str, since_ns: int, *, is_crash: bool = False) -> None:
-        """Make the prober write to every partition now and at a higher rate, to measure a fault from its start."""
-        self._ask({"do": "watch", "fault": fault, "since_ns": since_ns, "is_crash": is_crash})
+    def watch(self, fault: str, since_ns: int, *, killed_broker: int | None = None) -> None:
+        """Make the prober write now and at a higher rate, to measure a fault from its start."""
+        crash = None
+        if killed_broker is not None:
+            states = self._brokers.log.model.state.partitions.items()
+            held = [key.partition for key, one in states if key.topic == self.topic and killed_broker in one.replicas]
+            crash = Crash(killed_broker, held)
+        self._ask({"do": "watch", "fault": fault, "since_ns": since_ns, "crash": crash})
 
     def serve_brokers(self, brokers: int) -> None:
         """Grow the prober's own topic to one partition per broker, so that every broker can lead one."""

@@ -17,7 +17,7 @@ from brokerdemo.kafka.api.metadata import (
 )
 from brokerdemo.kafka.api.produce import PartitionProduceResponse
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.prober.producer import Schedule, ScheduledProducer, Waits
+from brokerdemo.prober.producer import Crash, Schedule, ScheduledProducer, Waits
 
 MS = 1_000_000
 TOPIC = "__prober"
@@ -246,7 +246,7 @@ def test_after_a_crash_the_rate_rises_only_once_the_failover_should_be_over(is_a
     script.producer.metadata(leaders((1, 0)))
     script.answer(script.sent(), answer(offset=0))
     script.now_ns = 10 * MS
-    script.producer.watch("f1", 9 * MS, script.now_ns, is_crash=True)
+    script.producer.watch("f1", 9 * MS, script.now_ns, Crash(1, [0]))
     first = script.sent()
     script.now_ns = 60 * MS
     script.take()
@@ -259,6 +259,42 @@ def test_after_a_crash_the_rate_rises_only_once_the_failover_should_be_over(is_a
     script.now_ns += 20 * MS
     script.take()
     assert script.producer.waiting[0] >= 4
+
+
+def after_a_crash_of_broker_1() -> tuple[Script, Send]:
+    """Return a producer whose write to partition 0 has just lost its connection. Partition 1 is not affected."""
+    script = Script(partitions=2)
+    script.producer.metadata(leaders((1, 0), (2, 0)))
+    script.answer(script.sent(), answer(offset=0))
+    script.now_ns = 10 * MS
+    script.producer.watch("f1", script.now_ns, script.now_ns, Crash(1, [0, 2]))  # the topic is being grown
+    script.answer(first := script.sent(), None)
+    assert script.take() == [AskMetadata()]
+    return script, first
+
+
+def test_a_write_to_a_crashed_broker_is_retried_as_soon_as_there_is_a_new_leader() -> None:
+    script, first = after_a_crash_of_broker_1()
+    script.now_ns += 19 * MS
+    assert script.take() == []
+    script.producer.metadata(leaders((3, 1), (2, 0)))
+    retry = script.sent()
+    assert (retry.batch, retry.leader) == (first.batch, Leader(3, 1))
+
+
+def test_a_crashed_broker_that_is_not_replaced_is_tried_again_after_the_time_of_a_failover() -> None:
+    script, first = after_a_crash_of_broker_1()
+    while (attempt := script.sent_later()).batch is not first.batch:
+        script.answer(attempt, answer(offset=0))
+    assert script.now_ns == 110 * MS
+
+
+@pytest.mark.parametrize(("is_held", "pause_ms"), [(True, 20), (False, 5)])
+def test_after_a_crash_metadata_is_requested_less_often_while_a_broker_holds_it(is_held: bool, pause_ms: int) -> None:
+    script, _ = after_a_crash_of_broker_1()
+    if not is_held:
+        script.producer.metadata(leaders((1, 0), (2, 0)))
+    assert script.producer.next_ns - script.now_ns == pause_ms * MS
 
 
 # --- the schedule does not depend on responses
