@@ -106,6 +106,7 @@ bench: $(STAMP)  ## measure docs/performance.md, and compare with Apache's serve
 	$(BIN)/python -m bench.rebalance --runs 2
 	$(BIN)/python -m bench.commands_in_tests
 	$(BIN)/python -m bench.idle
+	$(BIN)/python -m bench.prober
 	$(BIN)/python -m bench.dashboard
 	$(BIN)/python -m bench.flush
 	$(BIN)/python -m bench.latency

@@ -1,11 +1,11 @@
-"""The benchmarks of many partitions, an idle cluster and latency run and print results. The figures do not matter."""
+"""The benchmarks of a cluster run and print results. The figures do not matter."""
 
 import json
 from pathlib import Path
 
 import pytest
 
-from bench import idle, latency, many_partitions
+from bench import idle, latency, many_partitions, prober
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
@@ -30,3 +30,8 @@ def test_idle(capsys: pytest.CaptureFixture[str]) -> None:
 def test_latency(capsys: pytest.CaptureFixture[str]) -> None:
     assert latency.main(["--tiny", "--json"]) == 0
     assert [line["latency_ms"]["ours"] > 0 for line in json.loads(capsys.readouterr().out)["lines"]] == [True, True]
+
+
+def test_prober(capsys: pytest.CaptureFixture[str]) -> None:
+    assert prober.main(["--rounds", "1", "--json"]) == 0
+    assert [len(kills) for kills in json.loads(capsys.readouterr().out)["serving_ms"].values()] == [4, 4]
