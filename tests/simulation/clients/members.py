@@ -49,6 +49,16 @@ class Member:
         """Send a heartbeat, and join the group if necessary. Afterwards, `partitions` is the current assignment."""
         raise NotImplementedError
 
+    async def stays_in_group(self) -> bool:
+        """Send a heartbeat if the cluster is degraded, because the work between two polls can then outlast the session.
+
+        Return False if the assignment has changed.
+        """
+        before = self.generation, self.partitions
+        if self.ledger.is_degraded:
+            await self.poll()
+        return (self.generation, self.partitions) == before
+
     def assign(self, generation: int, partitions: list[int]) -> None:
         if (generation, partitions) != (self.generation, self.partitions):
             kernel.note(self.client.name, f"has {partitions} in generation {generation}")
@@ -182,9 +192,12 @@ async def consume(member: Member) -> None:
     """Read the assigned partitions and commit their offsets, until cancelled."""
     while True:
         await member.poll()
+        heartbeat_due_s = kernel.now + member.timeout_ms / 2000
         for number in member.partitions:
             records, position = await member.read(number)
             member.ledger.consumed[Leader(member.topic, number)].update(map(name_of, records))
+            if kernel.now > heartbeat_due_s and not await member.stays_in_group():
+                break
             if position != member.positions[number]:
                 await _commit(member, number, position)
         await member.think()

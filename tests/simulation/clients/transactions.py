@@ -171,16 +171,9 @@ class BillingService:
             await self._init_producer()
 
     async def _stay_in_group(self) -> None:
-        """Send a heartbeat if the cluster is degraded, because a transaction can then outlast the member's session.
-
-        Raise `KafkaError` if the assignment has changed, so that the transaction is aborted.
-        """
-        member = self._member
-        if member.ledger.is_degraded:
-            before = member.generation, member.partitions
-            await member.poll()
-            if (member.generation, member.partitions) != before:
-                raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
+        """Raise `KafkaError` if a heartbeat shows a new assignment, so that the transaction is aborted."""
+        if not await self._member.stays_in_group():
+            raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
 
     def _offsets_marker(self, *, is_committed: bool) -> transactions.WritableTxnMarker:
         """Return the marker of version 2 that ends the current transaction in the group's partition of the offsets."""
