@@ -90,11 +90,16 @@ class StorageInvariants(Observer):
 
 
 def _has_expired(log: PartitionLog, offset: int) -> bool:
-    """Return True if the topic's retention allows the deletion of the records before `offset`."""
+    """Return True if the topic's retention allows the deletion of the records before `offset`.
+
+    The first of them may exceed the limit of size, and the others that of age.
+    """
     settings = log.settings
     if 0 <= settings.retention_bytes <= log.size_bytes_from(offset):
         return True
-    newest_ms = max((batch.header.max_timestamp_ms for batch in read_log(log, log.first_offset, offset)), default=0)
+    batches = read_log(log, log.first_offset, offset)
+    ends = [end for _, end in log._segments if 0 <= settings.retention_bytes <= log.size_bytes_from(end)]
+    newest_ms = max((batch.header.max_timestamp_ms for batch in batches if batch.end > max(ends, default=0)), default=0)
     return 0 <= settings.retention_ms < wall_ms() - newest_ms
 
 
