@@ -395,7 +395,7 @@ class Broker:
                 nursery.start_soon(delete_stray_logs, zk, self.replicas)
                 nursery.start_soon(config.run)
                 nursery.start_soon(self._give_way_if_blocked, controller_loop)
-                nursery.start_soon(self._give_way_if_reconnections_fail, zk, controller_loop)
+                nursery.start_soon(self._give_way_if_link_is_slow, zk, controller_loop)
                 await watch_registration(zk, self._fence, path, epoch, self._owner, unfenced)
                 self._controller_loop.reason_to_end = "its registration is gone"
                 nursery.cancel_scope.cancel()
@@ -412,12 +412,12 @@ class Broker:
         controller_loop.reason_to_end = f"it was blocked for {blocked_s:.1f} s (slow disk?)"
         raise _BlockedError(controller_loop.reason_to_end)
 
-    async def _give_way_if_reconnections_fail(self, zk: "coordination.Client", controller_loop: ControllerLoop) -> None:
+    async def _give_way_if_link_is_slow(self, zk: "coordination.Client", controller_loop: ControllerLoop) -> None:
         """Raise `_BlockedError` once a slow link keeps this broker fenced, but does not end its session."""
-        await self._fence.until_reconnections_fail(zk)
+        await self._fence.until_link_is_too_slow(zk)
         while self.metadata.brokers.keys() <= {self._id}:
-            await self._fence.until_reconnections_fail(zk)
-        controller_loop.reason_to_end = "its connections to the coordination service kept timing out (slow link?)"
+            await self._fence.until_link_is_too_slow(zk)
+        controller_loop.reason_to_end = "the coordination service kept answering too late (slow link?)"
         raise _BlockedError(controller_loop.reason_to_end)
 
     async def _apply_settings(self, zk: "coordination.Client", old: Settings, new: Settings) -> None:

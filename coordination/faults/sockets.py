@@ -9,6 +9,8 @@ supervisor tells it which links are faulty (`fault_table`).
 * When the link heals, all held bytes are sent at once, in order. A real network would retransmit only after an
   exponential backoff, which may last as long as the cut did.
 * A connection cannot be opened over a link that is cut in either direction. The attempt hangs until the link heals.
+* Over a slow link a connection opens at once, unless a round trip exceeds the timeout of a blocking attempt. Such an
+  attempt sends nothing, as on a real network, so it cannot renew a session.
 * Each process connects from its own "source", which identifies it to the peer: a loopback address on Linux, which has
   all of 127.0.0.0/8, or a range of ports on macOS, which has only 127.0.0.1.
 * When a process dies, the kernel closes its connections even if the link is cut.
@@ -123,6 +125,11 @@ class Link:
     def is_cut(self) -> bool:
         """True if either direction is cut, so that a TCP handshake cannot complete."""
         return FOREVER in (self.send_s, self.receive_s)
+
+    @property
+    def round_trip_s(self) -> float:
+        """The time that a TCP handshake needs."""
+        return self.send_s + self.receive_s
 
 
 HEALTHY = Link()
@@ -375,9 +382,9 @@ class Network:
         self.add(sock, port)
 
     def _wait_open(self, port: int, timeout_s: float) -> None:
-        """Block while the link to the process at `port` is cut. Raises `TimeoutError` after `timeout_s`."""
+        """Block while the link to `port` is cut or too slow for `timeout_s`. Raises `TimeoutError` after that time."""
         with self.changed:
-            if not self.changed.wait_for(lambda: not self.link(port).is_cut, timeout_s):
+            if not self.changed.wait_for(lambda: self.link(port).round_trip_s <= timeout_s, timeout_s):
                 raise TimeoutError(f"no answer from port {port}")
 
     async def _until(self, condition: Callable[[], bool]) -> None:

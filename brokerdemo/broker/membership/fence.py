@@ -5,8 +5,8 @@
 * The fence is lifted only by a new registration, or by a read, sent after fencing, that finds the registration intact.
 * A slow disk blocks the event loop, but not the thread that keeps the session alive. Such a broker could stay fenced
   for ever without being replaced. `until_blocked` detects this, so that the broker can end its session.
-* So could a broker behind a slow link: each reconnection renews its session, and then times out before a read is
-  answered. `until_reconnections_fail` detects that.
+* So could a broker behind a slow link. Its heartbeats or reconnections renew its session, but no read is answered in
+  time to lift the fence. `until_link_is_too_slow` detects that.
 
 No acknowledgement with acks=all depends on the fence; the conditional ISR writes protect those. The fence bounds the
 time for which a replaced leader accepts acks=1 writes and serves stale reads.
@@ -30,8 +30,8 @@ TICKS_PER_SILENCE = 4
 TICK_MAX_S = 0.25
 # A stall in which the event loop has used more than this share of a CPU was work. Another broker would be no faster.
 BLOCKED_CPU_SHARE = 0.1
-# A broker that is still fenced at this reconnection has lost the earlier ones before a read was answered.
-RECONNECTIONS_MAX = 3
+# After this many reconnections or late replies in a row, a fenced broker no longer expects a read to lift its fence.
+DELAYS_MAX = 3
 
 
 class Fence:
@@ -57,7 +57,8 @@ class Fence:
         """The broker's registration, if its deletion is why the broker is fenced."""
         self._lifted = trio.Event()
         self._became_fenced = trio.Event()
-        self._reconnections = 0  # since the fence was last lifted
+        self._delays = 0  # since the fence was last lifted
+        self._until_too_slow = trio.CancelScope()
         self._cpu_s = thread_time()  # at the last tick
         self._blocked_s = 0.0  # the total of the current series of stalls in a blocking call
         self._blocked_until_s = 0.0
@@ -135,7 +136,7 @@ class Fence:
 
     def lift(self) -> None:
         self._checked_s = self.now_s()
-        self.fenced, self._reconnections = False, 0
+        self.fenced, self._delays = False, 0
         self._became_fenced = trio.Event()
         self._lifted.set()
 
@@ -164,13 +165,20 @@ class Fence:
         await self._became_blocked.wait()
         return self._blocked_s
 
-    async def until_reconnections_fail(self, zk: "coordination.Client") -> None:
-        """Wait until the broker has reconnected `RECONNECTIONS_MAX` times in a row, and is still fenced."""
-        while self._reconnections < RECONNECTIONS_MAX:
-            await zk.wait_for(coordination.ConnectionState.SUSPENDED)
-            await zk.wait_for(coordination.ConnectionState.CONNECTED)
-            self._reconnections += self.fenced
-        self._reconnections = 0
+    async def until_link_is_too_slow(self, zk: "coordination.Client") -> None:
+        """Wait until the broker is still fenced after `DELAYS_MAX` reconnections or late replies in a row."""
+        with trio.CancelScope() as self._until_too_slow:
+            while True:
+                await zk.wait_for(coordination.ConnectionState.SUSPENDED)
+                await zk.wait_for(coordination.ConnectionState.CONNECTED)
+                self.note_delay()
+        self._delays = 0
+
+    def note_delay(self) -> None:
+        """Count a reconnection, or a reply that came too late to lift the fence."""
+        self._delays += self.fenced
+        if self._delays >= DELAYS_MAX:
+            self._until_too_slow.cancel()
 
 
 async def watch_clock(fence: Fence) -> None:
@@ -194,3 +202,5 @@ async def lift_while_registered(
         if fence.now_s() - asked_s <= fence.limit_s:
             fence.lift()
             on_lifted()
+        else:
+            fence.note_delay()

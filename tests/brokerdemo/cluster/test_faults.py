@@ -132,3 +132,9 @@ def test_a_controller_that_stays_fenced_with_a_live_session_gives_way(up: Up, ve
     resigned = cluster.call("await", event={"event": "controller_resigned"}, since="last-fault", within_ms=30_000)
     assert reason in resigned["event"]["reason"]
     cluster.call("await", event={"event": "controller_elected"}, since="last-fault", within_ms=30_000)
+
+
+def test_a_controller_whose_link_to_an_ensemble_is_too_slow_to_reconnect_loses_its_session(up: Up) -> None:
+    cluster = up(session_timeout_ms=1_500, coordination=3)
+    cluster.call("slow", targets="controller", peers="coordination", delay_ms=600)
+    cluster.call("await", event={"event": "controller_elected"}, since="last-fault", within_ms=30_000)

@@ -118,6 +118,16 @@ async def test_a_slow_link_delays_each_message_and_keeps_their_order(link: Link)
         assert await read(two, 3) == b"now"
 
 
+async def test_a_connection_attempt_times_out_unseen_if_a_round_trip_takes_longer(link: Link) -> None:
+    link.fault(send_s=0.02, receive_s=0.02, jitter_s=0.0)
+    link.listener.setblocking(False)
+    with pytest.raises(TimeoutError):
+        link.one.dial("127.0.0.1", link.port, 0.03)
+    with pytest.raises(BlockingIOError):
+        link.listener.accept()
+    link.one.dial("127.0.0.1", link.port, 5).close()
+
+
 async def test_a_connection_over_a_cut_link_hangs_until_it_heals(link: Link, nursery: trio.Nursery) -> None:
     link.fault(**CUT)
     with pytest.raises(TimeoutError):

@@ -45,6 +45,7 @@ class Socket:
         self.is_silent = False
         """If True, this socket neither sends nor receives any more, and its peer is not told."""
         self.has_small_buffer = False
+        self.connect_timeout_s = math.inf
         self.ip, self.port = LOCALHOST, 0
         self._fd = len(network.sockets)
         network.sockets.append(self)
@@ -91,7 +92,8 @@ class Socket:
         if self._is_closed or self._is_at_end:
             return
         here, there = self.process.host, network.hosts.get(port if ip == LOCALHOST else ip, "")
-        if CUT in (network.delay_s(here, there), network.delay_s(there, here)):
+        round_trip_s = network.delay_s(here, there) + network.delay_s(there, here)
+        if round_trip_s == CUT or round_trip_s > self.connect_timeout_s:
             kernel.call_later(SYN_RETRY_S, self._send_syn, ip, port)
         elif (listener := network.listeners.get((ip, port))) is None:
             self._end(errno.ECONNREFUSED)
@@ -310,6 +312,7 @@ class Network:
 
     def dial(self, host: str, port: int, timeout_s: float) -> Socket:
         connection = self.accepted(Socket(), host, port)
+        self.prepare(connection, host, port, timeout_s)
         if connection.connect_ex((host, port)) == errno.EINPROGRESS:
             kernel.current.block(timeout_s, connection)
         if connection.remote is None:
@@ -317,8 +320,8 @@ class Network:
             raise ConnectionRefusedError if connection.has_failed else TimeoutError
         return connection
 
-    def prepare(self, *_socket_and_address: object) -> None:
-        pass
+    def prepare(self, connection: Socket, _host: str, _port: int, timeout_s: float) -> None:
+        connection.connect_timeout_s = timeout_s
 
     def accepted(self, connection: Socket, _host: str, _port: int) -> Socket:
         connection.has_small_buffer = self.has_small_buffers

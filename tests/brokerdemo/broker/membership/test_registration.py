@@ -6,6 +6,7 @@ import signal
 import socket
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -15,7 +16,7 @@ import trio.testing
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.main import LOCK_FILE, owner_of, run
-from brokerdemo.broker.membership.fence import Fence
+from brokerdemo.broker.membership.fence import Fence, lift_while_registered
 from brokerdemo.settings.startup import StartSettings, parse
 from brokerdemo.znodes import Master, MasterEpoch, Worker
 from coordination.storage.directory_lock import DirectoryLock
@@ -331,6 +332,29 @@ async def test_stalls_that_count_as_blocked(steps, is_blocked: bool, nursery: tr
         fence.tick()
     await trio.testing.wait_all_tasks_blocked()
     assert bool(nursery.child_tasks) != is_blocked
+
+
+@pytest.mark.parametrize(("round_trips_s", "is_too_slow"), [([0.7, 0.7, 0.7], True), ([0.7, 0.7, 0.5, 0.7], False)])
+async def test_three_late_replies_in_a_row_show_a_slow_link(
+    round_trips_s, is_too_slow: bool, nursery: trio.Nursery, autojump_clock
+) -> None:
+    remaining = iter(round_trips_s)
+
+    async def exists(_path):
+        await trio.sleep(next(remaining, float("inf")))
+        return SimpleNamespace(czxid=7)
+
+    async def wait_for(_state):
+        await trio.sleep_forever()  # the connection stays up
+
+    session, fence = Session(), Fence(lambda _: None, now_s=trio.current_time)
+    session.exists, session.wait_for = exists, wait_for
+    fence.attach(session)  # type: ignore[arg-type]
+    fence.fence("not heard")
+    nursery.start_soon(lift_while_registered, session, fence, "/workers/1", 7, lambda: fence.fence("not heard again"))
+    with trio.move_on_after(60) as waiting:
+        await fence.until_link_is_too_slow(session)  # type: ignore[arg-type]
+    assert waiting.cancelled_caught != is_too_slow
 
 
 def test_a_broker_that_gives_up_its_session_serves_nothing_more() -> None:
