@@ -251,16 +251,19 @@ class Controls:
         """Return what shows that runs share state, or an empty string."""
         runs, control = [self._clean.new_run(None, 0) for _ in range(2)], self._clean.new_run(None, 0)
         reason = "two runs at once did not finish"
-        timeout = trio.move_on_after(self._isolation_within_s)
+        timeout, others_are_set_up = trio.move_on_after(self._isolation_within_s), trio.Event()
 
-        async def wait_for_other_setups() -> None:
+        async def restart_timeout_after_other_setups() -> None:
             for _ in range(others.runs):
                 await others.set_up.acquire()
                 timeout.relative_deadline = self._isolation_within_s
+            others_are_set_up.set()
 
         try:
             with timeout:
-                await self._overlap(runs, control, wait_for_other_setups, are_together=are_together)
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(restart_timeout_after_other_setups)
+                    await self._overlap(runs, control, others_are_set_up.wait, are_together=are_together)
                 reason = self._sign_of_shared_state(runs, control)
         except* SetupError:
             reason = "the setup failed beside another run"

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 import trio
+import trio.testing
 
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import Code, cause
@@ -19,6 +20,7 @@ from brokerdemo.explore.destination import parse_point
 from brokerdemo.explore.evidence import evidence_of
 from brokerdemo.explore.execution import Execution, SetupError, Subject
 from brokerdemo.explore.plan import Plan
+from brokerdemo.explore.runner_pool import HeadStart
 from brokerdemo.explore.zookeeper.server import Server
 from brokerdemo.harness.programs.feed import Feed
 from tests.brokerdemo.explore.test_execution import ScriptedKafka
@@ -189,3 +191,27 @@ async def test_runs_with_a_setup_are_parallel_only_if_they_share_no_state(autoju
     clean, notes = healthy(has_check=True, has_setup=True), []
     assert await Controls(PoolWithDatabase(clean, state), clean, notes).are_runs_isolated() == (not reason)
     assert [reason in note for note in notes] == [True] * bool(reason)
+
+
+async def test_the_time_for_the_setups_of_other_runs_does_not_count_against_the_test_of_isolation(
+    autojump_clock, nursery
+):
+    clean, others, setting_up = healthy(has_check=True, has_setup=True), HeadStart(runs=5), trio.Lock()
+
+    async def set_up_other_run():
+        async with setting_up:
+            await trio.sleep(clean.plan.within_ns / NS_PER_S / 2)
+        others.set_up.release()
+
+    class QueueingPool(PoolWithDatabase):
+        @asynccontextmanager
+        async def prepared(self, *arguments):
+            async with setting_up:
+                pass
+            async with super().prepared(*arguments) as execution:
+                yield execution
+
+    for _ in range(others.runs):
+        nursery.start_soon(set_up_other_run)
+    await trio.testing.wait_all_tasks_blocked()
+    assert await Controls(QueueingPool(clean, "isolated"), clean, []).are_runs_isolated_beside(others)
