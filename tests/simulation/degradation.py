@@ -8,9 +8,11 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from itertools import product
+from unittest.mock import patch
 
 import trio
 
+from brokerdemo.broker.replicas import replica_fetcher
 from brokerdemo.settings.definitions import REPLICA_LAG_TIME_MAX_MS
 
 from . import operations
@@ -31,6 +33,8 @@ LATENCIES = (0.03, 0.06, 0.1)
 """The one-way delays of a slow link, in session timeouts. docs/faults.md promises progress up to the last one."""
 LATENCY_PER_LAG_MAX = 0.1
 """The highest delay between brokers, in `replica.lag.time.max.ms`. A much slower follower cannot stay in sync."""
+PARTITION_BYTES_MAX = replica_fetcher.PARTITION_BYTES_MAX
+"""The product's value, before a seed lowers it."""
 
 
 class Degradation:
@@ -83,11 +87,17 @@ class Degradation:
         servers = [server.host for server in self._cluster.service.servers.values()]
         return _slow_links([host_of(broker_id)], servers, self._random.choice((0.35, 0.4, 0.45)) * self._session_s)
 
-    def _slow_links_between_brokers(self, broker_id: int) -> AbstractContextManager[None]:
+    @contextmanager
+    def _slow_links_between_brokers(self, broker_id: int) -> Iterator[None]:
+        """Slow the links, and lift the seed's fetch limit: with one batch per round trip, no follower keeps up."""
         hosts = [host_of(each) for each in self._cluster.brokers]
         lag_s = self._cluster.brokers[broker_id].broker._live.present.get(REPLICA_LAG_TIME_MAX_MS) / 1000
         delay_s = min(self._random.choice(LATENCIES) * self._session_s, LATENCY_PER_LAG_MAX * lag_s)
-        return _slow_links(self._random.choice(([host_of(broker_id)], hosts)), hosts, delay_s)
+        with (
+            patch.object(replica_fetcher, "PARTITION_BYTES_MAX", PARTITION_BYTES_MAX),
+            _slow_links(self._random.choice(([host_of(broker_id)], hosts)), hosts, delay_s),
+        ):
+            yield
 
     @contextmanager
     def _slow_disk(self, broker_id: int, session_timeouts: float = 0.01) -> Iterator[None]:

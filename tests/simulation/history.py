@@ -36,8 +36,9 @@ from .situations import Situations
 from .system.kernel import Load, kernel
 from .unclean_election import elect_outdated_broker
 
-# The longest timeout of a broker is 30 s, and one may follow another.
-RECOVER_WITHIN_S = 90
+# A broker's longest timeout. One may follow another.
+TIMEOUT_MAX_S = 30
+RECOVER_WITHIN_S = 3 * TIMEOUT_MAX_S
 QUIET_S = 2
 # An idle broker takes about 50 steps per second, for its timers, pings and fetches.
 IDLE_STEPS_PER_S_MAX = 300
@@ -153,4 +154,6 @@ class History:
                 yield f"group {group} has committed offset {position} of {end} in {where.topic}/{where.partition}"
 
     async def _expect(self, goal: str, problems: Callable[[], Iterable[str]]) -> None:
-        await expect(goal, problems, RECOVER_WITHIN_S)
+        """Wait for a goal. Each connection that silently drops data costs a timeout when a broker next uses it."""
+        black_holes = sum(socket.is_silent for broker in self._cluster.brokers.values() for socket in broker.sockets)
+        await expect(goal, problems, max(RECOVER_WITHIN_S, (black_holes + 1) * TIMEOUT_MAX_S))
