@@ -53,6 +53,7 @@ from brokerdemo.broker.membership.registration import (
     update_registration,
     watch_registration,
 )
+from brokerdemo.broker.membership.watchdog import Watchdog
 from brokerdemo.broker.metadata.metadata_cache import CurrentTopics, MetadataCache
 from brokerdemo.broker.reassignment.controller_loop import ControllerLoop
 from brokerdemo.broker.replicas.metadata_watch import MetadataWatch
@@ -337,6 +338,7 @@ class Broker:
                 self._channel.log("warning", "records_may_be_lost", reason=possible_loss)
             self.replicas.registered(registration.epoch)
             self._fence.attach(zk)
+            zk.abandon_session_if(Watchdog(self._fence, zk.session_timeout_ms / 1000, self._has_successor).is_hung)
             self._channel.emit(
                 {
                     "event": "broker_registered",
@@ -403,10 +405,14 @@ class Broker:
             self._controller_loop = None
             self._apis.session = self._topics.session = self.replicas.cleaner.session = None
 
+    def _has_successor(self) -> bool:
+        """Return True if another broker could take over. The watchdog calls this from the connection thread."""
+        return not self.metadata.brokers.keys() <= {self._id}
+
     async def _give_way_if_blocked(self, controller_loop: ControllerLoop) -> None:
         """Raise `_BlockedError` once the disk has blocked this broker for a session timeout."""
         blocked_s = await self._fence.until_blocked()
-        while self.metadata.brokers.keys() <= {self._id}:  # no other broker could take over
+        while not self._has_successor():
             blocked_s = await self._fence.until_blocked()
         self.replicas.pause_fetchers(True)  # each of their writes would delay the end of the session
         controller_loop.reason_to_end = f"it was blocked for {blocked_s:.1f} s (slow disk?)"
@@ -415,7 +421,7 @@ class Broker:
     async def _give_way_if_link_is_slow(self, zk: "coordination.Client", controller_loop: ControllerLoop) -> None:
         """Raise `_BlockedError` once a slow link keeps this broker fenced, but does not end its session."""
         await self._fence.until_link_is_too_slow(zk)
-        while self.metadata.brokers.keys() <= {self._id}:
+        while not self._has_successor():
             await self._fence.until_link_is_too_slow(zk)
         controller_loop.reason_to_end = "the coordination service kept answering too late (slow link?)"
         raise _BlockedError(controller_loop.reason_to_end)

@@ -259,6 +259,14 @@ class Client:
         """
         return self._session.alive_until_s
 
+    def abandon_session_if(self, is_hung: Callable[[], bool]) -> None:
+        """Stop the heartbeats of this session for good once `is_hung` returns True, so that the server expires it.
+
+        A thread sends the heartbeats, so a program whose event loop hangs would keep its ephemeral znodes. That thread
+        calls `is_hung` before each ping. The function must not block or use trio.
+        """
+        self._session.abandon_if(is_hung)
+
     async def wait_for(self, state: ConnectionState) -> None:
         """Wait until the connection is in `state`. Return immediately if it already is.
 

@@ -110,6 +110,7 @@ class KazooHandler:
         self.crash: Exception | None = None
         self.last_failure = ""  # why the last connection attempt failed
         self.has_requests: Callable[[], bool] = lambda: False  # replaced by `KazooConnection`
+        self.is_program_hung: Callable[[], bool] = lambda: False
         self._tls = tls
         self._overdue_since_s: float | None = None  # when this thread noticed that the read timeout had passed
         self._end_wait = threading.Event()
@@ -458,6 +459,8 @@ class KazooConnection(ConnectionHandler):
         self._has_authenticated = True
 
     def _send_ping(self, connect_timeout: float) -> None:
+        if self._kazoo_handler.is_program_hung():
+            raise SessionExpiredError
         # kazoo subtracts up to 0.4 s from the ping interval, so with a session timeout below 1.2 s it would ping
         # continuously.
         now_s = time.monotonic()

@@ -179,6 +179,9 @@ class KazooSession:
         silent_s = min(waited_s, time.monotonic() - handler.confirmed_s - handler.round_trip_s)
         return OUTAGE_S + min(2 * handler.round_trip_s, handler.session_timeout_s) - silent_s
 
+    def abandon_if(self, is_hung: Callable[[], bool]) -> None:
+        self._handler.is_program_hung = is_hung
+
     async def open(self, connect_timeout_ms: int) -> None:
         """Establish the session.
 

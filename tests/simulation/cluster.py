@@ -10,7 +10,7 @@ import trio
 from brokerdemo import migrations
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.main import Broker
-from brokerdemo.broker.membership import fence
+from brokerdemo.broker.membership import fence, watchdog
 from brokerdemo.broker.replicas.replica import Replica
 from brokerdemo.broker.serving.connection import PendingResponse
 from brokerdemo.errors import Code
@@ -198,7 +198,7 @@ class Cluster:
         self.session_owners: dict[int, BrokerProcess] = {}
         self.last_event_s = kernel.now
         self.observers: list[Observer] = []
-        fence.thread_time = lambda: 0.0  # simulated work takes no time
+        fence.thread_time = watchdog.process_time = lambda: 0.0  # simulated work takes no time
         network.has_small_buffers = parameters.has_small_socket_buffers
         before_each_call(PendingResponse, "answer", self._responded)
 

@@ -44,11 +44,13 @@ class Fence:
         self, on_fenced: Callable[[str], None], *, is_off: bool = False, now_s: Callable[[], float] = time.monotonic
     ) -> None:
         self._on_fenced = on_fenced
-        self._is_off = is_off
+        self.is_off = is_off
         """If True, `check` never fences the broker. `up --unsafe no-fence` sets this to demonstrate the effect."""
         self.now_s = now_s
         self._zk: coordination.Client | None = None
         self._checked_s = now_s()
+        self.ticked_s = self._checked_s
+        """When the event loop last ran `watch_clock`."""
         self._expected_limit_s = float("inf")
         self.until_tick = trio.CancelScope()
         """The wait of `watch_clock`. It ends early if the next tick may be too late for a shorter session timeout."""
@@ -92,7 +94,7 @@ class Fence:
 
         This does no I/O, so a process that was paused finds out as soon as it resumes.
         """
-        if self._zk is None or self._is_off:
+        if self._zk is None or self.is_off:
             return
         now_s, limit_s = self.now_s(), self.limit_s
         paused_s, silent_s = now_s - self._checked_s, now_s - self._zk.last_heard()
@@ -143,9 +145,10 @@ class Fence:
     def tick(self) -> float:
         """Check the fence, and return the seconds until the next tick."""
         self.check()
-        self._checked_s, self._cpu_s = self.now_s(), thread_time()
+        self._checked_s = self.ticked_s = self.now_s()
+        self._cpu_s = thread_time()
         tick_s = min(min(self.limit_s, self._expected_limit_s) / TICKS_PER_SILENCE, TICK_MAX_S)
-        if self._zk is None or self.fenced or self._is_off:
+        if self._zk is None or self.fenced or self.is_off:
             return tick_s
         return max(0.0, min(tick_s, self._zk.last_heard() + self.limit_s - self._checked_s))
 

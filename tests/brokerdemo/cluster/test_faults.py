@@ -134,6 +134,14 @@ def test_a_controller_that_stays_fenced_with_a_live_session_gives_way(up: Up, ve
     cluster.call("await", event={"event": "controller_elected"}, since="last-fault", within_ms=30_000)
 
 
+def test_a_controller_whose_write_does_not_return_loses_its_session(up: Up) -> None:
+    cluster = up(session_timeout_ms=1_000)
+    cluster.call("load", rate_per_s=20)
+    cluster.call("disk", targets="controller", kind="slow", delay_ms=60_000)
+    cluster.call("await", event={"event": "controller_elected"}, since="last-fault", within_ms=30_000)
+    cluster.call("kill", targets=cluster.call("status")["faults"][0]["target"])
+
+
 def test_a_controller_whose_link_to_an_ensemble_is_too_slow_to_reconnect_loses_its_session(up: Up) -> None:
     cluster = up(session_timeout_ms=1_500, coordination=3)
     cluster.call("slow", targets="controller", peers="coordination", delay_ms=600)
