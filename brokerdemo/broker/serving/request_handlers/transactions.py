@@ -209,7 +209,7 @@ def write_txn_markers(apis: KafkaApis, request: Request, pending: PendingRespons
             pending.answer(response)
 
     async def confirm_topics() -> None:
-        is_current = await apis.groups.topics.learn({name for name, _, _ in doubtful})
+        is_current = await apis.groups.topics.learn({name for name, _, _ in doubtful}) and apis.may_serve()
         for name, topic_id, result in doubtful:
             topic = apis.metadata.topics.get(name)
             is_same = is_current and topic is not None and topic.topic_id == topic_id
