@@ -24,7 +24,7 @@ from .cluster import Cluster, host_of
 from .director import expect
 from .impairments import impaired
 from .system.kernel import kernel
-from .system.network import LinkFault
+from .system.network import CUT, LinkFault, network
 from .system.trio_process import until
 
 FINISH_WITHIN_S = 120
@@ -33,6 +33,8 @@ LATENCIES = (0.03, 0.06, 0.1)
 """The one-way delays of a slow link, in session timeouts. docs/faults.md promises progress up to the last one."""
 LATENCY_PER_LAG_MAX = 0.1
 """The highest delay between brokers, in `replica.lag.time.max.ms`. A much slower follower cannot stay in sync."""
+REFENCE_AFTER = 10
+"""How often a broker behind a crawling link is fenced again, in session timeouts."""
 PARTITION_BYTES_MAX = replica_fetcher.PARTITION_BYTES_MAX
 """The product's value, before a seed lowers it."""
 
@@ -85,7 +87,21 @@ class Degradation:
         """Make a round trip long enough to fence the broker, but too short to end its session."""
         self._lost.add(broker_id)
         servers = [server.host for server in self._cluster.service.servers.values()]
+        kernel.call_later(REFENCE_AFTER * self._session_s, self._keep_fenced, broker_id, servers)
         return _slow_links([host_of(broker_id)], servers, self._random.choice((0.35, 0.4, 0.45)) * self._session_s)
+
+    def _keep_fenced(self, broker_id: int, servers: list[str]) -> None:
+        """Cut a crawling link for a session timeout, whenever a read that was just in time has lifted the fence.
+
+        Such a broker serves, but an offset commit takes four round trips, which the clients' timeouts do not allow.
+        """
+        if not self._ledger.is_degraded:
+            return
+        if not self._cluster.brokers[broker_id].broker._fence.fenced:
+            for fault in (LinkFault(server, host_of(broker_id), CUT) for server in servers):
+                network.add_fault(fault)
+                kernel.call_later(self._session_s, network.remove_fault, fault)
+        kernel.call_later(REFENCE_AFTER * self._session_s, self._keep_fenced, broker_id, servers)
 
     @contextmanager
     def _slow_links_between_brokers(self, broker_id: int) -> Iterator[None]:
