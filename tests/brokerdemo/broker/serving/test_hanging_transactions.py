@@ -146,11 +146,26 @@ async def test_a_marker_that_ends_nothing_counts_only_if_the_topic_was_not_recre
         return is_current
 
     monkeypatch.setattr(scene.leader.groups.topics, "learn", learn)
+    assert await write_marker(scene, producer.epoch, commits=commits) == expected
+
+
+async def test_a_marker_is_not_acknowledged_by_a_broker_that_was_fenced_during_the_lookup(scene: Scene, monkeypatch):
+    producer = await scene.begin(1)
+
+    async def learn(_names: set[str]) -> bool:
+        monkeypatch.setattr(scene.leader, "may_serve", lambda: False)
+        return True
+
+    monkeypatch.setattr(scene.leader.groups.topics, "learn", learn)
+    assert await write_marker(scene, producer.epoch, commits=True) == ErrorCode.NOT_LEADER_OR_FOLLOWER
+
+
+async def write_marker(scene: Scene, epoch: int, *, commits: bool) -> int:
     topics = [api.WritableTxnMarkerTopic(name="orders", partition_indexes=[0])]
     marker = api.WritableTxnMarker(
-        producer_id=1, producer_epoch=producer.epoch, transaction_result=commits, topics=topics, coordinator_epoch=0
+        producer_id=1, producer_epoch=epoch, transaction_result=commits, topics=topics, coordinator_epoch=0
     )
     response = await scene.coordinator.transactions._brokers.ask_leader(
         1, {("orders", 0)}, api.WRITE_TXN_MARKERS, api.WriteTxnMarkersRequest(markers=[marker])
     )
-    assert response.markers[0].topics[0].partitions[0].error_code == expected
+    return response.markers[0].topics[0].partitions[0].error_code
