@@ -338,7 +338,7 @@ class Broker:
                 self._channel.log("warning", "records_may_be_lost", reason=possible_loss)
             self.replicas.registered(registration.epoch)
             self._fence.attach(zk)
-            zk.abandon_session_if(Watchdog(self._fence, zk.session_timeout_ms / 1000, self._has_successor).is_hung)
+            zk.abandon_session_if(Watchdog(self._fence, zk, self._has_successor).is_hung)
             self._channel.emit(
                 {
                     "event": "broker_registered",

@@ -7,15 +7,16 @@ disk, and a write may never return. The client's connection thread would keep th
 from collections.abc import Callable
 from time import process_time
 
+import coordination
 from brokerdemo.broker.membership.fence import BLOCKED_CPU_SHARE, Fence
 
 
 class Watchdog:
     """Observes the event loop from another thread. `has_successor` says whether another broker could take over."""
 
-    def __init__(self, fence: Fence, session_timeout_s: float, has_successor: Callable[[], bool]) -> None:
+    def __init__(self, fence: Fence, zk: "coordination.Client", has_successor: Callable[[], bool]) -> None:
         self._fence = fence
-        self._timeout_s = session_timeout_s
+        self._zk = zk
         self._has_successor = has_successor
         self._noticed_s = self._cpu_s = 0.0
 
@@ -24,9 +25,9 @@ class Watchdog:
 
         A single observation would mistake a process that has just been resumed for a blocked one.
         """
-        now_s, ticked_s = self._fence.now_s(), self._fence.ticked_s
-        if self._fence.is_off or now_s - ticked_s < self._timeout_s:
+        now_s, ticked_s, timeout_s = self._fence.now_s(), self._fence.ticked_s, self._zk.session_timeout_ms / 1000
+        if self._fence.is_off or now_s - ticked_s < timeout_s:
             return False
-        if self._noticed_s <= ticked_s or process_time() - self._cpu_s > BLOCKED_CPU_SHARE * self._timeout_s:
+        if self._noticed_s <= ticked_s or process_time() - self._cpu_s > BLOCKED_CPU_SHARE * timeout_s:
             self._noticed_s, self._cpu_s = now_s, process_time()  # a new stall, or one that was spent computing
-        return now_s - self._noticed_s >= self._timeout_s and self._has_successor()
+        return now_s - self._noticed_s >= timeout_s and self._has_successor()

@@ -1,5 +1,7 @@
 """When the connection thread finds the event loop hung, with a session timeout of 1 s and four pings per second."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from brokerdemo.broker.membership import watchdog
@@ -22,7 +24,9 @@ def test_stalls_that_end_the_session(steps, has_successor, is_hung, monkeypatch)
     now_s = cpu_s = 100.0
     monkeypatch.setattr(watchdog, "process_time", lambda: cpu_s)
     fence = Fence(lambda _: None, now_s=lambda: now_s)
-    dog, answers = watchdog.Watchdog(fence, 1.0, lambda: has_successor), []
+    zk = SimpleNamespace(session_timeout_ms=100)
+    dog, answers = watchdog.Watchdog(fence, zk, lambda: has_successor), []
+    zk.session_timeout_ms = 1000  # a changed setting applies to the running session
     for state, duration_s in steps:
         for _ in range(int(duration_s * 4)):
             now_s += 0.25
