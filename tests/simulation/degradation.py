@@ -91,7 +91,7 @@ class Degradation:
         return _slow_links([host_of(broker_id)], servers, self._random.choice((0.35, 0.4, 0.45)) * self._session_s)
 
     def _keep_fenced(self, broker_id: int, servers: list[str]) -> None:
-        """Cut a crawling link for a session timeout, whenever a read that was just in time has lifted the fence.
+        """Fence the broker again if it has lifted its fence despite the slow link, by cutting the link briefly.
 
         Such a broker serves, but an offset commit takes four round trips, which the clients' timeouts do not allow.
         """

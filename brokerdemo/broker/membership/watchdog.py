@@ -21,9 +21,10 @@ class Watchdog:
         self._noticed_s = self._cpu_s = 0.0
 
     def is_hung(self) -> bool:
-        """Return True if the event loop was a session timeout late at one call, and still blocked a timeout later.
+        """Return True if the event loop has been blocked for two session timeouts, and another broker can take over.
 
-        A single observation would mistake a process that has just been resumed for a blocked one.
+        Calls of this method must have observed the second timeout. Otherwise a process that has just been resumed would
+        look blocked. Time that is spent computing does not count.
         """
         now_s, ticked_s, timeout_s = self._fence.now_s(), self._fence.ticked_s, self._zk.session_timeout_ms / 1000
         if self._fence.is_off or now_s - ticked_s < timeout_s:
