@@ -48,8 +48,9 @@ def explore(source, arguments, *options):
 def test_the_postgresql_example_survives_every_point(database):
     options = [*postgres.example_options(database), "--jobs", "3"]
     code, result, text = explore(ARCHIVE, "{bootstrap} {destination} $BROKERDEMO_RUN", *options)
-    statuses = [point["status"] for point in result["points"] if point["at"].startswith("Destination")]
-    assert (code, statuses, "take turns" in text) == (0, ["survived"] * 8, False), text
+    statuses = {point["at"]: point["status"] for point in result["points"] if point["at"].startswith("Destination")}
+    assert (code, list(statuses.values()), "take turns" in text) == (0, ["survived"] * 10, False), text
+    assert {"Destination#6:after:drop", "Destination#9:after:drop"} <= statuses.keys(), "no fault hit a batch"
 
 
 def test_a_postgresql_sink_that_commits_first_loses_what_was_held(database):
