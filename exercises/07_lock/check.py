@@ -74,10 +74,10 @@ class Shop:
 
     async def pay(self, buyer: str) -> None:
         fault, self.fault = self.fault, ""
-        if fault == "slow":
-            self._programs.pause(buyer)
+        if fault == "killed":
+            self._programs.kill(buyer)
         elif fault:
-            await self._programs.strike(buyer, fault)
+            self._programs.pause(buyer)
         self.victim = buyer if fault else self.victim
 
     async def write(self, buyer: str, stock: int, token: int | None) -> bool:
@@ -113,9 +113,12 @@ async def check(trial: Any) -> dict[str, object]:
             shop.victim, shop.fault = "", fault
             await buyers.until(lambda: shop.victim, "stuck")
             victim, sold = shop.victim, shop.sold
-            if fault == "slow":  # its session survives, so nobody else may begin to sell
-                await buyers.wait(lambda: False, SHORT_PAUSE_S)
-            else:  # just after the next sale is the worst moment to resume
+            # While the session lives, nobody else may begin to sell. The others also set their watches meanwhile, so a
+            # program that can miss a release does so only in the last step, whose verdict names that cause.
+            await buyers.wait(lambda: False, SHORT_PAUSE_S)
+            if fault != "slow":  # just after the next sale is the worst moment to resume
+                trial.report(f"the session timeout of {victim} runs out")
+                await buyers.expire(victim)
                 verdict = "stuck_after_hang" if fault == "paused" else "stuck_after_death"
                 await buyers.until(lambda sold=sold: shop.sold > sold, verdict, buyer=victim)
             if fault == "killed":
