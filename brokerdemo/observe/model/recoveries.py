@@ -341,9 +341,9 @@ class BrokerFault(Fault):
             if key in self._unserved:
                 self.clients.silent(key, t_ns)
         elif key in self._unserved:
-            if key in self._offline and change.elected is not None:  # the controller's first write gave it no leader
+            if key in self._offline and change.elected is not None:
                 self._awaited_broker.add("reassigned")
-                self._at["written"] = max(t_ns, self._at.get("written", 0))
+                self._at["back online"] = max(t_ns, self._at.get("back online", 0))
             if change.is_takeover and after.leader_epoch > self._led[key]:
                 self._unserved.discard(key)
                 self._offline.discard(key)
@@ -369,7 +369,7 @@ class BrokerFault(Fault):
         reassigned = serving = first_ack = None
         if controller is not None:
             if not self._unwritten:
-                reassigned = max(self._at.get("written", 0), controller)
+                reassigned = max(self._at.get("written", 0), self._at.get("back online", 0), controller)
             if not self._led:
                 serving = reassigned
             elif not self._unserved:

@@ -166,6 +166,28 @@ def test_a_planned_stop_of_the_controller_is_served_before_its_successor_is_elec
     assert "broker 3 succeeded it at 330 ms" in " ".join(shown.split())
 
 
+@pytest.mark.parametrize("is_controller", [False, True])
+def test_a_handover_keeps_its_time_if_the_new_leader_dies_and_the_partition_is_offline(is_controller: bool) -> None:
+    log = Log()
+    if is_controller:
+        log.add(-100, "controller_elected", 1, controller_epoch=2)
+    controller = log.model.state.controller
+    log.inject(0, "kill", 1, signal="TERM")
+    handover = {"controller_epoch": controller.epoch, "partitions": ["t/0"], "changes": [["t", 0, 2, 1]]}
+    log.add(20, "assignment_written", controller.broker, **handover)
+    if is_controller:
+        log.add(30, "controller_elected", 4, controller_epoch=3)
+    log.lose(40, 1, by="goodbye")
+    assert log.report("f1")["stages_ms"]["detected"] == 20
+
+    log.inject(50, "kill", 2)  # before it has begun to lead
+    log.lose(60, 2)
+    log.elect(70, -1, [2])
+    log.start(600, 2)
+    log.elect(700, 2, [2])
+    assert list(log.report("f1")["stages_ms"].values()) == [20, 20, 700, 710, None]
+
+
 def test_a_real_disk_failure_is_named() -> None:
     report = stop_of_the_controller(kind="exit", exit={"kind": "disk", "reason": "No space left on device"})
     shown = waterfall.render(report)
