@@ -214,6 +214,24 @@ class LeaderElection:
         elif notification.state is not ServerState.OBSERVING:
             self._receive_outcome(sender, _ReceivedVote(vote, notification.round, notification.state))
 
+    def count_late_vote(self, sender: int, notification: Notification) -> bool:
+        """Count a vote that arrives after this member has won. Return False if it no longer has a quorum of votes."""
+        vote = Vote(notification.peer_epoch, notification.zxid, notification.leader)
+        if (notification.round, vote) == (self.round, self.vote):
+            self._votes[sender] = _ReceivedVote(vote, notification.round, notification.state)
+        elif self._votes.pop(sender, None) is not None:
+            supporters = {id_ for id_, received in self._votes.items() if received.supports(self.vote)}
+            return self._membership.has_quorum({self._my_id, *supporters})
+        return True
+
+    def resume(self, now_ms: int) -> None:
+        """Withdraw the decision, and continue its round.
+
+        A new round would reset every vote, so two candidates that cannot reach each other could take turns to win.
+        """
+        self.decided = None
+        self._notify_all(now_ms)
+
     @property
     def _abstains(self) -> bool:
         return self._first_vote.zxid == EMPTY_ZXID

@@ -142,10 +142,7 @@ class QuorumPeer:
             out = self.output
             vote = Vote(out.current_epoch, EMPTY_ZXID if self.abstains else out.last_zxid, self.my_id)
             votes = self.my_id in self.membership.voters
-            if not self._electing:
-                self.looking_count += 1
-                self.election_ms, self._election_began_ms = None, self.now_ms
-            self._electing = True
+            self._enter_election()
             self.election.start(self.membership, vote if votes else Vote(NO_VOTE, NO_VOTE, NO_VOTE), self.now_ms)
             early_votes, self._early_votes = self._early_votes, {}
             for sender, (notification, received_ms) in early_votes.items():
@@ -156,6 +153,12 @@ class QuorumPeer:
 
         self._start_at_ms = None  # a new configuration may cut the backoff short
         self.output.once_persisted(begin)
+
+    def _enter_election(self) -> None:
+        if not self._electing:
+            self.looking_count += 1
+            self.election_ms, self._election_began_ms = None, self.now_ms
+        self._electing = True
 
     def _follow_decision(self) -> None:
         decided = self.election.decided
@@ -198,8 +201,16 @@ class QuorumPeer:
 
     def end_role(self, reason: str) -> None:
         """Stop leading or following, and start a new election."""
+        self._failures = 0 if self.serves else self._failures + 1
+        self._leave_role(reason)
+        if self._failures < 2:
+            self.start()
+        else:  # back off: an immediate election would probably fail in the same way
+            pause_ms = min(FAILURE_PAUSE_MS << self._failures, FAILURE_PAUSE_MS_MAX)
+            self._start_at_ms = self.now_ms + pause_ms
+
+    def _leave_role(self, reason: str) -> None:
         tail: list[Txn] = []
-        served = self.serves
         if self.leader is not None:
             tail = list(self.leader.outstanding)
             for connection in self.leader.learners:
@@ -214,17 +225,13 @@ class QuorumPeer:
         self.output.forget_waiting()
         self.log.extend(tail)
         self.output.deliver.append(Looking(tail, reason))
-        self._failures = 0 if served else self._failures + 1
-        if self._failures < 2:
-            self.start()
-        else:  # back off: an immediate election would probably fail in the same way
-            pause_ms = min(FAILURE_PAUSE_MS << self._failures, FAILURE_PAUSE_MS_MAX)
-            self._start_at_ms = self.now_ms + pause_ms
 
     # --- the election port
 
     def notified(self, sender: int, notification: Notification) -> None:
         """Handle an election notification from another member."""
+        if self.leader is not None and not self.leader.epoch and notification.state is ServerState.LOOKING:
+            self._resume_election_if_outvoted(sender, notification)
         if self._reconfig_enabled and self.state is ServerState.LOOKING and notification.config:
             self._adopt(notification.config)
         self._early_votes.pop(sender, None)
@@ -237,6 +244,16 @@ class QuorumPeer:
                 self._follow_decision()
         elif notification.state is ServerState.LOOKING:
             self.output.notify.append((sender, self._outcome()))
+
+    def _resume_election_if_outvoted(self, sender: int, notification: Notification) -> None:
+        """Return to the election if a changed vote leaves this member, which has won it, without a quorum.
+
+        It would otherwise wait for followers until initLimit. It has not chosen an epoch, so it has nothing to undo.
+        """
+        if not self.election.count_late_vote(sender, notification):
+            self._leave_role(f"member {sender} has changed its vote, and no quorum of votes is left")
+            self._enter_election()
+            self.election.resume(self.now_ms)
 
     def _adopt(self, text: str) -> None:
         """Adopt another member's configuration if it is newer, which means that this member missed a reconfig."""

@@ -15,9 +15,10 @@ from coordination.zab.learner_handler import CommittedLog
 from coordination.zab.membership import Configuration, Membership, Timing, parse_configuration
 from coordination.zab.peer_output import AppendTxns, Outgoing, Txn
 from coordination.zab.quorum_peer import EARLY_VOTE_MS, QuorumPeer
-from tests.coordination.zab.scripted_peers import E1, OBSERVER, TO_LEADER, looking, synchronise
+from tests.coordination.zab.scripted_peers import E1, OBSERVER, TO_LEADER, elect, join, looking, synchronise
 
 THREE = parse_configuration("server.1=h:1:11\nserver.2=h:2:12\nserver.3=h:3:13")
+FIVE = parse_configuration("\n".join(f"server.{id_}=h:{id_}:1{id_}" for id_ in range(1, 6)))
 OWN = Vote(1, 5, 1)
 LOOKING, FOLLOWING, LEADING = ServerState.LOOKING, ServerState.FOLLOWING, ServerState.LEADING
 
@@ -121,7 +122,7 @@ def test_a_long_election_still_resends_every_second() -> None:
 
 
 def test_a_connected_voter_that_agrees_gets_no_resends_until_another_has_decided() -> None:
-    voter = Voter(parse_configuration("\n".join(f"server.{id_}=h:{id_}:1{id_}" for id_ in range(1, 6))))
+    voter = Voter(FIVE)
     voter.hears(2, 2)
     voter.told()
     voter.election.tick(voter.election.next_deadline())
@@ -139,8 +140,7 @@ def test_an_established_ensemble_is_joined_once_its_leader_confirms() -> None:
 
 
 def test_followers_of_a_dead_leader_are_not_joined() -> None:
-    five = parse_configuration("\n".join(f"server.{id_}=h:{id_}:1{id_}" for id_ in range(1, 6)))
-    voter = Voter(five)
+    voter = Voter(FIVE)
     assert [voter.hears(sender, 5, round_=7, state=FOLLOWING) for sender in (2, 3, 4)] == [None] * 3
 
 
@@ -210,3 +210,46 @@ def test_a_second_election_that_waited_for_the_disk_does_not_replace_the_result_
     peer.notified(2, Notification(ServerState.LOOKING, 2, 1 << 32 | 9, 1, 1, ""))
     peer.output.persisted(1)
     assert (peer.state, peer.election.vote.leader) == (ServerState.FOLLOWING, 2)
+
+
+def test_an_elected_member_follows_the_better_candidate_that_its_voter_has_found() -> None:
+    """Member 2 wins before it is connected to member 3. It would otherwise wait for followers until initLimit."""
+    peer = looking(2)
+    peer.notified(1, Notification(LOOKING, 2, E1, 1, 1))
+    assert peer.state is LEADING
+    peer.output.take()
+    peer.notified(1, Notification(LOOKING, 3, E1, 1, 1))
+    output = peer.output.take()
+    assert output.connect == 3
+    # In a new round, the voter would forget member 3, and two candidates could depose each other again and again.
+    assert {(each.state, each.round) for _, each in output.notify} == {(LOOKING, 1)}
+
+
+@pytest.mark.parametrize(("round_", "next_round"), [(1, 2), (3, 3)], ids=["restarted", "gave up"])
+def test_an_elected_member_wins_again_if_its_voter_is_in_another_round(round_: int, next_round: int) -> None:
+    peer = looking(3)
+    peer.start()
+    elect(peer)
+    peer.output.take()
+    peer.notified(2, Notification(LOOKING, 2, E1, round_, 1))
+    assert dict(peer.output.take().notify)[2][:4] == (LOOKING, 3, E1, next_round)
+    elect(peer)
+
+
+def test_an_elected_member_keeps_leading_while_later_votes_replace_those_that_it_loses() -> None:
+    peer = QuorumPeer(5, FIVE, Timing(), accepted_epoch=1, current_epoch=1, log=CommittedLog(E1))
+    peer.start()
+    for sender in (1, 2, 3):
+        peer.notified(sender, Notification(LOOKING, 5, E1, 1, 1))
+    peer.notified(1, Notification(LOOKING, 4, E1 + 1, 1, 1))
+    assert peer.state is LEADING
+    peer.notified(2, Notification(LOOKING, 4, E1 + 1, 1, 1))
+    assert peer.state is not LEADING
+
+
+def test_a_leader_with_a_quorum_of_followers_ignores_changed_votes() -> None:
+    peer = looking(3)
+    elect(peer)
+    join(peer, 1, 1)
+    peer.notified(2, Notification(LOOKING, 2, E1, peer.election.round + 1, 1))
+    assert peer.serves

@@ -9,6 +9,7 @@ from coordination.storage.snapshot import SnapshotWriter
 from coordination.storage.txn_log import TxnLog
 from coordination.zab import packets
 from coordination.zab.leader import Leader
+from coordination.zab.leader_election import LeaderElection
 from coordination.zab.learner import Learner, SnapshotNeededError
 from coordination.zab.peer_output import Following, Leading
 from tests.simulation.system.server_seams import Poller
@@ -35,6 +36,7 @@ CALLS = {
     "a role ends before it is delivered": (
         MemberPipeline, "deliver", lambda self, change: type(change) in (Leading, Following) and not self._peer.serves
     ),
+    "an elected member loses its quorum of votes": (LeaderElection, "resume", lambda *_: True),
     "a reconfig commits": (Leader, "_commit_reconfig", lambda *_: True),
     "a reconfig removes the leader": (Leader, "_commit_reconfig", lambda self, new: self._my_id not in new.voters),
     "a session expires": (SessionManager, "propose_close", lambda _, _connection, _session_id, xid: not xid),
