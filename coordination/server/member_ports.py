@@ -322,13 +322,13 @@ class ElectionPort:
         self._addresses: dict[int, Address] = {}
         """The election addresses that members announced on connecting. Used for members that are not configured."""
         self._silent_since: dict[int, tuple[int, int]] = {}
-        """The election round and the time in ms of the first vote to which each member has sent nothing back."""
+        """The current epoch and the time in ms at the first vote to which each member has sent nothing back."""
         sockets.listen(listener, self._accept)
 
     def notify(self, member: int, notification: Notification) -> None:
         """Send a notification, now or as soon as there is a connection."""
         if notification.state is ServerState.LOOKING:
-            self._close_if_silent(member, notification.round)
+            self._close_if_silent(member)
         connection = self._connections.get(member)
         if connection is not None:
             connection.send(notification.encode())
@@ -336,11 +336,16 @@ class ElectionPort:
             self._unsent[member] = notification
             self._connect(member)
 
-    def _close_if_silent(self, member: int, round_: int) -> None:
-        now_ms = self._peer.now_ms
-        silent_round, since_ms = self._silent_since.get(member, (None, now_ms))
-        if silent_round != round_:
-            self._silent_since[member] = round_, now_ms
+    def _close_if_silent(self, member: int) -> None:
+        """Close the connection to a member that has left the votes unanswered for too long.
+
+        The last vote of a successful election needs no answer, so the time counts from zero in each epoch. It must not
+        do so in each round, because a round that fails may be shorter than the timeout.
+        """
+        now_ms, epoch = self._peer.now_ms, self._peer.output.current_epoch
+        silent_epoch, since_ms = self._silent_since.get(member, (None, now_ms))
+        if silent_epoch != epoch:
+            self._silent_since[member] = epoch, now_ms
         elif now_ms - since_ms >= self._timeout_ms and (connection := self._connections.get(member)) is not None:
             connection.close()
             self._lost(member, connection)

@@ -11,7 +11,7 @@ from coordination.server.client_sockets import Poller
 from coordination.server.member_ports import ElectionPort, MemberSockets, QuorumPort
 from coordination.server.server_log import ServerLog
 from coordination.zab.leader_election import Opening
-from tests.coordination.zab.scripted_peers import looking
+from tests.coordination.zab.scripted_peers import looking, synchronise
 
 BACKLOG_BYTES = 32 << 20
 
@@ -31,8 +31,11 @@ def test_closing_a_quorum_connection_discards_its_backlog():
                 assert len(stream.read()) == BACKLOG_BYTES - unsent_bytes
 
 
-@pytest.mark.parametrize("answers", [False, True])
-def test_an_election_connection_that_stays_silent_is_replaced(answers):
+@pytest.mark.parametrize(
+    ("meanwhile", "is_replaced"),
+    [("nothing", True), ("a new round", True), ("an answer", False), ("a new epoch", False)],
+)
+def test_an_election_connection_that_stays_silent_is_replaced(meanwhile, is_replaced):
     """If a firewall drops everything on it, the member would never hear from the leader that it has to join."""
     peer, timeout_ms = looking(1), 5000
     vote = peer.election.notification()
@@ -45,12 +48,16 @@ def test_an_election_connection_that_stays_silent_is_replaced(answers):
             while peer.missing_voters:
                 sockets.receive(poller.ready())
             port.notify(2, vote)
-            if answers:
+            if meanwhile == "an answer":
                 other.sendall(vote.encode())
                 select.select([poller], [], [])
                 sockets.receive(poller.ready())
+            elif meanwhile == "a new epoch":
+                synchronise(peer)
+            if meanwhile in ("a new round", "a new epoch"):
+                peer.end_role("a test")
             peer.now_ms += timeout_ms
-            port.notify(2, vote)
-            assert sockets.connect.called != answers
+            port.notify(2, peer.election.notification())
+            assert sockets.connect.called == is_replaced
             for connection in list(port._connections.values()):
                 connection.close()

@@ -14,7 +14,7 @@ from tests.simulation.impairments import impaired, paused, public_methods
 from tests.simulation.parameters import LOADS
 from tests.simulation.situations import count_calls
 from tests.simulation.system.kernel import Load, kernel
-from tests.simulation.system.network import CUT, LinkFault, network
+from tests.simulation.system.network import CUT, LinkFault, Socket, network
 from tests.simulation.system.trio_process import TrioProcess, until
 
 from .clients import MOVE_CHANCE, PATHS, SESSION_S, Client, contend_for_lock
@@ -23,13 +23,15 @@ from .invariants import ServerInvariants
 from .moments import MOMENTS, NEWLEADER_ACK, Moments
 from .parameters import TICK_MS, ServiceParameters
 from .server_disk import DATA
-from .service import QUORUM_PORT, ServerProcess, Service, member_of
+from .service import ELECTION_PORT, QUORUM_PORT, ServerProcess, Service, member_of
 from .situations import CALLS
 
 # A member may need initLimit to notice that an attempt has failed, and cnxTimeout for a connection.
 RECOVER_WITHIN_S = 20
 ELECT_WITHIN_S = 0.8
 """For a connected quorum, from the time at which it has noticed that it has no leader."""
+RECONNECT_WITHIN_S = 6
+"""For a quorum with silent election connections, which may cost cnxTimeout, and initLimit before and after it."""
 Action = Callable[[int], Awaitable[None]]
 
 
@@ -45,6 +47,11 @@ async def _attempt(condition: Callable[[], object]) -> None:
     """Wait for a step of a steered fault. The history continues if the step does not occur."""
     with trio.move_on_after(2 * SESSION_S):
         await until(condition)
+
+
+def _connections(server: ServerProcess, port: int) -> list[Socket]:
+    """Return a server's connections to and from `port`."""
+    return [each for each in server.sockets if each.remote is not None and port in (each.port, each.remote.port)]
 
 
 class History:
@@ -81,6 +88,7 @@ class History:
         await self._check_sessions()
         if self._service.is_ensemble:
             await self._expect("all trees are equal", self._problems_of_trees)
+            await self._check_election_with_silent_connections()
             await self._check_election_beside_hung_members()
         await self._expect("all trees are equal", self._problems_of_trees)
         for server in list(self._service.servers.values()):
@@ -193,9 +201,8 @@ class History:
         return self._service.servers[server.id]
 
     def _reset_quorum_connections(self, server: ServerProcess) -> None:
-        for socket in list(server.sockets):
-            if socket.remote is not None and QUORUM_PORT in (socket.port, socket.remote.port):
-                socket.reset()
+        for socket in _connections(server, QUORUM_PORT):
+            socket.reset()
 
     async def _leader(self) -> ServerProcess:
         """Wait for a leader, and return it. Return another server if there is none in time."""
@@ -259,6 +266,34 @@ class History:
         )
         if session_id not in self._commits.sessions:
             kernel.fail(f"the session of {reader.name} has expired, although it kept reading")
+
+    async def _check_election_with_silent_connections(self) -> None:
+        """Check that a bare quorum replaces the election connections that a fault has left silent. Reset the rest."""
+
+        def silent(server: ServerProcess) -> list[Socket]:
+            return [each for each in _connections(server, ELECTION_PORT) if each.is_silent or each.remote.is_silent]
+
+        voters = [self._service.servers[each] for each in sorted(self._commits.configuration.voters, reverse=True)]
+        if not any(map(silent, voters)):
+            return
+        voters.sort(key=lambda each: len(silent(each)))
+        hung, healthy = voters[: (len(voters) - 1) // 2], voters[(len(voters) - 1) // 2 :]
+        leader, epoch = await self._leader(), max(self._commits.epoch_starts)
+
+        def problems() -> Iterator[str]:
+            if max(self._commits.epoch_starts) == epoch:
+                yield "there is no new epoch"
+            yield from (f"{server.name} does not serve" for server in healthy if not server.serves)
+
+        with ExitStack() as pauses:
+            for server in hung:
+                pauses.enter_context(paused(server))
+            self._reset_quorum_connections(leader)
+            await expect("a quorum with silent connections elects a leader", problems, RECONNECT_WITHIN_S)
+        for server in self._service.servers.values():
+            for socket in silent(server):
+                socket.reset()
+        await self._expect("all trees are equal", self._problems_of_trees)
 
     async def _check_election_beside_hung_members(self) -> None:
         """Hang a minority, and check that the others serve again within ELECT_WITHIN_S of losing their leader.
