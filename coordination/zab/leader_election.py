@@ -142,6 +142,10 @@ class Vote(NamedTuple):
     leader: int
 
 
+def _vote_of(notification: Notification) -> Vote:
+    return Vote(notification.peer_epoch, notification.zxid, notification.leader)
+
+
 class _ReceivedVote(NamedTuple):
     """The latest vote received from another member, with that member's election round and state."""
 
@@ -206,7 +210,7 @@ class LeaderElection:
         """Handle a notification from a voter while this member is LOOKING."""
         if notification.zxid == EMPTY_ZXID or notification.leader not in self._membership.voters:
             return
-        vote = Vote(notification.peer_epoch, notification.zxid, notification.leader)
+        vote = _vote_of(notification)
         if notification.state is ServerState.LOOKING:
             self._out_of_election.pop(sender, None)  # the sender no longer follows its previous leader
             if not self._abstains:
@@ -216,13 +220,17 @@ class LeaderElection:
 
     def count_late_vote(self, sender: int, notification: Notification) -> bool:
         """Count a vote that arrives after this member has won. Return False if it no longer has a quorum of votes."""
-        vote = Vote(notification.peer_epoch, notification.zxid, notification.leader)
+        vote = _vote_of(notification)
         if (notification.round, vote) == (self.round, self.vote):
             self._votes[sender] = _ReceivedVote(vote, notification.round, notification.state)
         elif self._votes.pop(sender, None) is not None:
             supporters = {id_ for id_, received in self._votes.items() if received.supports(self.vote)}
             return self._membership.has_quorum({self._my_id, *supporters})
         return True
+
+    def is_withdrawal(self, sender: int, notification: Notification) -> bool:
+        """Return True if the elected member itself has moved on to a better candidate, or to a later round."""
+        return sender == self.vote.leader and (notification.round, _vote_of(notification)) > (self.round, self.vote)
 
     def resume(self, now_ms: int) -> None:
         """Withdraw the decision, and continue its round.

@@ -230,8 +230,8 @@ class QuorumPeer:
 
     def notified(self, sender: int, notification: Notification) -> None:
         """Handle an election notification from another member."""
-        if self.leader is not None and not self.leader.epoch and notification.state is ServerState.LOOKING:
-            self._resume_election_if_outvoted(sender, notification)
+        if notification.state is ServerState.LOOKING:
+            self._reconsider_decision(sender, notification)
         if self._reconfig_enabled and self.state is ServerState.LOOKING and notification.config:
             self._adopt(notification.config)
         self._early_votes.pop(sender, None)
@@ -245,15 +245,24 @@ class QuorumPeer:
         elif notification.state is ServerState.LOOKING:
             self.output.notify.append((sender, self._outcome()))
 
-    def _resume_election_if_outvoted(self, sender: int, notification: Notification) -> None:
-        """Return to the election if a changed vote leaves this member, which has won it, without a quorum.
+    def _reconsider_decision(self, sender: int, notification: Notification) -> None:
+        """Leave a role that is still in discovery, if a changed vote shows that the elected member will not lead.
 
-        It would otherwise wait for followers until initLimit. It has not chosen an epoch, so it has nothing to undo.
+        This member would otherwise wait for its followers or its leader until initLimit.
         """
-        if not self.election.count_late_vote(sender, notification):
-            self._leave_role(f"member {sender} has changed its vote, and no quorum of votes is left")
-            self._enter_election()
-            self.election.resume(self.now_ms)
+        election = self.election
+        if self.learner is not None and not self.learner.epoch and election.is_withdrawal(sender, notification):
+            self.end_role(f"the elected member {sender} has changed its vote")
+        elif self.leader is not None and not self.leader.epoch_is_current:
+            if election.count_late_vote(sender, notification):
+                return
+            reason = f"member {sender} has changed its vote, and no quorum of votes is left"
+            if self.leader.epoch:  # the election must wait until that epoch is on disk
+                self.end_role(reason)
+            else:
+                self._leave_role(reason)
+                self._enter_election()
+                election.resume(self.now_ms)
 
     def _adopt(self, text: str) -> None:
         """Adopt another member's configuration if it is newer, which means that this member missed a reconfig."""

@@ -2,6 +2,7 @@
 
 import pytest
 
+from coordination.zab import packets
 from coordination.zab.leader_election import (
     FINALIZE_WAIT_MS,
     NO_VOTE,
@@ -15,7 +16,7 @@ from coordination.zab.learner_handler import CommittedLog
 from coordination.zab.membership import Configuration, Membership, Timing, parse_configuration
 from coordination.zab.peer_output import AppendTxns, Outgoing, Txn
 from coordination.zab.quorum_peer import EARLY_VOTE_MS, QuorumPeer
-from tests.coordination.zab.scripted_peers import E1, OBSERVER, TO_LEADER, elect, join, looking, synchronise
+from tests.coordination.zab.scripted_peers import E1, OBSERVER, TO_LEADER, elect, join, looking, persist, synchronise
 
 THREE = parse_configuration("server.1=h:1:11\nserver.2=h:2:12\nserver.3=h:3:13")
 FIVE = parse_configuration("\n".join(f"server.{id_}=h:{id_}:1{id_}" for id_ in range(1, 6)))
@@ -245,6 +246,33 @@ def test_an_elected_member_keeps_leading_while_later_votes_replace_those_that_it
     assert peer.state is LEADING
     peer.notified(2, Notification(LOOKING, 4, E1 + 1, 1, 1))
     assert peer.state is not LEADING
+
+
+def test_an_elected_member_that_has_chosen_an_epoch_votes_again_once_that_is_on_disk() -> None:
+    peer = looking(2)
+    peer.notified(1, Notification(LOOKING, 2, E1, 1, 1))
+    peer.learner_connected(1)
+    peer.receive(1, packets.encode(packets.FOLLOWERINFO, E1, packets.encode_learner_info(1)))
+    peer.output.take()
+    peer.notified(1, Notification(LOOKING, 1, E1, 2, 1))
+    assert (peer.state, peer.output.take().notify) == (LOOKING, [])
+    persist(peer)
+    assert peer.output.take().notify != []
+
+
+@pytest.mark.parametrize(
+    ("sender", "leader", "round_", "keeps_waiting"),
+    [(2, 3, 1, False), (2, 2, 2, False), (2, 2, 1, True), (2, 3, 0, True), (3, 3, 2, True)],
+    ids=["better candidate", "later round", "same vote", "earlier round", "another member"],
+)
+def test_a_follower_stops_waiting_for_an_elected_member_that_has_changed_its_vote(
+    sender: int, leader: int, round_: int, keeps_waiting: bool
+) -> None:
+    peer = looking(1)
+    peer.notified(2, Notification(LOOKING, 2, E1, 1, 1))
+    peer.leader_connected(TO_LEADER)
+    peer.notified(sender, Notification(LOOKING, leader, E1, round_, 1))
+    assert (peer.learner is not None) == keeps_waiting
 
 
 def test_a_leader_with_a_quorum_of_followers_ignores_changed_votes() -> None:

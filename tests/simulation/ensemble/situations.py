@@ -37,6 +37,7 @@ CALLS = {
         MemberPipeline, "deliver", lambda self, change: type(change) in (Leading, Following) and not self._peer.serves
     ),
     "an elected member loses its quorum of votes": (LeaderElection, "resume", lambda *_: True),
+    "an elected member withdraws": (LeaderElection, "is_withdrawal", LeaderElection.is_withdrawal),
     "a reconfig commits": (Leader, "_commit_reconfig", lambda *_: True),
     "a reconfig removes the leader": (Leader, "_commit_reconfig", lambda self, new: self._my_id not in new.voters),
     "a session expires": (SessionManager, "propose_close", lambda _, _connection, _session_id, xid: not xid),
