@@ -1,7 +1,7 @@
 """Runs Apache ZooKeeper on the loopback interface, standalone or as an ensemble. Needs Java and Maven.
 
 * The jars are downloaded once, into the user's cache directory. An interrupted download leaves nothing behind.
-* The system chooses all ports. If another program takes one before the server binds it, the start is retried.
+* The ports are random. If another program takes one before the server binds it, the start is retried.
 * A server counts as ready once its reply to `srvr` includes its mode.
 """
 
@@ -13,9 +13,11 @@ import socket
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
+from itertools import islice
 from pathlib import Path
 
+from coordination.ports import unused_ports
 from coordination.testing.process import Process, ServerDied, environment_path
 
 VERSION = os.environ.get("ZOOKEEPER_VERSION", "3.9.5")
@@ -135,11 +137,7 @@ def ask(port: int, word: str) -> str:
 
 def free_ports(count: int) -> list[int]:
     """Return `count` distinct TCP ports that are currently free."""
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for sock in sockets:
-            sock.bind(("127.0.0.1", 0))
-        return [sock.getsockname()[1] for sock in sockets]
+    return list(islice(unused_ports("127.0.0.1"), count))
 
 
 Program = Callable[[Path], Sequence[str]]

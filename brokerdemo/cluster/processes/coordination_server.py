@@ -5,13 +5,10 @@ writes its log to an inherited pipe, plus one line when it is ready for clients.
 about elections are converted to events.
 """
 
-import errno
 import json
 import os
-import random
 import signal
 import time
-from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple, cast
@@ -26,12 +23,10 @@ from brokerdemo.cluster.targets import COORDINATION, Coordination
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import ELECTION_EVENTS, CoordinationStarted, ElectionEvent
 from coordination.connect_string import host_and_port
-from coordination.ports import check_free
+from coordination.ports import unused_ports
 
 QUORUM_PORTS, ELECTION_PORTS = 100, 200
 """The offsets from a member's client port to its quorum port and its election port."""
-OWN_PORTS = 13_000, 19_000
-"""The range for automatically chosen ports: between the default ports of coordination servers and of brokers."""
 TICK_MS, SYNC_TICKS, INIT_TICKS = 100, 10, 100
 """With these limits the ensemble drops a hung member after one second, before the brokers' sessions expire."""
 READY_WITHIN_S = 10
@@ -64,7 +59,7 @@ class Ensemble:
         """
         self._host = "127.0.0.1" if host in ("0.0.0.0", "::") else host
         self._bind = host
-        free = _free_ports(self._host)
+        free = unused_ports(self._host)
         self._ports: dict[Coordination, _Ports] = {}
         for number, port in enumerate(client_ports, 1):
             ports = (port, port + QUORUM_PORTS, port + ELECTION_PORTS) if port else islice(free, 3)
@@ -121,22 +116,6 @@ class Ensemble:
 def member(number: int) -> Coordination:
     """Return the name of the ensemble's member with this server id, such as `coordination:2`."""
     return f"{COORDINATION}:{number}"
-
-
-def _free_ports(host: str) -> Iterator[int]:
-    """Yield distinct unused ports. Members must know each other's ports before they bind them.
-
-    The ports are below the ephemeral range, so no outgoing connection of another program can take one in the meantime.
-    """
-    candidates = range(*OWN_PORTS)
-    for port in random.sample(candidates, len(candidates)):
-        try:
-            check_free(host, port)
-        except OSError as error:
-            if error.errno != errno.EADDRINUSE:
-                raise
-        else:
-            yield port
 
 
 class CoordinationServer(Process):

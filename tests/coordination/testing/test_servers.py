@@ -64,6 +64,13 @@ def test_a_fetch_is_done_once(elsewhere: Path, tmp_path: Path) -> None:
     assert counted.read_text() == "x\n"
 
 
+def test_no_outgoing_connection_can_take_the_port_of_a_server_that_restarts() -> None:
+    first_ephemeral_port = 32_768  # on Linux; it is higher on macOS
+    ports = apache.free_ports(20)
+    assert len(set(ports)) == 20
+    assert max(ports) < first_ephemeral_port
+
+
 def test_a_failed_start_includes_the_servers_output() -> None:
     with pytest.raises(ServerDied, match="no-such-option"), server.serve(options=["--no-such-option"]):
         pass
