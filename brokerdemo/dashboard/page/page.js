@@ -156,7 +156,10 @@ function drawPresent(causes) {
 function drawHeadline({ title = "", detail = "", more = [] }) {
   setText(at("title"), title);
   setText(at("detail"), detail);
-  setText(at("more"), more.join("; "));
+  if (at("more").textContent === more.join("; ")) return;
+  const problems = more.map((problem, index) => element("span", {}, problem, index < more.length - 1 && "; "));
+  at("more").replaceChildren(...problems);
+  at("more").tabIndex = more.length ? 0 : -1; // a long list scrolls, also with the keyboard
 }
 
 /** Show the latest fault that lost records, or else the latest whose records are duplicated or cannot be read. */

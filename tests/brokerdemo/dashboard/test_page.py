@@ -14,7 +14,7 @@ import pytest
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.dashboard.recording import Recording, page_with
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
-from tests.brokerdemo.dashboard.conftest import Dashboard
+from tests.brokerdemo.dashboard.conftest import CUT, Dashboard
 
 SHARED_HOST = "" if sys.platform == "darwin" else "127.0.0.2"  # macOS has only one loopback address
 
@@ -229,3 +229,15 @@ def test_the_page_survives_a_reload_and_a_restart_of_the_server(page: Any, dashb
         partition = shown[f"partition demo/{row['partition']}"]
         assert (partition["leader"], partition["epoch"]) == (row["leader"], row["leader_epoch"])
         assert partition["replicas"] == sorted(row["replicas"])
+
+
+def test_a_long_list_of_problems_scrolls_and_leaves_the_panels_in_the_window(page: Any, dashboard: Dashboard) -> None:
+    page.set_viewport_size({"width": 1280, "height": 720})
+    page.goto(dashboard.url)
+    page.get_by_text("No client writes or reads.").wait_for()
+    problems = [f"clients cannot write to demo/{number} until the network is healed" for number in range(40)]
+    draw = f"""(more) => {{
+      drawHeadline({{ title: "Writes fail.", detail: "And 40 more.", more }});
+      return [({CUT})(), at("more").textContent];
+    }}"""  # in one call, so that the next status cannot replace the headline
+    assert page.evaluate(draw, problems) == [[], "; ".join(problems)]
