@@ -138,6 +138,10 @@ BREAKAGES = {
     "opens-logs-before-settings": Breakage(
         "brokerdemo.broker.config.settings_watch", {"await self._complete.wait()": "pass"}
     ),
+    "elects-before-settings": Breakage(
+        "brokerdemo.broker.main",
+        {"config.run_when_complete, controller_loop.run": "controller_loop.run"},
+    ),
     "retries-failed-truncation": Breakage(
         "brokerdemo.storage.partition_log",
         {'reopened.\n        """\n        if self.files.rejection:': 'reopened."""\n        if False:'},
@@ -183,5 +187,6 @@ FOUND_BY_TEST = {
     "retries-failed-truncation": ("tests/brokerdemo/storage/test_partition_log.py", "failed_truncation"),
     "keeps-deleted-logs-in-checkpoint": ("tests/brokerdemo/broker/replicas/test_stray_logs.py", "at_once"),
     "opens-logs-before-settings": ("tests/brokerdemo/broker/config/test_settings.py", "no_default_retention"),
+    "elects-before-settings": ("tests/brokerdemo/broker/config/test_settings.py", "no_unclean_election"),
 }
 """The breakages that few histories of a cluster reach, each with the file and a keyword of the test that finds it."""

@@ -11,6 +11,7 @@ import trio
 
 import coordination
 from brokerdemo import znodes
+from brokerdemo.broker.config.settings_watch import ConfigWatch
 from brokerdemo.broker.main import Broker
 from brokerdemo.broker.replicas.replica import Replica
 from brokerdemo.broker.timers import wall_ms
@@ -245,8 +246,21 @@ def test_a_znode_changes_a_copy_of_the_settings_until_it_is_emptied(path: str) -
     assert changed.with_znode(znodes.broker_config_path(2), {"log.level": "debug"}, broker_id=1) == changed
 
 
-async def test_a_restarted_broker_applies_no_default_retention_to_a_topic(cluster: Any, tmp_path: Path) -> None:
-    """The settings of many topics take longer to apply than their logs take to open."""
+def delay_topic_settings(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Apply the settings of topics late, as a broker does that has thousands to read."""
+    apply_version = ConfigWatch._apply_version
+
+    async def apply_late(watch: ConfigWatch, scope: str, *version: Any) -> None:
+        if scope == TOPIC:
+            await trio.sleep(1)
+        await apply_version(watch, scope, *version)
+
+    monkeypatch.setattr(ConfigWatch, "_apply_version", apply_late)
+
+
+async def test_a_restarted_broker_applies_no_default_retention_to_a_topic(
+    cluster: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     topics, data_dir = [f"t{number}" for number in range(40)], str(tmp_path)
     running = cluster.start(1, data_dir=data_dir)
     await running.events.first(event="broker_registered")
@@ -258,6 +272,7 @@ async def test_a_restarted_broker_applies_no_default_retention_to_a_topic(cluste
         running.broker.replicas.appended(replica, replica.log.append_as_leader(batch, replica.partition.leader_epoch))
     await running.stopped()
     await cluster.zk.set(znodes.CONFIG_CLUSTER, Config({"log.retention.check.interval.ms": "1"}).encode())
+    delay_topic_settings(monkeypatch)
     running = cluster.start(1, data_dir=data_dir)
     for topic in topics:
         await running.events.first(event="leader_started", topic=topic)
@@ -266,7 +281,9 @@ async def test_a_restarted_broker_applies_no_default_retention_to_a_topic(cluste
     assert emptied == []
 
 
-async def test_a_restarted_controller_holds_no_unclean_election_that_a_topic_forbids(cluster: Any) -> None:
+async def test_a_restarted_controller_holds_no_unclean_election_that_a_topic_forbids(
+    cluster: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     topics, setting = [f"t{number}" for number in range(200)], "unclean.leader.election.enable"
     led_by_dead_broker = PartitionState(2, 0, (2,), 1, {2: 1})
     await cluster.up(1)
@@ -277,6 +294,7 @@ async def test_a_restarted_controller_holds_no_unclean_election_that_a_topic_for
     for topic in topics[:10]:
         await cluster.zk.create(znodes.topic_path(topic), Topic(topic, {0: ReplicaAssignment((2, 1))}).encode())
         await cluster.zk.create(znodes.state_path(topic, 0), led_by_dead_broker.encode(), makepath=True)
+    delay_topic_settings(monkeypatch)
     cluster.start(1)
     leaders = [(await cluster.becomes(topic, 0, lambda state: state.leader != 2)).leader for topic in topics[:10]]
     assert leaders == [znodes.NO_LEADER] * 10
