@@ -31,7 +31,7 @@ RECOVER_WITHIN_S = 20
 ELECT_WITHIN_S = 0.8
 """For a connected quorum, from the time at which it has noticed that it has no leader."""
 RECONNECT_WITHIN_S = 6
-"""For a quorum with silent election connections, which may cost cnxTimeout, and initLimit before and after it."""
+"""The limit for an election whose connections silently drop data: cnxTimeout, plus initLimit for two rounds."""
 Action = Callable[[int], Awaitable[None]]
 
 
@@ -268,7 +268,10 @@ class History:
             kernel.fail(f"the session of {reader.name} has expired, although it kept reading")
 
     async def _check_election_with_silent_connections(self) -> None:
-        """Check that a bare quorum replaces the election connections that a fault has left silent. Reset the rest."""
+        """Hang a minority, and check that the others elect a leader although some of their connections drop all data.
+
+        Afterwards, reset the connections that are still silent, because the next check assumes a connected quorum.
+        """
 
         def silent(server: ServerProcess) -> list[Socket]:
             return [each for each in _connections(server, ELECTION_PORT) if each.is_silent or each.remote.is_silent]

@@ -247,7 +247,7 @@ def test_a_znode_changes_a_copy_of_the_settings_until_it_is_emptied(path: str) -
 
 
 def delay_topic_settings(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Apply the settings of topics late, as a broker does that has thousands to read."""
+    """Delay the settings of each topic by a second, to simulate a broker that has thousands of them to read."""
     apply_version = ConfigWatch._apply_version
 
     async def apply_late(watch: ConfigWatch, scope: str, *version: Any) -> None:
