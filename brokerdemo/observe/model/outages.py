@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from brokerdemo.observe.event_types import Event, OutageEffect
 
 SPANS_MAX: Final = 1_000
+INTERVALS_MAX: Final = 20_000
 
 
 class Cause(Enum):
@@ -113,6 +114,8 @@ class Outages:
         self._behind: set[TopicPartition] = set()
         self.spans: deque[Span] = deque(maxlen=SPANS_MAX)
         """The latest periods of outage, oldest first. The last one is ongoing unless `is_writable`."""
+        self.ended: deque[tuple[TopicPartition, Interval]] = deque(maxlen=INTERVALS_MAX)
+        """The latest outages of single partitions that are over."""
         self.caught_up_ns = 0
         """When a partition last had all its replicas in sync again."""
 
@@ -128,6 +131,10 @@ class Outages:
     def stalled(self) -> list[TopicPartition]:
         """The partitions in which a write of the prober has been waiting for more than a second."""
         return sorted(self._stalled)
+
+    def ongoing(self) -> list[tuple[TopicPartition, Interval]]:
+        """Return the outages that are not over. A partition is listed twice if both witnesses report one."""
+        return [*self._shown.items(), *self._stalled.items()]
 
     def causes(self) -> dict[TopicPartition, Cause]:
         """Return the cause of each ongoing outage."""
@@ -195,3 +202,4 @@ class Outages:
             span, ended_ns = self.spans[-1], max(interval.ended_ns, t_ns)
             span.ended_ns = max(span.ended_ns, ended_ns)
             span.longest_ns = max(span.longest_ns, ended_ns - interval.began_ns)
+            self.ended.append((key, Interval(interval.began_ns, ended_ns)))
