@@ -140,7 +140,7 @@ class Measurement:
         counts = metrics.of_records(events)
         if isinstance(lost := counts["acked_lost"], str):
             return counts
-        lost_later = await self._cluster._lost_since_loads_stopped()
+        lost_later = await self._cluster._lost_since_loads_stopped(events)
         if lost_later is None:
             return dict.fromkeys(counts, "the records of a load that was stopped cannot be read")
         read_again = [load.last_check["prober_ns"] for load in self._cluster._stopped_loads if load.records is not None]

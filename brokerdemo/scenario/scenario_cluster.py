@@ -1,14 +1,17 @@
 """The `Cluster` that a scenario's function receives. It remembers what the runner needs to judge and undo the run."""
 
+import json
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any, NamedTuple
 
 import trio
 
 from brokerdemo.client.admin import connected
+from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import parse_load
@@ -18,6 +21,7 @@ from brokerdemo.harness.control.cluster import Cluster, Config
 from brokerdemo.harness.observation.observer import WITHIN
 from brokerdemo.harness.observation.topic_reader import read_all
 from brokerdemo.harness.observation.view import ConfigChange, Fault, Recovery
+from brokerdemo.harness.observation.waiting import Event
 from brokerdemo.kafka.api.list_offsets import EARLIEST
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.observe.event_types import RecordsChecked
@@ -35,13 +39,15 @@ class StoredRecord(NamedTuple):
     timestamp_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class StoppedLoad:
     """A prober that the scenario has stopped or replaced, which therefore cannot check its records at the end."""
 
     last_check: RecordsChecked
     records: set[StoredRecord] | None
     """The content of its topic just after it stopped, or None if that could not be read."""
+    stopped_seq: int = 0
+    """The number of the last event before it stopped."""
 
 
 class ScenarioCluster(Cluster):
@@ -52,6 +58,8 @@ class ScenarioCluster(Cluster):
         self.config: _RestorableConfig = _RestorableConfig(self)
         self._began_ns: int | None = None
         self._stopped_loads: list[StoppedLoad] = []
+        self._lost_before_deletion = 0
+        """The records of stopped loads that were already missing when the scenario deleted their topic."""
         self._heals_ns: list[int] = []
         self._replicated_calls_ns: dict[str, int] = {}
         """When each fault was first passed to `replicated`."""
@@ -70,6 +78,30 @@ class ScenarioCluster(Cluster):
             await self._stop_load(self._began_ns)
         await super().load(rate, topic=topic)
 
+    async def delete_topic(self, name: str, *, within: str = WITHIN) -> None:
+        loads = [load for load in self._stopped_loads if load.records and load.last_check["topic"] == name]
+        lost = await self._count_lost(loads)
+        await super().delete_topic(name, within=within)
+        self._lost_before_deletion += lost or 0
+        for load in loads:
+            load.records = None if lost is None else set()
+
+    async def events(self, *, since: int | None = None) -> list[Event]:
+        since = self._since if since is None else since
+        latest = await super().events(since=since)
+        if latest and latest[0]["seq"] > since + 1:  # the supervisor keeps only the latest events in memory
+            return self._logged_events(since, latest[0]["seq"] - 1) + latest
+        return latest
+
+    def _logged_events(self, since: int, last: int) -> list[Event]:
+        """Read the events after `since` and up to `last` from the cluster's file. Return none unless it has all."""
+        events: list[Event] = []
+        for place in map(state_dir.layout, state_dir.known()):
+            if place.socket_path == self._client.socket_path:
+                with suppress(OSError, ValueError), place.events.open("rb") as lines:
+                    events = list(islice((one for one in map(json.loads, lines) if one["seq"] > since), last - since))
+        return events if events and events[-1]["seq"] == last else []
+
     async def _stop_load(self, since_ns: int) -> None:
         try:
             check = await self.last_check(since_ns, within_ms=LAST_CHECK_WITHIN_MS)
@@ -82,15 +114,23 @@ class ScenarioCluster(Cluster):
         if not check["unreadable"] and self._client_settings.get("security.protocol", "PLAINTEXT") == "PLAINTEXT":
             with trio.move_on_after(READ_WITHIN_S), suppress(KafkaError):
                 records = await self._stored(check["topic"])
-        self._stopped_loads.append(StoppedLoad(check, records))
+        self._stopped_loads.append(StoppedLoad(check, records, await self.now()))
 
     async def _stored(self, topic: str) -> set[StoredRecord]:
         records = await read_all(parse_bootstrap(self.bootstrap), topic)
         return {StoredRecord(topic, partition, one.offset, one.timestamp_ms) for partition, one in records}
 
-    async def _lost_since_loads_stopped(self) -> int | None:
+    async def _lost_since_loads_stopped(self, events: Sequence[Event]) -> int | None:
         """Count the records of stopped loads that are no longer stored. Return None if they cannot be read."""
-        earlier = {record for load in self._stopped_loads for record in load.records or ()}
+        deleted_seq = {event["topic"]: event["seq"] for event in events if event["event"] == "topic_deleted"}
+        for load in self._stopped_loads:
+            if any(deleted_seq.get(record.topic, 0) > load.stopped_seq for record in load.records or ()):
+                load.records = None  # another client has deleted the topic, so only the load's last check is evidence
+        lost = await self._count_lost(self._stopped_loads)
+        return None if lost is None else lost + self._lost_before_deletion
+
+    async def _count_lost(self, loads: Sequence[StoppedLoad]) -> int | None:
+        earlier = {record for load in loads for record in load.records or ()}
         if not earlier:
             return 0
         await self.refresh()

@@ -3,12 +3,14 @@
 A scripted supervisor stands in for the cluster.
 """
 
+import json
 from copy import deepcopy
 from dataclasses import replace
 
 import pytest
 import trio
 
+from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.scenario import run_warnings
 from brokerdemo.scenario.declare import scenario
@@ -25,6 +27,7 @@ CHECK = {
     "waiting_ms": None,
 }  # fmt: skip
 INJECTED = {"event": "fault_injected", "fault": "f7", "kind": "kill", "target": 1}
+DELETED = {"event": "topic_deleted", "topic": "t"}
 NO_LOAD = ClusterError(Code.CONFLICT, "the prober is not running")
 
 
@@ -34,6 +37,8 @@ async def story(cluster):
 
 class ScriptedSupervisor(Supervisor):
     """Answers each `check` with the next of `checks`, and repeats the last. A check with pending writes times out."""
+
+    socket_path = None
 
     def __init__(self, checks, events=(), **replies):
         super().__init__()
@@ -115,6 +120,38 @@ async def test_a_stopped_load_counts_with_its_waits_and_needs_readable_records(a
 async def test_a_run_fails_if_it_cannot_be_healed_or_measured(checks, replies, message, autojump_clock):
     run = await measured(ScriptedSupervisor(checks, [INJECTED], **replies))
     assert (run.trouble.kind, message in run.trouble.message) == ("could_not_run", True)
+
+
+@pytest.mark.parametrize(("stored", "lost"), [({StoredRecord("t", 0, 0, 0)}, 0), (set(), 1)])
+async def test_a_stopped_load_is_read_back_before_its_topic_is_deleted(stored, lost, autojump_clock, monkeypatch):
+    async def count_lost(_cluster, loads):
+        return sum(len(load.records - stored) for load in loads)
+
+    monkeypatch.setattr(ScenarioCluster, "_count_lost", count_lost)
+    supervisor = ScriptedSupervisor([NO_LOAD], [CHECK, INJECTED, DELETED], topics_delete={})
+    run, cluster = Run(1, 42), ScenarioCluster(supervisor)
+    cluster._stopped_loads.append(StoppedLoad(CHECK | {"topic": "t"}, {StoredRecord("t", 0, 0, 0)}))
+    await cluster.delete_topic("t")
+    stored = set()
+    await Measurement(run, scenario()(story), cluster, 0).finish(0)
+    assert [sample.value for sample in run.samples["acked_lost"]] == [lost]
+
+
+@pytest.mark.parametrize(("events", "has_value"), [([INJECTED, CHECK], True), ([CHECK, INJECTED], False)])
+async def test_the_last_check_decides_if_another_client_deletes_the_topic(events, has_value, autojump_clock):
+    load = StoppedLoad(CHECK, {StoredRecord("t", 0, 0, 0)})
+    run = await measured(ScriptedSupervisor([NO_LOAD], [*events, DELETED]), [load])
+    assert ("acked_lost" in run.samples) == has_value
+
+
+async def test_a_long_run_reads_its_first_events_from_the_file(tmp_path, monkeypatch):
+    monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path))
+    place, supervisor = state_dir.layout("long"), ScriptedSupervisor([CHECK], [INJECTED | {"seq": 2}])
+    place.state_dir.mkdir(parents=True)
+    place.events.write_text(json.dumps(CHECK | {"seq": 1, "t_ns": 0, "lost": 3, "prober_ns": 2}) + '\n{"seq": 2, "ev')
+    supervisor.socket_path = place.socket_path
+    run = await measured(supervisor, [StoppedLoad(CHECK | {"prober_ns": 2}, set())])
+    assert [sample.value for sample in run.samples["acked_lost"]] == [3]
 
 
 async def test_the_healing_does_not_count_as_the_recovery(autojump_clock):
