@@ -1,0 +1,80 @@
+"""Finds the outages that last longer than a time threshold which a scenario has passed.
+
+A metric covers only the faults that the scenario waits for, or only the prober's topic. The outages here come from the
+cluster's model, so they cover every partition for as long as the scenario's function runs.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from brokerdemo.durations import NS_PER_MS, readable_ms
+from brokerdemo.observe.events import JSON
+from brokerdemo.observe.metrics import name_partitions
+from brokerdemo.observe.model.cluster_model import ClusterModel
+from brokerdemo.scenario.thresholds import Threshold
+
+OUTAGES_SHOWN: Final = 3
+_WHOLE_RECOVERY: Final = ("recovery_ms", "writable_ms", "replicated_ms", "first_ack_ms", "unavailable_ms")
+"""The metrics that a reader takes for the length of an outage. The others time one stage, or something else."""
+
+
+class Outage(NamedTuple):
+    """The outage of one partition. Its times count from the call of the scenario's function."""
+
+    began_ms: float
+    ended_ms: float
+    partition: str
+    is_over: bool = True
+    """False if the scenario's function returned during the outage, at `ended_ms`."""
+
+    @property
+    def length_ms(self) -> float:
+        return self.ended_ms - self.began_ms
+
+
+def measure(events: Iterable[JSON], began_ns: int, ended_ns: int) -> list[Outage]:
+    """Return the outages between two times. `events` must begin with the start of the cluster."""
+    outages = ClusterModel(event for event in events if event["t_ns"] <= ended_ns).outages
+    intervals = [(key, one.began_ns, one.ended_ns, True) for key, one in outages.ended if one.ended_ns > began_ns]
+    intervals += [(key, one.began_ns, ended_ns, False) for key, one in outages.ongoing()]
+    return [
+        Outage(max(0, from_ns - began_ns) / NS_PER_MS, (to_ns - began_ns) / NS_PER_MS, str(key), is_over)
+        for key, from_ns, to_ns, is_over in intervals
+    ]
+
+
+def warnings(by_run: Mapping[int, Sequence[Outage]], passed: Iterable[Threshold]) -> Iterator[str]:
+    """Yield a sentence for each of the longest outages that exceed one of the `passed` thresholds on times."""
+    limits = [one for one in passed if one.op in ("<", "<=") and one.aggregation not in ("count", "rate")]
+    if not (limits := [one for one in limits if one.metric in _WHOLE_RECOVERY] or limits):
+        return
+    lowest_ms = min(one.limit for one in limits)
+    found = [
+        (number, max(group, key=lambda one: one.length_ms), {one.partition for one in group})
+        for number, outages in by_run.items()
+        for group in _overlapping(one for one in outages if one.length_ms > lowest_ms)
+    ]
+    found.sort(key=lambda one: -one[1].length_ms)
+    for number, longest, partitions in found[:OUTAGES_SHOWN]:
+        exceeded = max((one for one in limits if one.limit < longest.length_ms), key=lambda one: one.limit)
+        had = "had an outage of" if len(partitions) == 1 else "had outages, the longest of"
+        run = f" in run {number}" if len(by_run) > 1 else ""
+        end = "" if longest.is_over else " until the scenario ended"
+        yield (
+            f"{name_partitions(partitions)} {had} {readable_ms(longest.length_ms)}, from "
+            f"+{readable_ms(longest.began_ms)}{run}{end}, although {exceeded.metric} {exceeded.expr} passed"
+        )
+    if len(found) > OUTAGES_SHOWN:
+        yield f"{len(found)} outages in all lasted longer than {readable_ms(lowest_ms)}"
+
+
+def _overlapping(outages: Iterable[Outage]) -> list[list[Outage]]:
+    """Group the outages that overlap in time."""
+    groups: list[list[Outage]] = []
+    ended_ms = -1.0
+    for outage in sorted(outages):
+        if outage.began_ms > ended_ms:
+            groups.append([])
+        groups[-1].append(outage)
+        ended_ms = max(ended_ms, outage.ended_ms)
+    return groups

@@ -1,0 +1,33 @@
+"""A scenario warns of each outage that is longer than a time threshold which it has passed."""
+
+import pytest
+
+from brokerdemo.scenario.hidden_outages import Outage, warnings
+from brokerdemo.scenario.thresholds import parse_flag
+
+
+@pytest.mark.parametrize(
+    ("thresholds", "named"),
+    [
+        ("unavailable_ms:max<3000", "unavailable_ms max<3000"),
+        ("recovery_ms:max<100 writable_ms:med<=5000 replicated_ms:max<9000", "writable_ms med<=5000"),
+        ("detect_ms:max<100", "detect_ms max<100"),
+        ("elect_ms:max<100 writable_ms:max<7000", ""),
+        ("writable_ms:min>100 writable_ms:count<2", ""),
+    ],
+)
+def test_the_warning_names_the_highest_limit_that_is_exceeded(thresholds, named):
+    found = warnings({1: [Outage(1000, 7000, "demo/0")]}, map(parse_flag, thresholds.split()))
+    assert list(found) == [f"demo/0 had an outage of 6.00 s, from +1.00 s, although {named} passed"] * bool(named)
+
+
+def test_simultaneous_outages_share_a_warning():
+    first = [Outage(0, 2000, "a/0"), Outage(500, 3000, "a/1"), Outage(0, 20, "a/2"), Outage(4000, 5500, "a/0")]
+    second = [Outage(0, 1100, "b/0"), Outage(2000, 9000, "b/0", is_over=False)]
+    found = warnings({1: first, 2: second}, [parse_flag("writable_ms:max<1000")])
+    assert [sentence.partition(", although")[0] for sentence in found] == [
+        "b/0 had an outage of 7.00 s, from +2.00 s in run 2 until the scenario ended",
+        "a/0 and a/1 had outages, the longest of 2.50 s, from +500 ms in run 1",
+        "a/0 had an outage of 1.50 s, from +4.00 s in run 1",
+        "4 outages in all lasted longer than 1.00 s",
+    ]
