@@ -38,7 +38,7 @@ class Metric(NamedTuple):
 
 MOMENTS: Final = {"recovery_ms": SERVING, "writable_ms": WRITABLE, "replicated_ms": REPLICATED}
 """The metric for each of the three moments of a recovery."""
-NOT_CHECKED: Final = "it is not measured for an external cluster or a request fault"
+NOT_CHECKED: Final = "it is not measured for a request fault, or on an external cluster without a topic of the run"
 _REPLACED = "there was no failover"
 _ENDS_FIRST = "the scenario ends before that"
 _READ = "there is no load, or a record cannot be read"

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from brokerdemo.client import real_time as time
+from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.plugin import VARIANT
 
 if TYPE_CHECKING:
@@ -117,7 +118,10 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
     option, marker = item.config.getoption, item.get_closest_marker("explore")
     is_asked = marker is not None or option("--brokers-explore") or option("--brokers-explore-at")
     uses_cluster = not {"brokers", "session_brokers"}.isdisjoint(getattr(item, "fixturenames", ()))
-    if not is_asked or not uses_cluster or option("--brokers-bootstrap") or option("--setup-only", False):
+    if not is_asked or not uses_cluster or option("--setup-only", False):
+        return None
+    if option("--brokers-bootstrap"):
+        summary.warn_now(item.config, "an external cluster cannot be explored; each test runs once, without faults")
         return None
     item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
     if cancel_timer := getattr(item.ihook, "pytest_timeout_cancel_timer", None):

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from brokerdemo.pytest_plugin.plugin import IN_USE, KEPT, KEPT_BY_WORKER, VARIANT, external_options
+from brokerdemo.pytest_plugin import summary
+from brokerdemo.pytest_plugin.plugin import IN_USE, VARIANT, external_options
 
 if TYPE_CHECKING:
     from brokerdemo.scenario.declare import Scenario
@@ -103,7 +104,7 @@ def _impossible_is_skipped(item: pytest.Item) -> Generator[None, object, object]
     try:
         return (yield)
     except Exception as error:
-        if item.config.getoption("--brokers-bootstrap"):
+        if item.config.getoption("--brokers-bootstrap") or item.config.getoption("--zookeeper"):
             from brokerdemo.errors import Code, cause
 
             if (found := cause(error)) is not None and found.code == Code.SCENARIO_BROKEN:
@@ -141,7 +142,7 @@ def pytest_runtest_makereport(
     except Exception as error:
         text = f"the cluster state could not be read: {error!r}"
     if item.config.getoption("--brokers-keep"):
-        text += f"\n{_how_to_look_at(found.name)}"
+        text += f"\n{summary.kept(found.name)}"
     report.sections.append(("brokers", text))
     return report
 
@@ -155,18 +156,3 @@ def _warn(item: pytest.Item, text: str) -> None:
         item.ihook.pytest_warning_recorded.call_historic(
             kwargs={"warning_message": message, "when": "runtest", "nodeid": item.nodeid, "location": None}
         )
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_testnodedown(node: Any) -> None:
-    """Collect the names of the clusters that an xdist worker has left running. A crashed worker has no output."""
-    node.config.stash.setdefault(KEPT, []).extend(getattr(node, "workeroutput", {}).get(KEPT_BY_WORKER, ()))
-
-
-def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    for name in config.stash.get(KEPT, []):
-        terminalreporter.write_line(_how_to_look_at(name))
-
-
-def _how_to_look_at(name: str) -> str:
-    return f"kept: brokerdemo status --cluster {name}; to stop it: brokerdemo down --cluster {name}"

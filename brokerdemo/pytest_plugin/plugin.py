@@ -28,20 +28,15 @@ UNSUPPORTED = _why_unsupported()
 if UNSUPPORTED:
     pytest_plugins = ["brokerdemo.pytest_plugin.unsupported"]
 else:
-    pytest_plugins = [f"brokerdemo.pytest_plugin.{name}" for name in ("hooks", "fixtures", "explore_marker")]
-    KEPT = pytest.StashKey[list[str]]()
-    """The names of the clusters that `--brokers-keep` leaves running."""
+    pytest_plugins = [f"brokerdemo.pytest_plugin.{name}" for name in ("summary", "hooks", "fixtures", "explore_marker")]
     IN_USE: "pytest.StashKey[Brokers]" = pytest.StashKey()
     """The cluster of a test, and in the session's stash that of `session_brokers`."""
     VARIANT = pytest.StashKey[str]()
     """A suffix for the report directory, which distinguishes the runs of a test under the `explore` marker."""
 
-KEPT_BY_WORKER = "brokerdemo_kept"
-"""The key under which an xdist worker passes its `KEPT` to the controller."""
 _MARKER = (
-    "brokers(n=5, session_timeout='1500ms', topics={'demo': (6, 3)}, certificates=True, tls=False, sasl='', "
-    "settings={'min.insync.replicas': '2'}, isolate=True, host='127.0.0.1', advertise=None, kafka_version=3): "
-    "configure the cluster that the `brokers` fixture provides"
+    "brokers(n=5, topics={'demo': (6, 3)}, coordination=1, settings={}, isolate=True, ...): configure the `brokers` "
+    "and `zookeeper` fixtures, also with options of `brokerdemo up` such as session_timeout, racks or kafka_version"
 )
 _COMMANDS = ("kill", "restart", "pause", "resume")
 

@@ -8,6 +8,8 @@ from importlib import import_module
 from pkgutil import resolve_name
 from typing import Any, get_args, is_typeddict
 
+from brokerdemo.cluster.up_options import UpOptions, up_options
+from brokerdemo.harness.control.cluster_arguments import FIELDS
 from brokerdemo.observe import event_types
 from brokerdemo.observe.metrics import BUILT_IN
 from brokerdemo.settings.definitions import SETTINGS
@@ -188,10 +190,15 @@ def fixtures() -> Iterator[str]:
 
 
 def marker_brokers() -> Iterator[str]:
-    start = read_function(resolve_name("brokerdemo.pytest_plugin.fixtures:Clusters.start"))
+    start = read_function(resolve_name("brokerdemo.pytest_plugin.clusters:Clusters.start"))
     descriptions = dict(start.doc.items("Args"))
-    parts = [re.split(r": | = ", parameter) for parameter in start.parameters]
+    parts = [re.split(r": | = ", parameter) for parameter in start.parameters if not parameter.startswith("**")]
     rows = [(code(name), code(kind), code(default), descriptions.get(name, MISSING)) for name, kind, default in parts]
+    for name, field in FIELDS.items():
+        if name not in descriptions:
+            option, default = up_options()[field], getattr(UpOptions(), field)
+            does = re.sub(r" \(default: .*\)", "", option.does)
+            rows.append((code(name), f"as `up --{option.name}`", code(repr(default)), does))
     yield table(("argument", "type", "default", "description"), rows)
 
 

@@ -25,6 +25,7 @@ from brokerdemo.cluster.replies import FaultsReply
 from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.external.commands import only_here
 from brokerdemo.harness.clients.watch import Watch
 from brokerdemo.harness.control.selected_request import RequestFault, SelectedRequest
 from brokerdemo.harness.observation.checker import problems_of, shown
@@ -203,8 +204,8 @@ class Cluster(ClusterObserver):
         """Select a Kafka request for a fault. Call a method of the result to choose the fault.
 
         For example: `with brokers.on("Produce", topic="orders", nth=3).drop_reply(): ...`. Matching requests are
-        counted
-        across all brokers from the start of the block. The block raises `NotStruck` if the fault was never triggered.
+        counted across all brokers from the start of the block. The block raises `NotStruck` if the fault was never
+        triggered.
 
         Args:
             request: The name of the Kafka request, such as `"Produce"` or `"OffsetCommit"`.
@@ -290,6 +291,34 @@ class Cluster(ClusterObserver):
                     self._record(metric, ms, "")
         return done
 
+    async def add_broker(self, *, within: str = "20s") -> int:
+        """Start a broker with a new id and a new port, and wait until it is registered.
+
+        It gets its share of the replicas after `reassign.delay.ms`, or when `remove_broker` drains another broker.
+
+        Returns:
+            The id of the new broker.
+        """
+        await self._require_own_cluster("a broker that can be added")
+        (added,) = (await self._do(verbs.add(within_ms=parse_ms(within))))["added"]
+        return added["broker"]
+
+    async def remove_broker(self, target: int | str, *, drain: bool = True, within: str = "60s") -> None:
+        """Stop a broker permanently, and delete its data. To replace it at a new address, call `add_broker` first.
+
+        Args:
+            target: The broker, which may be dead.
+            drain: First move its replicas to other brokers. If False, the records that only this broker has are lost.
+            within: The timeout.
+        """
+        await self._require_own_cluster("a broker that can be removed")
+        await self._do(verbs.remove(targets=[await self._choose(target)], drain=drain, within_ms=parse_ms(within)))
+
+    async def _require_own_cluster(self, feature: str) -> None:
+        await self.refresh()
+        if self.external:
+            raise only_here(feature)
+
     async def heal(self, *, within: str = "20s") -> None:
         """Undo all faults, resume paused processes, restart dead brokers, and wait for the steady state.
 
@@ -364,7 +393,7 @@ class Cluster(ClusterObserver):
     async def writable(self, fault: Fault, *, within: str = "20s") -> Recovery:
         """Wait until clients can write to every partition again with `acks=all`.
 
-        On an external cluster, only wait until every partition has a leader.
+        On an external cluster, only the topics of the test or scenario count.
 
         Args:
             fault: The result of `kill`, `pause` or another method that injects a fault.
@@ -396,8 +425,8 @@ class Cluster(ClusterObserver):
     async def _reach(self, fault: Fault, metric: str, unmet: Callable[[View], list[str]], within: str) -> Recovery:
         """Wait until the fault's report has a value for `metric`, which is `writable_ms` or `replicated_ms`.
 
-        These metrics are not measured for an external cluster or a request fault. In that case, wait until `unmet`
-        returns an empty list for the current view of the cluster.
+        These metrics are not measured for a request fault. In that case, wait until `unmet` returns an empty list for
+        the current view of the cluster.
         """
         self.awaited[fault.id] = None
         # A broker that is cut from the coordination service takes writes at first, so its outage has yet to begin.

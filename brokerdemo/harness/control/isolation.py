@@ -71,6 +71,14 @@ class Baseline:
         topics = {name: topic for name, topic in self.topics.items() if name in first.topics}
         return Baseline(first.settings, topics, first.groups)
 
+    def with_changes(self, before: "Baseline", after: "Baseline") -> "Baseline":
+        """Return a copy that also has the topics, groups and settings that are new in `after`."""
+        settings = {znode: value for znode, value in after.settings.items() if before.settings.get(znode) != value}
+        topics = {
+            name: topic for name, topic in after.topics.items() if name not in before.topics or name == OFFSETS_TOPIC
+        }
+        return Baseline(self.settings | settings, self.topics | topics, self.groups | (after.groups - before.groups))
+
     async def heal(self, cluster: Cluster, *, within: str = "20s") -> None:
         """Heal the cluster and restore its settings.
 

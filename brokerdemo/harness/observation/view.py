@@ -7,7 +7,7 @@ import warnings
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, cast
 
 import trio
 
@@ -119,12 +119,12 @@ class Recovery:
 
     @property
     def writable_ms(self) -> float | None:
-        """When clients could write to every partition again. None if they cannot yet, and on an external cluster."""
+        """When clients could write to every partition again. None if they cannot yet."""
         return self.raw["moments"]["writable_ms"] if "moments" in self.raw else None
 
     @property
     def replicated_ms(self) -> float | None:
-        """When all replicas were in sync again. None if they are not yet, and on an external cluster."""
+        """When all replicas were in sync again. None if they are not yet."""
         return self.raw["moments"]["replicated_ms"] if "moments" in self.raw else None
 
     @classmethod
@@ -333,12 +333,19 @@ class View:
     def not_led(self) -> list[str]:
         """Describe the partitions that have no leader. Return an empty list if there are none."""
         names = [n for n, (leader, _) in self.assignment().items() if leader is None or leader < 0]
+        names = self._of_run(names)
         return [f"a leader for {some(names)}"] if names else []
 
     def not_in_sync(self) -> list[str]:
         """Describe the under-replicated partitions, including internal ones. Return an empty list if there are none."""
         names = [name for name, row in self.partitions(internal=True) if set(row["replicas"]) - set(row["isr"])]
+        names = self._of_run(names)
         return [f"{some(names)} to be in sync"] if names else []
+
+    def _of_run(self, partitions: list[str]) -> list[str]:
+        """Leave out the partitions of other people's topics on an external cluster, which must not stall a run."""
+        run_topics = cast("list[str] | None", self.status.get("run_topics"))
+        return [name for name in partitions if run_topics is None or name.rpartition("/")[0] in run_topics]
 
     def not_spread(self) -> list[str]:
         """Describe ongoing reassignments, and new brokers still waiting for replicas. Return an empty list if none."""

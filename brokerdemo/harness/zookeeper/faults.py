@@ -12,20 +12,23 @@ from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
-from typing import Self
+from typing import Generic, Self, TypeVar
 
 import trio
 
 from brokerdemo.durations import parse_ms
 from brokerdemo.harness.control.selected_request import REQUESTS_SHOWN, NotStruck, Process
+from brokerdemo.harness.observation.unentered import warn_unless_entered
 from brokerdemo.harness.observation.waiting import run_in_real_time
 from brokerdemo.harness.zookeeper.history import Call, History
+from brokerdemo.harness.zookeeper.members import Members
 from brokerdemo.harness.zookeeper.points import ZooKeeperPoint, name_and_path
 from brokerdemo.harness.zookeeper.proxy import Lose, Proxy
 from brokerdemo.kafka.request_faults import KILL_CLIENT_AFTER_MS, Action
 from brokerdemo.plurals import plural
 from coordination import connect_string
 
+_T = TypeVar("_T")
 _OUTSIDE_CHROOT = "it is outside the test's chroot"
 
 
@@ -33,6 +36,8 @@ class Injector:
     """Runs the proxy of the `zookeeper` fixture during a `with` block, and injects the armed faults."""
 
     def __init__(self, hosts: str) -> None:
+        self.members: Members | None = None
+        """The processes of the ensemble, if the fixture may signal them."""
         self.chroot = ""
         """The chroot of the current test."""
         self.armed: list[ZooKeeperFault] = []
@@ -63,6 +68,10 @@ class Injector:
             self._proxy.before_request = self._before_request
             self._proxy.before_reply = self._before_reply
             self._started.set_result(trio.lowlevel.current_trio_token())
+
+    def control(self, members: Members) -> None:
+        """Make the processes behind the proxy available for faults."""
+        self.members, self._proxy.responsive_hosts = members, members.responsive_hosts
 
     def _note_sessions(self) -> None:
         self._known_sessions.update(islice(reversed(self._proxy.history.sessions), 1))  # only the newest can be unknown
@@ -96,6 +105,11 @@ class Injector:
         if not sessions:
             raise ValueError(self._explain_missing_session(client))
 
+        if expire and self.members:
+            if not self.members.has_quorum:
+                raise ValueError(f"no session can expire without a quorum ({self.members.describe()})")
+            self.members.leader()
+
         async def interrupt_all() -> None:
             for session_id in sessions:
                 if expire:
@@ -104,6 +118,36 @@ class Injector:
                     self._proxy.disconnect(session_id)
 
         self._run(interrupt_all)
+
+    def session_of(self, client: object) -> int:
+        """Return the session id of a client. Raise ValueError if the proxy knows no such session."""
+        session_id = _session_id(client)
+        if not isinstance(session_id, int) or session_id not in self._proxy.history.sessions:
+            raise ValueError(self._explain_missing_session(client))
+        return session_id
+
+    def server_port_of(self, client: object) -> int | None:
+        """Return the port of the member that a client is connected to, or None while it has no connection."""
+        ports = (one.server_port for one in set(self._proxy.connections) if one.session == _session_id(client))
+        return next(filter(None, ports), None)
+
+    def cut(self, client: object) -> int | None:
+        """Cut off one client, or with None all of them. Return the cut, for `heal`."""
+        session_id = None if client is None else self.session_of(client)
+
+        async def cut() -> None:
+            self._proxy.cut(session_id)
+
+        self._run(cut)
+        return session_id
+
+    def heal(self, *cuts: int | None) -> None:
+        """End these cuts, or by default all."""
+
+        async def heal() -> None:
+            self._proxy.heal(*cuts)
+
+        self._run(heal)
 
     def _run(self, work: Callable[[], Awaitable[None]]) -> None:
         """Run a function in the proxy's thread. Unlike `trio.from_thread.run`, this also works in a trio test."""
@@ -170,6 +214,28 @@ def _session_id(client: object) -> object:
     if kazoo_session := getattr(client, "client_id", None):
         return kazoo_session[0]
     return getattr(client, "session_id", getattr(client, "_session_id", client))
+
+
+class LastingFault(Generic[_T]):
+    """A context manager that injects a fault on entry and ends it on exit. It supports `with` and `async with`."""
+
+    def __init__(self, begin: Callable[[], _T], end: Callable[[_T], None], call: str) -> None:
+        self._begin, self._end = begin, end
+        self._entered = warn_unless_entered(self, call, "with")
+
+    def __enter__(self) -> _T:
+        self._entered()
+        self._target = self._begin()
+        return self._target
+
+    def __exit__(self, *_: object) -> None:
+        self._end(self._target)
+
+    async def __aenter__(self) -> _T:
+        return self.__enter__()
+
+    async def __aexit__(self, *_: object) -> None:
+        self.__exit__()
 
 
 class ZooKeeperFault:

@@ -1,8 +1,9 @@
 """The ZooKeeper-compatible server behind the pytest fixture `zookeeper`."""
 
+import inspect
 import os
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
@@ -10,7 +11,8 @@ from typing import TYPE_CHECKING, Any
 from brokerdemo.errors import ClusterError, Code
 
 if TYPE_CHECKING:
-    from brokerdemo.harness.zookeeper.faults import Injector, SelectedZooKeeperRequest
+    from brokerdemo.harness.zookeeper.faults import Injector, LastingFault, SelectedZooKeeperRequest
+    from brokerdemo.harness.zookeeper.members import Members
 
 _INJECTORS: dict[tuple[int, str], "Injector"] = {}
 """The running proxies, by pid and address. They are kept here so that a `ZooKeeper` is plain data."""
@@ -22,6 +24,10 @@ class ZooKeeper:
 
     The methods work in synchronous, asyncio and trio tests, and with clients in any process that use the proxy. The
     object can be pickled, but only the test's own process can inject faults.
+
+    The methods that concern a member need `@pytest.mark.brokers(coordination=N)`. Their `target` is a member's id,
+    `"leader"`, `"follower"`, `"observer"`, `"all"`, or a client, which stands for the member that it is connected to.
+    A method that waits blocks the event loop of an async test, so call it in a thread if other tasks must run.
     """
 
     hosts: str
@@ -72,6 +78,110 @@ class ZooKeeper:
     def disconnect(self, client: object = None) -> None:
         """Close the connection of a session, which stays alive. `client` and the errors are those of `expire`."""
         self._require_injector().interrupt(client, expire=False)
+
+    def cut(self, client: object = None) -> "LastingFault[int | None]":
+        """Return a context manager that cuts a client off from all members, as a network partition does.
+
+        The client gets neither a reply nor an error, and its session expires if the block outlasts its timeout.
+
+        Args:
+            client: A client or a session id, as for `expire`. By default all clients are cut off, including new ones.
+        """
+        from brokerdemo.harness.zookeeper.faults import LastingFault
+
+        injector = self._require_injector()
+        return LastingFault(lambda: injector.cut(client), injector.heal, "cut")
+
+    def kill(self, target: object) -> int:
+        """Kill one member with SIGKILL, and return its id. Use `leader` to wait for the election."""
+        (member,) = self.kill_together(self._select_one(target))
+        return member
+
+    def kill_together(self, *targets: object) -> tuple[int, ...]:
+        """Kill several members, and return their ids. Without `"leader", "follower"`, three members have no quorum."""
+        members = self._select(*targets)
+        self._require_members().kill(members)
+        return tuple(members)
+
+    def pause(self, target: object) -> int:
+        """Pause one member with SIGSTOP, and return its id. Its connections stay open, but it stops responding."""
+        member = self._select_one(target)
+        self._require_members().pause(member)
+        return member
+
+    def resume(self, target: object) -> None:
+        """Resume a paused member, given its id or `"all"`. If there is a quorum, wait until the ensemble serves."""
+        if isinstance(target, str) and target.endswith(("leader", "follower", "observer")):
+            raise ValueError(f"resume({target!r}): a paused member has no role; use the id that `pause` has returned")
+        self._require_members().resume(self._select(target))
+
+    def paused(self, target: object) -> "LastingFault[int]":
+        """Return a context manager that pauses one member on entry, yields its id, and resumes it on exit."""
+        from brokerdemo.harness.zookeeper.faults import LastingFault
+
+        return LastingFault(lambda: self.pause(target), self.resume, "paused")
+
+    def restart(self, target: object) -> None:
+        """Restart running members or start dead ones, with their data. If there is a quorum, wait until they serve."""
+        self._require_members().revive(list(self.kill_together(target)))
+
+    def heal(self) -> None:
+        """End all cuts and pauses, start the dead members, and wait until every member serves."""
+        injector = self._require_injector()
+        injector.heal()
+        if injector.members:
+            injector.members.revive(self._select("all"))
+
+    def members(self) -> dict[int, str]:
+        """Return each member's state by id: `leader`, `follower`, `observer`, `looking`, `paused` or `dead`."""
+        return self._require_members().states()
+
+    def leader(self, *, within: str = "10s") -> int:
+        """Wait until the ensemble has a leader, and return its id. Raise `NotInTime` if `within` expires."""
+        __tracebackhide__ = True
+        return self._require_members().leader(within)
+
+    def member_of(self, client: object, *, within: str = "10s") -> int:
+        """Wait until a client is connected, and return the id of its member. Raise `NotInTime` if `within` expires."""
+        from brokerdemo.harness.zookeeper.members import poll
+
+        __tracebackhide__ = True
+        members, injector = self._require_members(), self._require_injector()
+        what = f"{client!r} to be connected to zookeeper.hosts"
+        return poll(lambda: members.at_port(injector.server_port_of(client)), what, within, members)
+
+    def until(self, holds: Callable[[], object], what: str = "the condition", *, within: str = "10s") -> None:
+        """Wait until `holds` returns a true value. Raise `NotInTime`, which names `what`, if `within` expires."""
+        from brokerdemo.harness.zookeeper.members import poll
+
+        __tracebackhide__ = True
+        if inspect.iscoroutine(result := poll(holds, what, within, self._require_injector().members)):
+            result.close()
+            raise TypeError("the condition of zookeeper.until is async: pass a plain function")
+
+    def _select(self, *targets: object) -> list[int]:
+        chosen: list[int] = []
+        for target in targets:
+            if isinstance(target, list | tuple):  # such as the result of `kill_together`
+                chosen += self._select(*target)
+            elif hasattr(target, "client_id") or hasattr(target, "session_id"):
+                chosen.append(self.member_of(target))
+            else:
+                chosen += self._require_members().select(target, chosen)
+        return list(dict.fromkeys(chosen))
+
+    def _select_one(self, target: object) -> int:
+        if len(members := self._select(target)) != 1:
+            raise ValueError(f"{target!r} is not a single member: use `kill_together`, or pause them one by one")
+        return members[0]
+
+    def _require_members(self) -> "Members":
+        if self.external:  # the plugin skips the test
+            raise ClusterError(Code.SCENARIO_BROKEN, "the members of an ensemble given with --zookeeper take no faults")
+        if (members := self._require_injector().members) is None:
+            do = "mark the test with @pytest.mark.brokers(coordination=3), or coordination=1 for a single server"
+            raise ClusterError(Code.USAGE, "this test has no ensemble whose members it can control", "", do)
+        return members
 
     @property
     def _injector_key(self) -> tuple[int, str]:
@@ -124,12 +234,18 @@ class ZooKeeper:
             root = client.create(f"/pytest-{os.getpid()}-{self._tests}-", sequence=True)  # pids repeat across runs
             if injector := _INJECTORS.get(self._injector_key):
                 injector.begin_test(client.chroot + root)
+                if injector.members:
+                    client.stop()  # it would log each of the test's faults, and could lose its session
             yield replace(
                 self,
                 hosts=self.hosts + root,
                 direct_hosts=self.direct_hosts + root,
                 proxy_hosts=self.proxy_hosts + root,
             )
+            if injector:
+                self.heal()
+                if injector.members:
+                    client.start()
             paths = [root]
             for path in paths:  # one pass, so that a client that keeps writing cannot delay the end
                 with suppress(KazooException):
@@ -150,3 +266,13 @@ def zookeeper_server() -> Iterator[ZooKeeper]:
         print("maxClientCnxns=0", file=properties, flush=True)
         with serve(options=["--props", properties.name]) as server:
             yield ZooKeeper(server.connect)
+
+
+@contextmanager
+def zookeeper_ensemble(voters: int, observers: int = 0) -> Iterator[ZooKeeper]:
+    """Start an ensemble behind a proxy. Its members store their data on disk, so that they can be restarted."""
+    from brokerdemo.harness.zookeeper.members import running
+
+    with running(voters, observers) as (hosts, members), ZooKeeper(hosts).behind_proxy() as proxied:
+        proxied._require_injector().control(members)
+        yield proxied

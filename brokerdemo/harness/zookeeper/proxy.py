@@ -61,6 +61,10 @@ class Proxy:
         self.on_change = on_change
         self.connections: set[_Connection] = set()
         self.hosts = hosts
+        self.responsive_hosts: Callable[[], str] = lambda: hosts
+        """Returns the members at which to close a session. A paused one would use up its share of the timeout."""
+        self._cuts: list[int | None] = []
+        self._cut_healed = trio.lowlevel.ParkingLot()
         self._turns = count()
         self._isolation: defaultdict[int, trio.Lock] = defaultdict(trio.Lock)
         self._nursery = nursery
@@ -112,6 +116,24 @@ class Proxy:
             if connection.session == session_id:
                 connection.scope.cancel()
 
+    def cut(self, session_id: int | None) -> None:
+        """Stop forwarding for a session, or with None for every client, in both directions. Connections stay open."""
+        self._cuts.append(session_id)
+
+    def heal(self, *cuts: int | None) -> None:
+        """End these cuts, or by default all."""
+        for session_id in cuts or tuple(self._cuts):
+            if session_id in self._cuts:
+                self._cuts.remove(session_id)
+        self._cut_healed.unpark_all()
+
+    def is_cut(self, session_id: int) -> bool:
+        return None in self._cuts or session_id in self._cuts
+
+    async def wait_while_cut(self, session_id: int) -> None:
+        while self.is_cut(session_id):
+            await self._cut_healed.park()
+
     async def expire(self, session_id: int) -> None:
         """End a session on the server, as its timeout would. This cannot be cancelled."""
         with trio.CancelScope(shield=True):
@@ -122,7 +144,7 @@ class Proxy:
         """End a session whose client is dead or `isolated`."""
         self.disconnect(session_id)
         if session := self.history.sessions.pop(session_id, None):
-            await close_session(self.hosts, session_id, session.password, timeout_s=_EXPIRE_WITHIN_S)
+            await close_session(self.responsive_hosts(), session_id, session.password, timeout_s=_EXPIRE_WITHIN_S)
 
     @asynccontextmanager
     async def isolated(self, session_id: int) -> AsyncIterator[None]:
@@ -229,6 +251,8 @@ class _Connection:
 
     def __init__(self, proxy: Proxy, program: str, client: trio.SocketStream) -> None:
         self.session = 0
+        self.server_port: int | None = None
+        """The port of the member, from when it has accepted the session until either side closes the connection."""
         self.scope = trio.CancelScope()
         self._proxy = proxy
         self._history = proxy.history
@@ -255,7 +279,9 @@ class _Connection:
             self._server = _Peer(server, self._frame_bytes_max)
             nursery.start_soon(self._receive_requests, queue)
             nursery.start_soon(self._forward_requests, batches)
-            await self._forward_replies()
+            await self._forward_replies(server.socket.getpeername()[1])
+            self.server_port = None
+            await self._proxy.wait_while_cut(self.session)
             nursery.cancel_scope.cancel()
 
     async def _receive_requests(self, queue: trio.MemorySendChannel[list[_Piece]]) -> None:
@@ -265,11 +291,15 @@ class _Connection:
             with suppress(RemoteProtocolError):
                 hello = decode_connect_request(pieces[0].data, LENGTH_BYTES, len(pieces[0].data))
                 self.session, self._password = hello.session_id, hello.password
+            if self._proxy.is_cut(self.session):
+                await self._proxy.wait_while_cut(self.session)
+                raise Lose  # an attempt that the client has abandoned would take the session from its next connection
             await self._proxy.wait_while_isolated(self.session)
             self._server.write(pieces.pop(0))
             await self._server.flush()
             pieces = pieces or await self._client.receive()
         while pieces:
+            await self._proxy.wait_while_cut(self.session)
             for is_ping, group in groupby(pieces, lambda piece: piece.header[0] == opcodes.XID_PING):
                 while self._queued and not self._is_held:
                     await self._progress.park()
@@ -281,6 +311,8 @@ class _Connection:
                     self._queued += 1
                     queue.send_nowait(list(group))
             pieces = await self._client.receive()
+        self.server_port = None
+        await self._proxy.wait_while_cut(self.session)
         queue.close()
         self._has_client_closed = True
         for scope in self._hook_scopes:
@@ -339,14 +371,15 @@ class _Connection:
             return None
         return Call(self._program, self.session, operations, is_multi=opcode in (opcodes.MULTI, opcodes.MULTI_READ))
 
-    async def _forward_replies(self) -> None:
+    async def _forward_replies(self, port: int) -> None:
         is_first = True
         while pieces := await self._server.receive():
+            await self._proxy.wait_while_cut(self.session)
             for reply in pieces:
                 call = None
                 with suppress(RemoteProtocolError):
                     if reply.is_frame and is_first:
-                        self._record_session(reply.data)
+                        self._record_session(reply.data, port)
                     elif reply.is_frame:
                         call = self._record_reply(reply.data)
                 is_first = False
@@ -360,10 +393,11 @@ class _Connection:
                     await self._call_hook(self._proxy.after_reply, call)
             await self._client.flush()
 
-    def _record_session(self, reply: bytes) -> None:
+    def _record_session(self, reply: bytes, port: int) -> None:
         connected, sessions = decode_connect_response(reply, LENGTH_BYTES, len(reply)), self._history.sessions
         if connected.timeout_ms > 0:
             self.session = connected.session_id
+            self.server_port = None if self._has_client_closed else port
             sessions[self.session] = Session(self._program, connected.timeout_ms, connected.password)
         elif self.session in sessions and sessions[self.session].password == self._password:
             del sessions[self.session]

@@ -153,6 +153,22 @@ def service(session_brokers):
     return session_brokers
 
 
+@pytest.fixture(scope="session")
+def process(service):
+    return service.service("sleep 600")
+
+
+@pytest.mark.parametrize("name", ["process", "process"])
+def test_a_service_that_is_requested_by_name_outlives_the_test(brokers, request, name):
+    brokers.topic("mine", partitions=1, exact=True)
+    process = request.getfixturevalue(name)
+    assert (process in brokers.services, process.exit_code) == (True, None)
+
+
+def test_a_computed_name(brokers, request):
+    request.getfixturevalue("SERVICE".lower())
+
+
 def test_only_the_service_stays(service):
     admin = AdminClient({"bootstrap.servers": service.bootstrap})
     topics = {name.partition("-")[0] for name in admin.list_topics(timeout=10).topics}
@@ -171,7 +187,8 @@ def test_it_is_the_same_cluster(service, brokers):
 
 
 @pytest.mark.parametrize("again", range(2))
-def test_without_the_service_the_topics_are_empty(brokers, again):
+def test_without_the_service_the_topics_are_empty(brokers, again, request):
+    request.getfixturevalue("tmp_path")
     offsets = []
     producer = Producer({"bootstrap.servers": brokers.bootstrap})
     producer.produce("orders", b"mine", on_delivery=lambda _error, record: offsets.append(record.offset()))
@@ -199,7 +216,8 @@ def test_session_fixtures_keep_their_topics_and_groups(project: Path) -> None:
     (project / "pyproject.toml").write_text("")
     (project / "test_service.py").write_text(SERVICE)
     code, out = run(project, *PLAIN, "test_service.py")
-    assert code == 0, out
+    assert (code, "9 passed, 1 error" in out, "::test_a_computed_name" in out) == (1, True, True), out
+    assert "add `session_brokers` to the test's arguments" in out
 
 
 ORDERED = """

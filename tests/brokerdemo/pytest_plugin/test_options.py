@@ -1,6 +1,7 @@
 """The arguments of the markers and the options of the plugin take effect, and its failures fail a test."""
 
 import json
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -9,6 +10,7 @@ import pytest
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.harness.control import fresh_cluster
 from brokerdemo.harness.zookeeper.fixture import zookeeper_server
+from brokerdemo.observe.events import NO_FENCE
 from brokerdemo.pytest_plugin.fixtures import Clusters
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 
@@ -27,6 +29,10 @@ from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
         ("kafka_version", 4, "kafka_version", 4),
         ("host", "127.0.0.2", "host", "127.0.0.2"),
         ("advertise", "localhost", "advertise", "localhost"),
+        ("coordination", 3, "coordination", 3),
+        ("racks", ["a", "b"], "racks", ("a", "b")),
+        ("broker_ids", range(7, 9), "ids", (7, 8)),
+        ("unsafe", NO_FENCE, "unsafe", NO_FENCE),
     ],
 )
 def test_a_marker_argument_configures_the_cluster(
@@ -39,6 +45,35 @@ def test_a_marker_argument_configures_the_cluster(
     with pytest.raises(InterruptedError) as stopped:
         Clusters().get(**{argument: value})
     assert getattr(stopped.value.args[0], option) == expected
+
+
+@pytest.fixture
+def unstarted(monkeypatch: pytest.MonkeyPatch) -> Clusters:
+    """`Clusters` in which each cluster is only the dict of its arguments."""
+    monkeypatch.setattr(Clusters, "start", lambda _, **shape: (shape, ExitStack()))
+    return Clusters()
+
+
+def test_only_tests_with_equal_values_share_a_cluster(unstarted: Clusters) -> None:
+    for shape in (
+        {},
+        {"n": 5},
+        {"n": 3},
+        {"n": 3, "isolate": False},
+        {"topics": {"a": (1, 1)}},
+        {"topics": {"a": (2, 1)}},
+    ):
+        assert unstarted.get(**shape) == {"isolate": True, **shape}
+        assert unstarted.get(**shape) is unstarted.get(**dict(reversed(shape.items())))
+
+
+@pytest.mark.parametrize(
+    ("advertise", "is_shared"),
+    [(None, False), ("DOCKER://localhost", False), ("DOCKER://localhost:29092", True), ("localhost:29092", True)],
+)
+def test_a_session_with_a_fixed_port_has_one_cluster(unstarted: Clusters, advertise: str, is_shared: bool) -> None:
+    shape = unstarted.session_shape = {"advertise": advertise}
+    assert (unstarted.for_session(**shape) is unstarted.get(**shape)) == is_shared
 
 
 SCENARIOS = '''

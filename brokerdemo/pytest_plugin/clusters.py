@@ -1,0 +1,235 @@
+"""The clusters that the tests of one pytest session share. The harness is imported only when a test needs one."""
+
+import itertools
+import os
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from brokerdemo.cluster import state_dir
+from brokerdemo.pytest_plugin.environment import stable_home
+
+if TYPE_CHECKING:
+    from brokerdemo.external.commands import ExternalOptions
+    from brokerdemo.harness.fixtures.external_brokers import ExternalBrokers
+    from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
+
+_APPLIED_EXTERNALLY = ("n", "topics", "settings", "isolate", "seed", "load")
+_TOLERATED_EXTERNALLY = ("session_timeout", "certificates", "tls", "sasl", "host", "advertise", "kafka_version")
+"""The marker arguments with which a test still runs on an external cluster, although they cannot be applied there."""
+
+
+class Clusters:
+    """The clusters of one pytest session, keyed by the arguments of the `brokers` marker."""
+
+    def __init__(self, *, keep: bool = False, isolate: bool = True) -> None:
+        self._keep = keep
+        self._isolate = isolate
+        self._by_shape: dict[str, tuple[Brokers, ExitStack]] = {}
+        self._numbers = itertools.count(1)
+        self._has_failed = False
+        self.session_shape: Mapping[str, Any] = {}
+        """The marker arguments of `session_brokers`."""
+        self.running: list[str] = []
+        """The names of the clusters that `--brokers-keep` leaves running."""
+        self.undone: list[str] = []
+        """What the cleanups have deleted or restored on an external cluster."""
+
+    def get(self, **shape: Any) -> "Brokers":
+        """Return the cluster for these marker arguments, starting it if necessary."""
+        return self._get(self._key(shape), shape)
+
+    def for_session(self, **shape: Any) -> "Brokers":
+        """Return the cluster for a test that depends on `session_brokers`.
+
+        That fixture's cluster keeps its records between tests, so the tests that expect empty topics do not share it.
+        They must if it has a fixed port, on which no second cluster could listen.
+        """
+        from brokerdemo.harness.control.cluster_arguments import options_of
+
+        has_fixed_port = any(options_of(shape).ports_at(0).values())
+        if has_fixed_port or not self.is_session_shape(shape) or not shape.get("isolate", self._isolate):
+            return self.get(**shape)
+        return self._get("session_brokers", shape)
+
+    def is_session_shape(self, shape: Mapping[str, Any]) -> bool:
+        """Return True if these marker arguments are those of `session_brokers`."""
+        return self._key(shape) == self._key(self.session_shape)
+
+    def _key(self, shape: Mapping[str, Any]) -> str:
+        return repr(sorted({"isolate": self._isolate, **shape}.items()))
+
+    def _get(self, key: str, shape: Mapping[str, Any]) -> "Brokers":
+        if key not in self._by_shape:
+            self._by_shape[key] = self.start(**{"isolate": self._isolate, **shape})
+        return self._by_shape[key][0]
+
+    def start(
+        self,
+        n: int = 5,
+        session_timeout: str = "1500ms",
+        topics: Mapping[str, tuple[int, int]] | None = None,
+        certificates: bool = True,
+        seed: int = 42,
+        tls: bool = False,
+        sasl: str = "",
+        settings: Mapping[str, str] | None = None,
+        isolate: bool = True,
+        host: str = "127.0.0.1",
+        advertise: str | None = None,
+        kafka_version: int = 3,
+        **more: Any,
+    ) -> tuple["Brokers", ExitStack]:
+        """Start a cluster. The parameters are the arguments of `@pytest.mark.brokers`.
+
+        Args:
+            n: The number of brokers.
+            session_timeout: The brokers' session timeout, which determines how soon a hang is detected.
+            topics: Maps topic names to `(partitions, replication factor)`. The default is one topic, `demo`.
+            certificates: Close a broker's session as soon as its process exits. If False, every failure is detected
+                by the session timeout.
+            seed: The seed for the choice of `"random"` targets.
+            tls: Add a TLS listener to each broker. Clients get their settings from `brokers.secure_settings`.
+            sasl: `"USER:PASSWORD"`. Adds a listener that requires SASL authentication.
+            settings: Cluster settings, such as `{"min.insync.replicas": "2"}`.
+            isolate: Restore topics, consumer groups and settings after each test. If False, only heal the cluster.
+            host: The address that the brokers listen on.
+            advertise: The address that the brokers advertise to clients.
+            kafka_version: Use the transaction protocol and the limits of this version of Apache Kafka, 3 or 4.
+            **more: The other options of `brokerdemo up` that describe a cluster, such as `coordination=3`.
+
+        Returns:
+            The cluster, and an `ExitStack` that stops it when closed.
+        """
+        from brokerdemo.cluster.processes import launcher
+        from brokerdemo.harness.control.cluster_arguments import check_names, options_of
+        from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+        from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
+        from brokerdemo.harness.observation.waiting import run_in_real_time
+
+        # The pid makes the name unique; the xdist worker name makes logs easier to attribute.
+        worker = os.environ.get("PYTEST_XDIST_WORKER", "main")
+        name = f"pytest-{worker}-{os.getpid()}-{next(self._numbers)}"
+        state_dir.pin(name)
+        check_names(more)
+        if n == 0 and not more.get("broker_ids"):
+            raise ValueError("n=0: a cluster needs a broker; the `zookeeper` fixture has an ensemble without brokers")
+        described = options_of({
+            "n": n, "session_timeout": session_timeout, "topics": topics, "certificates": certificates, "seed": seed,
+            "tls": tls, "sasl": sasl, "host": host, "advertise": advertise, "kafka_version": kafka_version, **more,
+        })  # fmt: skip
+        options = replace(described, name=name, certifies=True, load_per_s=0)  # each test starts the load anew
+        with ExitStack() as stack:
+            if self._keep:
+                for _ in launcher.start(options):
+                    pass
+                self.running.append(name)
+            else:
+                stack.enter_context(fresh_cluster(options))
+            brokers = Brokers(name, seed)
+            brokers.isolate, brokers._load_per_s = isolate, described.load_per_s
+            if settings and (rejected := run_in_real_time(brokers.aio.config.set, "cluster", settings).rejected):
+                raise ValueError(f"settings: {rejected[0]['key']}={rejected[0]['value']}: {rejected[0]['reason']}")
+            brokers.steady()  # `up` does not wait for full ISRs
+            return brokers, stack.pop_all()
+
+    def clean_up(self, brokers: "Brokers") -> str:
+        """Clean up a cluster after a test, and return an error message or an empty string.
+
+        If the cleanup fails, or the test has removed a broker, the cluster is discarded so that the next test gets a
+        new one, unless a session-scoped fixture uses it.
+        With `keep`, the cluster of the first failed test is left untouched for inspection.
+        """
+        if self._keep and brokers.failed and not self._has_failed:
+            self._has_failed = True
+            self._forget(brokers)
+            return ""
+        trouble = brokers.clean_up()
+        if (trouble or brokers._has_lost_brokers()) and not brokers.kept:
+            self._forget(brokers)
+        return trouble
+
+    def _forget(self, brokers: "Brokers") -> None:
+        (shape,) = (shape for shape, (known, _) in self._by_shape.items() if known is brokers)
+        self._by_shape.pop(shape)[1].close()
+
+    def close(self) -> None:
+        while self._by_shape:
+            _, (brokers, stack) = self._by_shape.popitem()
+            brokers.stop_services()
+            stack.close()
+
+
+class ExternalClusters(Clusters):
+    """Provides a single external cluster, such as Apache Kafka or Redpanda, to all tests of a pytest session.
+
+    A test is skipped if it needs something that the cluster does not offer.
+    """
+
+    def __init__(self, options: "ExternalOptions", warn: Callable[[str], None], *, isolate: bool = True) -> None:
+        super().__init__(isolate=isolate)
+        self._warn = warn
+        self._has_checked_others = False
+        self._options = options
+        self._stack = ExitStack()
+        self._brokers: ExternalBrokers | None = None
+
+    def get(self, **shape: Any) -> "Brokers":
+        from brokerdemo.harness.control.cluster_arguments import describe
+
+        unapplied = {name: value for name, value in shape.items() if name not in _APPLIED_EXTERNALLY}
+        if needed := {name: value for name, value in unapplied.items() if name not in _TOLERATED_EXTERNALLY}:
+            pytest.skip(f"this test needs {describe(needed)}, which cannot be applied to an external cluster")
+        if unapplied:
+            self._warn(f"{describe(unapplied)} cannot be applied to an external cluster; tests use it as it is")
+        if self._brokers is None:
+            self._brokers = self._supervise(shape.get("seed", 42))
+            self.undone = self._brokers.undone
+        elif shape.get("seed") != self._brokers.shape.get("seed"):
+            self._brokers.aio.random.seed(shape.get("seed", 42))
+        here = len(self._brokers.view().brokers)
+        if (wanted := shape.get("n", 1)) > here:
+            pytest.skip(f"this test needs {wanted} brokers, and the cluster has {here}")
+        self._brokers.shape, self._brokers.isolate = shape, shape.get("isolate", self._isolate)
+        if self._brokers.isolate and not self._has_checked_others:
+            self._has_checked_others = True
+            self._warn_of_others(*self._brokers.others())
+        return self._brokers
+
+    def _warn_of_others(self, topics: list[str], groups: list[str]) -> None:
+        from brokerdemo.observe.events import some
+
+        if others := [f"{kind} ({some(names)})" for kind, names in (("topics", topics), ("groups", groups)) if names]:
+            self._warn(
+                f"the external cluster has other {' and '.join(others)}\n"
+                "  topics and groups that any client creates during a test are deleted, and settings are reverted\n"
+                "  try: pytest -o brokers_isolate=false, or isolate=False in the marker, if the cluster is shared"
+            )
+
+    def for_session(self, **shape: Any) -> "Brokers":
+        return self.get(**shape)
+
+    def _supervise(self, seed: int) -> "ExternalBrokers":
+        from brokerdemo.external.supervisor import Needs, supervised
+        from brokerdemo.harness.fixtures.external_brokers import ExternalBrokers, one_at_a_time
+
+        name = f"pytest-external-{os.getpid()}"
+        state_dir.pin(name)
+        with one_at_a_time(self._options):
+            self._stack.enter_context(supervised(self._options, Needs(), name, seed))
+        return ExternalBrokers(name, seed, self._options)
+
+    def clean_up(self, brokers: "Brokers") -> str:
+        return brokers.clean_up()
+
+    def close(self) -> None:
+        """Restore the cluster to its original state. Raise `NotRestored` if that fails."""
+        from brokerdemo.harness.fixtures.external_brokers import one_at_a_time
+
+        if self._brokers is not None:
+            self._brokers.stop_services()
+        with stable_home(), one_at_a_time(self._options):
+            self._stack.close()

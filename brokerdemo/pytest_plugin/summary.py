@@ -1,0 +1,46 @@
+"""The lines that the plugin adds to the end of pytest's output, also from xdist workers."""
+
+import sys
+from contextlib import nullcontext
+from typing import Any
+
+import pytest
+
+_LINES = pytest.StashKey[list[str]]()
+_OF_WORKER = "brokerdemo_summary"
+
+
+def add(config: pytest.Config, *lines: str) -> None:
+    """Add lines to the summary. A repeated line is shown once."""
+    config.stash.setdefault(_LINES, []).extend(lines)
+    getattr(config, "workeroutput", {})[_OF_WORKER] = config.stash[_LINES]
+
+
+def warn_now(config: pytest.Config, text: str) -> None:
+    """Print a warning while the user can still interrupt the run, and repeat it in the summary.
+
+    Pytest would show a Python warning only at the end, and `-W error` would fail a test because of it.
+    """
+    line = f"warning: {text}"
+    if line not in config.stash.get(_LINES, []):
+        add(config, line)
+        capture: Any = config.pluginmanager.get_plugin("capturemanager")
+        with capture.global_and_fixture_disabled() if capture else nullcontext():
+            print(f"\n{line}", file=sys.stderr, flush=True)
+
+
+def kept(name: str) -> str:
+    """Return the line about a cluster that `--brokers-keep` leaves running."""
+    return f"kept: brokerdemo status --cluster {name}; to stop it: brokerdemo down --cluster {name}"
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_testnodedown(node: Any) -> None:
+    """Collect the lines of an xdist worker. A crashed worker has no output."""
+    add(node.config, *getattr(node, "workeroutput", {}).get(_OF_WORKER, ()))
+
+
+def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
+    lines = config.stash.get(_LINES, [])
+    for line in dict.fromkeys(lines):
+        terminalreporter.write_line(line)

@@ -1,0 +1,40 @@
+"""Incidents that change a cluster's members, staged with the `brokers` fixture and noticed by stock clients."""
+
+import pytest
+from confluent_kafka import Producer
+from kazoo.client import KazooClient
+
+
+def write(producer):
+    results = []
+    producer.produce("orders", b"paid", on_delivery=lambda error, record: results.append(error or record.offset()))
+    producer.flush(30)
+    return results
+
+
+@pytest.mark.brokers(brokers=2, session_timeout="8s", topics={"orders": (1, 2)}, load="5/s")
+@pytest.mark.parametrize("is_dead", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_a_broker_is_replaced_at_a_new_address(brokers, is_dead):
+    assert brokers.view().status["prober"]["rate_per_s"] == 5
+    before, old = brokers.bootstrap, brokers.leader("orders", 0)
+    producer = Producer({"bootstrap.servers": before, "enable.idempotence": True})
+    assert write(producer) == [0]
+    if is_dead:
+        brokers.kill(old)
+    assert brokers.add_broker() == 3
+    brokers.remove_broker(old)
+    assert write(producer) == [1]
+    assert set(brokers.isr("orders", 0)) == set(brokers.brokers) == {1, 2, 3} - {old}
+    assert len(set(brokers.bootstrap.split(",")) - set(before.split(","))) == 1
+
+
+@pytest.mark.long
+@pytest.mark.brokers(n=1, coordination=3, session_timeout="6s", load="5/s")
+@pytest.mark.parametrize("signal", ["KILL", "STOP", "TERM"])
+def test_the_ensemble_of_the_brokers_is_healed_after_each_test(brokers, signal):
+    for member in brokers.zookeeper.split(","):
+        client = KazooClient(member)
+        client.start(timeout=5)
+        client.stop()
+        client.close()
+    brokers.kill_together("coordination-leader", "coordination-follower", signal=signal)
