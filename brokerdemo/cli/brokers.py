@@ -54,9 +54,15 @@ def restart(
 
     Waits until the brokers are registered and in sync.
     """
-    found = opt.client().call(
-        verbs.restart(targets=targets, rolling=rolling, clean=clean, within_ms=opt.duration_ms(within, "--within"))
-    )
+    call = verbs.restart(targets=targets, rolling=rolling, clean=clean, within_ms=opt.duration_ms(within, "--within"))
+    try:
+        found = opt.client().call(call, _say_wait)
+    except ClusterError as error:
+        if error.result and not as_json:
+            warn_of_lost_records(error.result.get("given_up", ()))
+            started = error.result.get("restarted", ())
+            _print_restarted(one for one in started if "process" in one or one["registered_ms"] is not None)
+        raise
     warn_of_lost_records(found.get("given_up", ()))
     restarted: Sequence[JSON] = found["restarted"]  # brokers and coordination servers
     if brokers := {one["broker"] for one in restarted if "broker" in one}:
@@ -69,6 +75,15 @@ def restart(
         return
     if not found["restarted"]:
         screen.out("no broker is dead")
+    _print_restarted(restarted)
+
+
+def _say_wait(answer: JSON) -> None:
+    if (step := answer.get("step")) and step["name"] == "waiting":
+        screen.say(f"waiting for {step['detail']}")
+
+
+def _print_restarted(restarted: Iterable[JSON]) -> None:
     for one in sorted(restarted, key=lambda one: one.get("broker", 0)):
         name = f"broker {one['broker']}" if "broker" in one else one["process"]
         parts = [f"pid {one['pid']}"] + [

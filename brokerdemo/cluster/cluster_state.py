@@ -51,6 +51,8 @@ class ClusterState:
     """When each topic's replica assignment last changed, in milliseconds since the Unix epoch."""
     created_zxid: dict[str, int] = field(default_factory=dict)
     """The czxid of each topic's znode, which tells a topic from an earlier one with the same name."""
+    stale_isr: dict[TopicPartition, set[int]] = field(default_factory=dict)
+    """The registered brokers that an ISR lists from an earlier incarnation. The controller has yet to handle them."""
 
     @property
     def racks(self) -> dict[int, str]:
@@ -127,6 +129,8 @@ async def read(
             state.unplaced[name] = topic.topic.request
         for number, assigned in topic.topic.partitions.items():
             its, _version = topic.states.get(number, (NO_STATE, 0))
+            if stale := {broker for broker, epoch in its.broker_epochs.items() if live.get(broker, epoch) != epoch}:
+                state.stale_isr[TopicPartition(name, number)] = stale
             state.partitions[TopicPartition(name, number)] = Partition(
                 assigned.replicas,
                 its.leader,

@@ -205,7 +205,7 @@ class ClusterContext:
         for server in self.coordination_servers:
             if await server.stop(grace_s=grace_s):
                 on_stopped("coordination server" if self.ensemble is None else server.name)
-        self.data.release(keep=keep_data)
+        await self.data.release(keep=keep_data)
         return {"cluster": self.options.name, "ms": round((time.monotonic_ns() - began_ns) / 1e6, 1), "killed": killed}
 
     def uptime_ms(self) -> float:

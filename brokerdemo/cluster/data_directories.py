@@ -12,6 +12,8 @@ import shutil
 from contextlib import suppress
 from pathlib import Path
 
+import trio
+
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, UpOptions
@@ -92,8 +94,12 @@ class DataDirectories:
         reopen = shlex.join(["brokerdemo", "up", *options, "--data", os.fspath(previous)])
         return f"the data of the last cluster was moved aside. To reopen it, stop this cluster and run: {reopen}"
 
-    def release(self, *, keep: bool) -> None:
+    async def release(self, *, keep: bool) -> None:
         """Delete or keep the data, and remove cluster.json. Call this after all processes have exited."""
+        if self.is_started and self._options.data is None and not keep:
+            # This can take minutes. Meanwhile `down` pings the supervisor, and `--force` needs its pid in cluster.json.
+            with suppress(OSError):
+                await trio.to_thread.run_sync(self._paths.remove_data)
         with suppress(OSError):
             self._paths.cluster_json.unlink()
         with suppress(OSError):  # on a full or read-only disk the data stays, and the next start moves it aside
@@ -101,8 +107,6 @@ class DataDirectories:
                 self._undo_start()
             elif self._options.data is None and keep:
                 self._paths.keep_mark.touch()
-            elif self._options.data is None:
-                self._paths.remove_data()
 
     def _undo_start(self) -> None:
         kept = self._existing if self.is_reused else []

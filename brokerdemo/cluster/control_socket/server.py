@@ -172,6 +172,7 @@ class ControlServer:
         self._cluster = cluster
         self._handlers = handlers
         self._stopped = stopped
+        self._down_by: set[trio.SocketStream] = set()  # the connections whose `down` has stopped the cluster
 
     async def serve(self, connection: trio.SocketStream) -> None:
         """Serve one connection. A misbehaving client never causes an exception here."""
@@ -181,25 +182,21 @@ class ControlServer:
         except* (trio.BrokenResourceError, trio.ClosedResourceError):
             pass
         finally:
+            if connection in self._down_by:  # even if the client has not waited for the reply
+                self._stopped.set()
             await trio.aclose_forcefully(connection)
 
     async def _answer(self, connection: trio.SocketStream) -> None:
-        is_down = False
         try:
             line = await _read_line(connection)
             if line is None:
                 return
             request = Request(*_parse(line), connection)
             answer = {"ok": True, "result": await self._handle(request, connection)}
-            is_down = request.verb == "down"
         except ClusterError as error:
             answer = {"ok": False, "error": error.to_json()}
-        try:
-            with trio.move_on_after(REQUEST_WITHIN_S):
-                await connection.send_all(client.encode(answer))
-        finally:
-            if is_down:
-                self._stopped.set()
+        with trio.move_on_after(REQUEST_WITHIN_S):
+            await connection.send_all(client.encode(answer))
 
     async def _handle(self, request: Request, connection: trio.SocketStream) -> Any:
         result: Any = None
@@ -210,6 +207,8 @@ class ControlServer:
             nursery.start_soon(_watch_client, connection, watching, nursery.cancel_scope)
             try:
                 result = await self._handlers[request.verb](self._cluster, request)
+                if request.verb == "down":
+                    self._down_by.add(connection)
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 raise
             except Exception as error:

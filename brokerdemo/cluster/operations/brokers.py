@@ -8,6 +8,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
+from math import inf
 from typing import NamedTuple, TypeVar
 
 import trio
@@ -49,6 +50,7 @@ SHARE_SCHEDULED_WITHIN_MS = 500
 # How long `restart` keeps its locks while it waits for the brokers to get in sync. Restarts normally run one after the
 # other, but a longer wait may need another `restart` to end it.
 KEEP_LOCKS_S = 2.0
+REPORT_WAIT_AFTER_S = 3.0
 DRAIN_WITHIN_MS = 120_000.0
 
 T = TypeVar("T")
@@ -165,14 +167,19 @@ class _Restart:
     async def _wait_in_sync(self, started: "_Started") -> None:
         """Wait until the broker is in sync, and record the time. Raise ClusterError if it exits or takes too long."""
         context, broker, broker_id = self.context, started.broker, started.broker.broker_id
+        report_at_s = trio.current_time() + REPORT_WAIT_AFTER_S
 
         async def check(state: ClusterState) -> str:
+            nonlocal report_at_s
             if context.brokers.by_id.get(broker_id) is not broker:
                 return ""  # a drain that was waiting for this restart has removed the broker
             if broker.child is not None and broker.child.asked_to_stop and broker.change.locked():
                 return f"another command ({broker.changed_by})"  # after a `restart`, continue with the new process
             await raise_if_exited(broker)
-            return _behind(state, broker_id)
+            if (missing := _behind(state, broker_id)) and trio.current_time() > report_at_s:
+                self.request.step("waiting", missing)
+                report_at_s = inf
+            return missing
 
         def find_obstacle() -> Obstacle | None:
             if broker.change.locked():
@@ -183,6 +190,8 @@ class _Restart:
 
         if unmet := await wait_for_state(context, check, started.timeout, find_obstacle):
             raise unmet.error(f"{broker.name} is not in sync", "brokerdemo status --wide")
+        if any(broker_id in stale for stale in context.coordination.last_known.stale_isr.values()):
+            return  # some of its partitions stay offline, so the broker is not known to be in sync
         started.entry["in_sync_ms"] = round((time.monotonic_ns() - self.asked_ns) / 1e6, 3)
         partitions = context.coordination.last_known.partitions.values()
         if broker.alive and not any(broker_id in partition.replicas for partition in partitions):
@@ -201,6 +210,11 @@ class _Started(NamedTuple):
 def _behind(state: ClusterState, broker: int) -> str:
     """Describe the ISRs that a broker has yet to join. Return an empty string if there are none."""
     names = state.out_of_sync(broker)
+    for key, stale in state.stale_isr.items():
+        needed = set(state.partitions[key].waiting_for)
+        # If the election has this broker's report and needs that of an absent one, the restart can achieve no more.
+        if broker in stale and (broker in needed or needed <= state.workers.keys()):
+            names.append(str(key))
     if not names:
         return ""
     missing = f"broker {broker} to join the ISR of {some(in_display_order(names))}"
