@@ -10,14 +10,14 @@ import signal
 import sys
 import traceback
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from types import FrameType
 from typing import Annotated, Any
 
 import typer
 from typer.core import TyperGroup
 
-from brokerdemo.cli import COMMANDS, screen
+from brokerdemo.cli import COMMANDS, screen, signals
 from brokerdemo.errors import ClusterError, Code, cause
 
 _FLAGS = ("--no-color", "--ascii", "--quiet", "-q")
@@ -177,7 +177,9 @@ def command_of(argv: list[str]) -> str | None:
 
 def run(words: list[str]) -> int:
     """Run a command line without the program's name, and return the exit code."""
-    code = _run(words)
+    # In the shell of `zk`, Ctrl-C only clears the line.
+    with nullcontext() if command_of(words) == "zk" else signals.as_ctrl_c():
+        code = _run(words)
     if lost := screen.lost_output():
         screen.fail(lost)
         return code or lost.code
@@ -186,12 +188,12 @@ def run(words: list[str]) -> int:
 
 def _run(words: list[str]) -> int:
     try:
+        signal.signal(signal.SIGINT, _interrupt)
         line = ["version"] if words == ["--version"] else globals_first(words)
         completing = any(name.endswith("_COMPLETE") and "BROKERDEMO" in name for name in os.environ)
         app = build(None if completing else command_of(line), short_help=_wants_short_help(line))
         if set(line) in ({"--help", "--all"}, {"-h", "--all"}):
             line = ["--help"]
-        signal.signal(signal.SIGINT, _interrupt)
         app(args=line, prog_name=screen.program())
     except SystemExit as end:
         return end.code if isinstance(end.code, int) else int(bool(end.code))
@@ -256,8 +258,7 @@ def cleaning_up_first(note: str) -> Iterator[None]:
     def interrupt(signum: int, frame: object) -> None:
         signal.raise_signal(signal.SIGINT)
 
-    others = [each for each in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(each) is not signal.SIG_IGN]  # nohup
-    before = {each: signal.signal(each, interrupt) for each in others}
+    before = {each: signal.signal(each, interrupt) for each in signals.terminating()}
     before[signal.SIGINT] = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         yield

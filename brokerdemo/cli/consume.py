@@ -7,17 +7,19 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from datetime import datetime
+from functools import partial
 from itertools import islice
 from typing import Annotated, NamedTuple
 
 import trio
 import typer
 
-from brokerdemo.cli import kafka_client, screen
+from brokerdemo.cli import kafka_client, screen, waits
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted
 from brokerdemo.cli.screen import ReaderGone
-from brokerdemo.client.consumer import Begin, Consumer, Place
+from brokerdemo.client.connection import Connections
+from brokerdemo.client.consumer import Begin, Consumer, Place, Reset
 from brokerdemo.client.event_loops import fetch_all
 from brokerdemo.client.group_member import GroupMember
 from brokerdemo.durations import parse_ms
@@ -73,7 +75,7 @@ def consume(
 ) -> None:
     """Print the records of a topic.
 
-    Follows leader changes and waits for new records until you press Ctrl-C.
+    Follows leader changes and new partitions, and waits for new records until you press Ctrl-C.
     """
     kafka_client.check_topic(topic)
     number, most = opt.whole_if_given(partition, "--partition"), opt.whole_if_given(count, "--count", 0, opt.INT64_MAX)
@@ -114,6 +116,7 @@ class _Run:
         self._topic = topic
         self._group = group
         self._format = form
+        self._expects_text = form is kcat_json
         self._left = count
         self._scope = trio.CancelScope()
 
@@ -121,17 +124,40 @@ class _Run:
         async with kafka_client.connected(cluster) as (connections, nursery):
             await nursery.start(kafka_client.on_interrupt, lambda: self._stop(Interrupted()))
             with self._scope:
-                number = await kafka_client.partitions_of(self._topic, connections, create=False)
+                number = len((await kafka_client.find_topic(self._topic, connections, create=False)).partitions)
                 if chosen is not None and chosen[0] >= number:
                     what = f"{self._topic} has {plural(number, 'partition')}"
                     raise opt.usage(what, f"brokerdemo consume {self._topic}")
                 if self._group:
                     member = GroupMember(self._group, self._topic, begin, connections, nursery)
-                    await member.run(self._print, to_end=to_end)
+                    nursery.start_soon(waits.report, partial(self._waits_of_member, member, connections))
+                    try:
+                        await member.run(self._print, self._warn_of_reset, to_end=to_end)
+                    finally:
+                        if member.uncommitted:
+                            screen.warn(f"the last offset commit of group {self._group} was not acknowledged")
                     return
                 begins = dict.fromkeys(chosen or range(number), begin)
                 consumer = Consumer(self._topic, begins, to_end=to_end, whole=chosen is None)
-                await fetch_all(consumer, connections, self._print)
+                nursery.start_soon(waits.report, partial(self._waits_of_consumer, consumer, connections))
+                await fetch_all(consumer, connections, self._print, self._warn_of_reset)
+
+    async def _waits_of_consumer(self, consumer: Consumer, connections: Connections) -> list[str]:
+        return await waits.of_partitions(self._topic, consumer.stalled, connections, "successful fetch")
+
+    async def _waits_of_member(self, member: GroupMember, connections: Connections) -> list[str]:
+        reasons = await self._waits_of_consumer(member.consumer, connections) if member.consumer else []
+        if trio.current_time() < member.heartbeat_s + waits.REPORT_AFTER_S:
+            return reasons
+        if member.coordinator_id is None:
+            return [*reasons, f"no coordinator of group {self._group} can be found"]
+        missing = "heartbeat response" if member.consumer else "assignment"
+        return [*reasons, f"no {missing} from broker {member.coordinator_id}, the coordinator of group {self._group}"]
+
+    def _warn_of_reset(self, reset: Reset) -> None:
+        change = "was truncated" if reset.new_offset < reset.old_offset else "has a new log start"
+        where = f"{self._topic}/{reset.partition}"
+        screen.warn(f"{where} {change}: continuing at offset {reset.new_offset} instead of {reset.old_offset}")
 
     def _stop(self, why: Interrupted | ReaderGone) -> None:
         self.stopped_by = why
@@ -143,6 +169,12 @@ class _Run:
         try:
             # Take no more records than are printed: a record taken from the iterator counts as consumed by the group.
             for partition, record in islice(found, self._left):
+                if self._expects_text and not _is_text(record):
+                    self._expects_text = False
+                    screen.warn(
+                        f"{self._topic}/{partition} offset {record.offset} is the first record that is not UTF-8: "
+                        "--json replaces invalid bytes with U+FFFD, and --format keeps them"
+                    )
                 printed = self._format(Printed(self._topic, partition, broker, record))
                 write(visible_lines(printed.decode(errors="backslashreplace")).encode() if terminal else printed)
                 if self._left is not None:
@@ -228,6 +260,15 @@ def kcat_json(printed: Printed) -> bytes:
         "payload": _text(record.value),
     }
     return json.dumps(fields, separators=(",", ":"), ensure_ascii=False).encode() + b"\n"
+
+
+def _is_text(record: Record) -> bool:
+    try:
+        for content in (record.key, record.value, *(value for _, value in record.headers)):
+            (content or b"").decode()
+    except UnicodeDecodeError:
+        return False
+    return True
 
 
 def _text(content: bytes | None) -> str | None:

@@ -13,17 +13,19 @@ from brokerdemo.cli import kafka_admin, kafka_client, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted
 from brokerdemo.cli.consume import begin_at
-from brokerdemo.client.admin import AdminClient, GroupDescription, Member
+from brokerdemo.client.admin import AdminClient, GroupDescription, Member, Unavailable
 from brokerdemo.client.consumer import Begin, Place
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.internal_topics import OFFSETS_TOPIC
+from brokerdemo.kafka.api.groups import ListedGroup
 from brokerdemo.kafka.api.list_offsets import EARLIEST, LATEST
 from brokerdemo.kafka.errors import KafkaError
-from brokerdemo.observe.events import partition_name
+from brokerdemo.observe.events import partition_name, some
 from brokerdemo.plurals import plural
 from brokerdemo.topic_partition import PartitionKey
 
 Name = Annotated[str, typer.Argument(metavar="GROUP", help="Consumer group id.", show_default=False)]
-Ends = dict[PartitionKey, int]
+Ends = dict[PartitionKey, int | Unavailable]
 """The high watermark of each partition that a group reads."""
 LIST = "brokerdemo groups list"
 WATCH_EVERY_S = 0.5
@@ -47,7 +49,7 @@ def add(app: typer.Typer) -> None:
 def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False) -> None:
     """List consumer groups."""
     what = "the groups cannot be listed"
-    found = kafka_admin.ask(bootstrap, client_config, what, "brokerdemo status", AdminClient.groups)
+    found = kafka_admin.ask(bootstrap, client_config, what, "brokerdemo status", _list)
     if as_json:
         groups = [
             {"name": g.group_id, "state": g.group_state, "protocol_type": g.protocol_type, "protocol": g.group_type}
@@ -59,6 +61,15 @@ def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", a
     else:
         rows = [(g.group_id, g.group_state, g.group_type or "-") for g in found]
         screen.print_table(("GROUP", "STATE", "PROTOCOL"), rows)
+
+
+async def _list(admin: AdminClient) -> list[ListedGroup]:
+    groups = await admin.groups()
+    _, partitions = await admin.cluster()
+    offline = [partition_name(*key) for key, one in partitions.items() if key[0] == OFFSETS_TOPIC and one.leader_id < 0]
+    if offline:
+        screen.warn(f"the list lacks any groups that are stored in offline partitions: {some(offline)}")
+    return groups
 
 
 def describe(
@@ -88,7 +99,7 @@ async def _describe(name: str, admin: AdminClient) -> tuple[GroupDescription, En
     group = await admin.group(name)
     read = {*group.offsets, *(partition for member in group.members for partition in member.partitions)}
     _, known = await admin.cluster()
-    return group, await admin.offsets(dict.fromkeys(sorted(read & known.keys()), LATEST))
+    return group, await admin.available_offsets(dict.fromkeys(sorted(read & known.keys()), LATEST))
 
 
 async def _watch(name: str, admin: AdminClient, *, redraw: bool, as_json: bool) -> None:
@@ -99,7 +110,11 @@ async def _watch(name: str, admin: AdminClient, *, redraw: bool, as_json: bool) 
         await nursery.start(kafka_client.on_interrupt, nursery.cancel_scope.cancel)
         while True:
             if redraw:
-                screen.redraw([found] if isinstance(found, str) else [_summary(name, found[0]), *_tables(*found)])
+                screen.redraw(
+                    [found]
+                    if isinstance(found, str)
+                    else [_summary(name, found[0]), *_tables(*found), *_missing_ends(found[1])]
+                )
             elif found == shown:
                 pass
             elif isinstance(found, str):
@@ -115,6 +130,8 @@ async def _watch(name: str, admin: AdminClient, *, redraw: bool, as_json: bool) 
 
 
 def _show(name: str, group: GroupDescription, ends: Ends, *, as_json: bool) -> None:
+    for warning in _missing_ends(ends):
+        screen.warn(warning)
     if not as_json:
         screen.say(_summary(name, group))
         for line in _tables(group, ends):
@@ -128,6 +145,11 @@ def _show(name: str, group: GroupDescription, ends: Ends, *, as_json: bool) -> N
     screen.emit({**found, "partitions": _partitions(group, ends)}, schema="brokerdemo.group/1")
 
 
+def _missing_ends(ends: Ends) -> list[str]:
+    reasons = dict.fromkeys(end.why for end in ends.values() if isinstance(end, Unavailable))
+    return [f"some end offsets and lags are unknown: {some(reasons)}"] if reasons else []
+
+
 def _partitions(group: GroupDescription, ends: Ends) -> list[dict[str, Any]]:
     readers = {partition: member for member in group.members for partition in member.partitions}
     return [
@@ -135,8 +157,8 @@ def _partitions(group: GroupDescription, ends: Ends) -> list[dict[str, Any]]:
             "topic": topic,
             "partition": partition,
             "offset": (offset := group.offsets.get((topic, partition))),
-            "end": end,
-            "lag": None if offset is None else max(0, end - offset),
+            "end": None if isinstance(end, Unavailable) else end,
+            "lag": None if offset is None or isinstance(end, Unavailable) else max(0, end - offset),
             "member": readers[topic, partition].member_id if (topic, partition) in readers else None,
         }
         for (topic, partition), end in sorted(ends.items())

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 import trio
 
-from brokerdemo.cli import kafka_client
+from brokerdemo.cli import kafka_client, waits
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.client.admin import CHANGED_WITHIN_S, AdminClient
 from brokerdemo.cluster.waiting import Timeout, wait_until
@@ -59,10 +59,16 @@ def ask(
     cluster = kafka_client.find(bootstrap, client_config)
 
     async def main() -> T:
-        async with kafka_client.connected(cluster) as (connections, _):
+        async with kafka_client.connected(cluster) as (connections, nursery):
+            admin = AdminClient(connections)
+
+            async def find_reasons() -> list[str]:
+                return admin.waiting_for(waits.REPORT_AFTER_S)
+
+            nursery.start_soon(waits.report, find_reasons)
             try:
                 with trio.fail_after(math.inf if within_ms is None else within_ms / 1000):
-                    answer = await work(AdminClient(connections))
+                    answer = await work(admin)
             except trio.TooSlowError:
                 why = f"still waiting for the brokers after {within_ms} ms; the request may yet take effect"
                 raise ClusterError(Code.TIMED_OUT, what, why, do) from None

@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
-from brokerdemo.cli import screen
+from brokerdemo.cli import screen, waits
 from brokerdemo.cli import shared_options as opt
+from brokerdemo.cli.app import Interrupted
 from brokerdemo.client.client_config import SERVER_KEYS, ClientConfig
 from brokerdemo.client.connection import Address, ConnectionEnded, Connections
 from brokerdemo.client.security_settings import Login
@@ -20,8 +21,10 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.errors import ClusterError, Code, cause
 from brokerdemo.external.commands import parse_bootstrap
+from brokerdemo.kafka.api.metadata import MetadataResponseTopic
 from brokerdemo.kafka.client_ids import FEED_BOOTSTRAP_VARIABLE
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.plurals import plural
 from brokerdemo.znodes import check_topic_name
 from coordination.connect_string import host_and_port
 from coordination.exception_groups import leaves
@@ -53,9 +56,17 @@ class Access:
 
 def run(main: Callable[[], Awaitable[T]]) -> T:
     """Run `main` under trio and return its result. Unwrap user-facing errors from exception groups."""
+    # Only with this handler does trio deliver a Ctrl-C to a task, and not into its own event loop.
+    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         return trio.run(main)
+    except KeyboardInterrupt:
+        raise Interrupted from None
     except BaseExceptionGroup as group:
+        if group.subgroup(KeyboardInterrupt):
+            raise Interrupted from None
+        if group.subgroup(screen.ReaderGone):
+            raise screen.ReaderGone from None
         found = cause(group)
         other = next((leaf for leaf in leaves(group) if isinstance(leaf, KafkaError)), None)
         if found is None and other is not None:
@@ -63,6 +74,8 @@ def run(main: Callable[[], Awaitable[T]]) -> T:
         if found is None:
             raise
         raise found from None
+    finally:
+        signal.signal(signal.SIGINT, handler)
 
 
 def check_topic(name: str) -> None:
@@ -130,30 +143,41 @@ async def connected(cluster: Access) -> AsyncIterator[tuple[Connections, trio.Nu
 
 async def _reach(connections: Connections, cluster: Access) -> None:
     why = ""
-    for _ in cluster.addresses:
-        with trio.move_on_after(ANSWER_WITHIN_S):
+
+    async def report_wait() -> None:
+        await trio.sleep(waits.REPORT_AFTER_S)
+        screen.say("waiting: no broker answers")
+
+    with trio.move_on_after(ANSWER_WITHIN_S * len(cluster.addresses)):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(report_wait)
             try:
                 await connections.to_any()
                 return
             except ConnectionEnded as ended:
-                why = str(ended) or why
+                why = str(ended)
+            finally:
+                nursery.cancel_scope.cancel()
     raise ClusterError(
         Code.NOT_FOUND, f"no Kafka broker answers at {cluster}", why, "check the address, or brokerdemo status"
     )
 
 
-async def partitions_of(topic: str, connections: Connections, *, create: bool) -> int:
-    """Return a topic's partition count, retrying while it is being created. Raise ClusterError if unavailable."""
-    error = ErrorCode.BROKER_NOT_AVAILABLE
+async def find_topic(topic: str, connections: Connections, *, create: bool) -> MetadataResponseTopic:
+    """Return a topic's metadata, retrying while it is being created. Raise ClusterError if unavailable."""
+    error, is_missing = ErrorCode.BROKER_NOT_AVAILABLE, False
     with trio.move_on_after(FOUND_WITHIN_S):
         while True:
             with suppress(ConnectionEnded):
-                (found,) = (await connections.metadata(topic, create=create)).topics
+                (found,) = (await connections.metadata(topic, create=is_missing)).topics
                 error = ErrorCode(found.error_code)  # type: ignore[call-arg]
                 if error is ErrorCode.NONE and found.partitions:
-                    return len(found.partitions)
-                unknown = error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION and not create
-                if unknown or error is ErrorCode.INVALID_TOPIC_EXCEPTION:
+                    if is_missing:
+                        partitions = plural(len(found.partitions), "partition")
+                        screen.say(f"topic {topic} did not exist, and was created with {partitions}")
+                    return found
+                is_missing |= error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+                if (is_missing and not create) or error is ErrorCode.INVALID_TOPIC_EXCEPTION:
                     break
             await trio.sleep(RETRY_S)
     is_silent = error is ErrorCode.BROKER_NOT_AVAILABLE
@@ -162,7 +186,7 @@ async def partitions_of(topic: str, connections: Connections, *, create: bool) -
 
 
 async def on_interrupt(act: Callable[[], None], *, task_status: trio.TaskStatus[None]) -> None:
-    """Call `act` on each Ctrl-C. This replaces the CLI's SIGINT handler, which would raise in an arbitrary task."""
+    """Call `act` on each Ctrl-C, instead of raising KeyboardInterrupt in an arbitrary task."""
     with trio.open_signal_receiver(signal.SIGINT) as signals:
         task_status.started()
         async for _ in signals:

@@ -4,9 +4,11 @@ Log files hold one JSON record per line. Other lines, such as a traceback on std
 """
 
 import json
+import os
 import re
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
@@ -20,6 +22,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.visible_text import visible_line
 
+FOLLOW_EVERY_S = 0.1
 _LEVELS = ("debug", "info", "warning", "error")
 _SHOWN_ELSEWHERE = {"t_ns", "time_ms", "process", "level", "event", "source", "logger", "exception"}
 
@@ -29,6 +32,7 @@ def add(app: typer.Typer) -> None:
         epilog=opt.examples(
             "brokerdemo logs                          # all processes",
             "brokerdemo logs 2 supervisor             # broker 2 and the supervisor",
+            "brokerdemo logs -f --tail 10             # keep printing new lines",
             "brokerdemo logs --level warning --grep session",
         )
     )(logs)
@@ -51,6 +55,9 @@ def logs(
     ] = "",
     tail: Annotated[str, typer.Option("--tail", metavar="N", help="Show only the last N lines.")] = "",
     as_json: opt.Json = False,
+    follow: Annotated[
+        bool, typer.Option("-f", "--follow", help="Keep printing new lines until the cluster stops.")
+    ] = False,
 ) -> None:
     """Show the logs of the cluster's processes.
 
@@ -65,13 +72,27 @@ def logs(
         raise opt.usage(
             f"--grep {grep!r} is not a regular expression: {error}", "brokerdemo logs --grep session"
         ) from None
-    lines = sorted(_lines(find_place(), targets or []), key=lambda line: line.time_ns)
-    wanted = [one for one in lines if _rank(one) >= _LEVELS.index(level) and (not pattern or pattern.search(one.raw))]
-    for one in wanted[-last:] if last else wanted:
-        if as_json:
-            screen.emit({"process": one.process, **one.record})
-        else:
-            screen.document(_text(one))
+    place = find_place()
+    reader = _Reader(place, targets or [])
+    if follow:
+        screen.stop_when_output_ends()
+    elif last == 0:
+        last = None  # without --follow, 0 means no limit
+    while True:
+        is_last = not follow or not state_dir.is_running(place)
+        lines = sorted(reader.new_lines(unfinished=is_last), key=lambda line: line.time_ns)
+        wanted = [
+            one for one in lines if _rank(one) >= _LEVELS.index(level) and (not pattern or pattern.search(one.raw))
+        ]
+        for one in wanted if last is None else wanted[max(0, len(wanted) - last) :]:
+            if as_json:
+                screen.emit({"process": one.process, **one.record})
+            else:
+                screen.document(_text(one))
+        if is_last:
+            return
+        last = None
+        time.sleep(FOLLOW_EVERY_S)
 
 
 class _Line(NamedTuple):
@@ -92,24 +113,44 @@ def _files(place: state_dir.StateDir) -> Iterator[tuple[str, Path]]:
         yield f"broker {directory.name}", directory / "stderr"
 
 
-def _lines(place: state_dir.StateDir, targets: list[str]) -> Iterator[_Line]:
-    files = [(process, path) for process, path in _files(place) if path.is_file()]
-    targets = ["coordination" if target == "coordinator" else target for target in targets]
-    for target in targets:
-        if not any(_is_named(process, target) for process, _ in files):
-            known = ", ".join(sorted({process.removeprefix("broker ") for process, _ in files}))
-            raise ClusterError(Code.NOT_FOUND, f"{target!r} has no log", f"there are {known}", "brokerdemo logs 1")
-    offset_ns = _clock_offset_ns(place)
-    for process, path in files:
-        if targets and not any(_is_named(process, target) for target in targets):
-            continue
-        lines = [(_parse(raw), raw) for raw in path.read_text(encoding="utf-8", errors="replace").splitlines()]
+class _Reader:
+    """Reads the logs of the target processes, or of all, and remembers how far it has read each file."""
+
+    def __init__(self, place: state_dir.StateDir, targets: list[str]) -> None:
+        self._place = place
+        self._targets = ["coordination" if target == "coordinator" else target for target in targets]
+        self._offset_ns = _clock_offset_ns(place)
+        self._positions: dict[Path, tuple[int, int]] = {}  # the inode, and the number of bytes read
+        processes = {process for process, path in _files(place) if path.is_file()}
+        for target in self._targets:
+            if not any(_is_named(process, target) for process in processes):
+                known = ", ".join(sorted(process.removeprefix("broker ") for process in processes))
+                raise ClusterError(Code.NOT_FOUND, f"{target!r} has no log", f"there are {known}", "brokerdemo logs 1")
+
+    def new_lines(self, *, unfinished: bool) -> Iterator[_Line]:
+        """Yield the lines written since the last call. `unfinished` includes a last line that has no newline yet."""
+        for process, path in _files(self._place):
+            if not self._targets or any(_is_named(process, target) for target in self._targets):
+                with suppress(FileNotFoundError, NotADirectoryError):
+                    yield from self._read(process, path, unfinished=unfinished)
+
+    def _read(self, process: str, path: Path, *, unfinished: bool) -> Iterator[_Line]:
+        with path.open("rb") as file:
+            stat = os.fstat(file.fileno())
+            inode, position = self._positions.get(path, (0, 0))
+            is_replaced = inode != stat.st_ino or stat.st_size < position
+            position = file.seek(0 if is_replaced else position)
+            data = file.read()
+        if not unfinished:
+            data = data[: data.rfind(b"\n") + 1]
+        self._positions[path] = (stat.st_ino, position + len(data))
+        lines = [(_parse(raw), raw) for raw in data.decode(errors="replace").splitlines()]
         # Crash output has no timestamps. It is the last thing written to its file, so use the modification time.
         timed = any("t_ns" in record or "time_ms" in record for record, _ in lines)
-        time_ns = 0 if timed else path.stat().st_mtime_ns
+        time_ns = 0 if timed else stat.st_mtime_ns
         for record, raw in lines:
             if "t_ns" in record:
-                time_ns = int(record["t_ns"]) + offset_ns
+                time_ns = int(record["t_ns"]) + self._offset_ns
             elif "time_ms" in record:
                 time_ns = int(record["time_ms"]) * 1_000_000
             # A line without a timestamp, such as part of a traceback, inherits that of the previous line.

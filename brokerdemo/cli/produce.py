@@ -5,6 +5,7 @@ import random
 import re
 import sys
 import time
+from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
 from math import inf
@@ -13,16 +14,18 @@ from typing import Annotated
 import trio
 import typer
 
-from brokerdemo.cli import kafka_client, screen
+from brokerdemo.cli import kafka_client, screen, waits
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted
 from brokerdemo.client.event_loops import ProducerLoop
-from brokerdemo.client.partitions import partition_of
+from brokerdemo.client.partitions import leaders_of, partition_of
 from brokerdemo.client.producer import Producer, Report
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.kafka.api.metadata import MetadataResponseTopic
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.frames import FRAME_BYTES_MAX
 from brokerdemo.kafka.record_batch import Record
+from brokerdemo.observe.events import some
 from brokerdemo.plurals import plural
 from coordination.text_files import LineSplitter, TextFileError
 
@@ -30,6 +33,7 @@ CHUNK_BYTES = 1 << 16
 WAITING_MAX = 100_000  # stop reading input at this many unacknowledged records
 WAITING_BYTES_MAX = 64 << 20  # or at this many unacknowledged bytes
 LINE_BYTES_MAX = FRAME_BYTES_MAX - (1 << 20)  # leave room for the request's headers
+STICKY_LINES = 100  # keyless lines go to one partition in runs of this length, so a short input keeps its order
 STDIN = 0
 _UTF16_WITHOUT_BOM = re.compile(rb"(?:[\n\r -~]\0){4}|(?:\0[\n\r -~]){4}")
 
@@ -61,7 +65,11 @@ def produce(
     partition: Annotated[
         str,
         typer.Option(
-            "-p", "--partition", metavar="N", help="Write to this partition (default: chosen by key, or spread evenly)."
+            "-p",
+            "--partition",
+            metavar="N",
+            help=f"Write to this partition (default: chosen by key, or spread evenly in runs of "
+            f"up to {STICKY_LINES} lines).",
         ),
     ] = "",
     null: Annotated[bool, typer.Option("-Z", "--null", help="Write empty keys and values as null.")] = False,
@@ -76,7 +84,7 @@ def produce(
     """Write lines from stdin to a topic.
 
     Each line becomes one record. The producer is idempotent and retries through failovers, so each record is written
-    exactly once.
+    exactly once. The exit code is 0 only if the brokers have acknowledged all of the input.
     """
     kafka_client.check_topic(topic)
     headers = opt.pairs(header or [], "brokerdemo produce demo -H source=shell")
@@ -130,11 +138,17 @@ class _Run:
         self._partition = partition
         self._binary = binary
         self._partitions = 0
+        self._online: list[int] = []
+        self._producer = Producer(topic, 0, keep_rejected=True)
+        self._reading = trio.CancelScope()
+        self._is_input_read = False
+        self._line_numbers: dict[int, list[int]] = defaultdict(list)
+        """For each partition, a list that ends with the line numbers of its unacknowledged records."""
+        self._rejections: dict[int, str] = {}  # by line number
+        self._lost_in: set[str] = set()
         self._turn = random.randrange(1000)  # start at a random partition, so that many short runs spread evenly
         self._began_ns = time.monotonic_ns()
         self._acknowledged: set[int] = set()
-        self._unwritten = 0
-        self._written = 0
         self._interrupted = False
         self._lines_read = 0
         self._input_error: TextFileError | None = None
@@ -144,37 +158,47 @@ class _Run:
 
     async def main(self, cluster: kafka_client.Access, within_s: float) -> None:
         async with kafka_client.connected(cluster) as (connections, nursery):
-            self._partitions = await kafka_client.partitions_of(self._topic, connections, create=True)
+            self._learn(await kafka_client.find_topic(self._topic, connections, create=True))
             if self._partition is not None and self._partition >= self._partitions:
                 what = f"{self._topic} has {plural(self._partitions, 'partition')}"
                 raise opt.usage(what, f"brokerdemo produce {self._topic}")
-            producer = Producer(self._topic, self._partitions)
+            producer = self._producer
+            producer.grow(self._partitions)
             sending = ProducerLoop(producer, connections, nursery, self._report)
             nursery.start_soon(sending.run)
+            nursery.start_soon(sending.follow_metadata, self._learn)
+            find_reasons = partial(waits.of_partitions, self._topic, producer.stalled, connections, "acknowledgement")
+            nursery.start_soon(waits.report, find_reasons)
             if sys.stdin.isatty():
                 screen.say("type one record per line; finish with Ctrl-D")
             with trio.move_on_after(within_s) as everything:
-                with trio.CancelScope() as reading:
+                with self._reading:
 
                     def interrupt() -> None:
-                        (everything if self._interrupted else reading).cancel()
+                        (everything if self._interrupted else self._reading).cancel()
+                        if not self._interrupted and any(producer.waiting):
+                            screen.say("waiting for the last acknowledgements; Ctrl-C again gives up")
                         self._interrupted = True
 
                     await nursery.start(kafka_client.on_interrupt, interrupt)
-                    await self._read(producer, sending)
-                if self._interrupted and any(producer.waiting):
-                    screen.say("waiting for the last acknowledgements; Ctrl-C again gives up")
+                    await self._read(sending)
                 await sending.drain()
-            self._written, self._unwritten = producer.acked, sum(producer.waiting)
 
-    async def _read(self, producer: Producer, sending: ProducerLoop) -> None:
+    def _learn(self, topic: MetadataResponseTopic) -> None:
+        self._partitions = len(topic.partitions)
+        self._online = [number for number, _ in leaders_of(topic)]
+
+    async def _read(self, sending: ProducerLoop) -> None:
         """Feed the lines of stdin to the producer, until EOF or the first invalid line."""
         splitter, is_first = LineSplitter("stdin", line_bytes_max=LINE_BYTES_MAX, binary=self._binary), True
         while True:
             chunk = await trio.to_thread.run_sync(_read_stdin, abandon_on_cancel=True)
             if is_first and not self._binary and _UTF16_WITHOUT_BOM.match(chunk):
                 screen.warn("the input looks like UTF-16 without a byte order mark, and is written as it is")
+            elif is_first and not self._binary and b"\n" not in chunk and b"\r" in chunk.rstrip(b"\r\0"):
+                screen.warn("line 1 contains CR, but only LF ends a record; convert CR line ends with: tr '\\r' '\\n'")
             is_first = False
+            self._is_input_read = not chunk
             lines: list[bytes] = []
             was_converting = splitter.is_converting
             try:
@@ -185,21 +209,28 @@ class _Run:
                 screen.warn(
                     "the input begins with a byte order mark and is converted to UTF-8; --binary keeps its bytes"
                 )
-            if lines:
-                self._add(lines, producer)
+            if lines and not self._rejections:
+                self._add(lines)
                 sending.recheck()
                 await sending.drain(min(WAITING_MAX, WAITING_BYTES_MAX // (1 + max(map(len, lines)))))
             if not chunk or self._input_error:
                 return
 
-    def _add(self, lines: list[bytes], producer: Producer) -> None:
-        # Send keyless records to the partition with the fewest pending records. This avoids a partition whose leader
-        # is down while others are available.
-        waiting = producer.waiting
-        self._turn = min(range(self._turn + 1, self._turn + 1 + len(waiting)), key=lambda n: waiting[n % len(waiting)])
-        self._turn %= len(waiting)
+    def _take_turn(self, waiting: list[int]) -> None:
+        """Choose the partition for keyless records: the next of those that have a leader and the shortest queue."""
+        self._turn = min(
+            self._online or range(self._partitions),
+            key=lambda number: (waiting[number], (number - self._turn - 1) % self._partitions),
+        )
+
+    def _add(self, lines: list[bytes]) -> None:
+        waiting = self._producer.waiting
+        for partition, numbers in self._line_numbers.items():
+            del numbers[: len(numbers) - waiting[partition]]
         now_ns, timestamp_ms = time.monotonic_ns(), time.time_ns() // 1_000_000
-        for line in lines:
+        for index, line in enumerate(lines):
+            if index % STICKY_LINES == 0:
+                self._take_turn(waiting)
             self._lines_read += 1
             if self._expected_delimiter not in line:
                 self._lines_without_key += 1
@@ -211,19 +242,26 @@ class _Run:
                 partition = partition_of(record.key, self._partitions)
             else:
                 partition = self._turn
-            producer.add(partition, record, now_ns)
+            self._producer.add(partition, record, now_ns)
+            self._line_numbers[partition].append(self._lines_read)
+            waiting[partition] += 1
 
     def _report(self, report: Report) -> None:
         event = report.event
         where = f"{self._topic}/{event['partition']}"
         if event["event"] == "write_failed":
-            raise ClusterError(
-                Code.USAGE,
-                f"broker {event['broker']} rejected {plural(event['records'], 'record')} for {where}",
-                ErrorCode[event["error"]].message,
-                "earlier lines of the input have been written",
-            )
-        if event["event"] == "writes_refused":
+            error, partition = ErrorCode[event["error"]], event["partition"]
+            if error is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER:
+                self._lost_in.add(where)
+                screen.warn(f"{where}: broker {event['broker']} lacks records that were acknowledged; continuing")
+                return
+            # Stop reading, but let the other partitions finish, so that every earlier line is written.
+            line = self._line_numbers[partition][-self._producer.waiting[partition]]
+            what = f"broker {event['broker']} rejected {plural(event['records'], 'record')} for {where}"
+            self._rejections[line] = f"{what}: {report.message or error.message}"
+            self._producer.discard(partition)
+            self._reading.cancel()
+        elif event["event"] == "writes_refused":
             screen.warn(f"{where}: too few replicas are in sync; retrying")
         elif event["event"] == "first_ack" and event["partition"] in self._acknowledged:
             screen.say(
@@ -232,24 +270,35 @@ class _Run:
         self._acknowledged.add(event["partition"])
 
     def finish(self, *, as_json: bool) -> None:
-        """Report what was written. Raise ClusterError if some records were not acknowledged."""
+        """Report what was written. Raise ClusterError unless all of the input was stored."""
         if self._lines_without_key:
             lines, delimiter = plural(self._lines_without_key, "line"), os.fsdecode(self._expected_delimiter)
             first = self._first_line_without_key
             screen.warn(f"{lines} had no {delimiter!r} and got no key; the first is line {first}")
         took_ms = (time.monotonic_ns() - self._began_ns) / 1e6
-        result = {"topic": self._topic, "records": self._written, "ms": round(took_ms, 3)}
-        if self._unwritten:
-            written = plural(self._written, "record was", "records were")
-            what = f"{written} written, and {plural(self._unwritten, 'was', 'were')} not acknowledged"
+        acked, unacked = self._producer.acked, sum(self._producer.waiting)
+        result = {"topic": self._topic, "records": acked, "ms": round(took_ms, 3)}
+        written = f"{plural(acked, 'record was', 'records were')} written"
+        if self._rejections:
+            line = min(self._rejections)
+            why = written if unacked or line == 1 else f"{written}, including all lines before line {line}"
+            raise ClusterError(Code.USAGE, f"stdin:{line}: {self._rejections[line]}", why, result=result)
+        if unacked:
+            what = f"{written}, and {plural(unacked, 'was', 'were')} not acknowledged"
             why = "the unacknowledged records may or may not have been stored"
             raise ClusterError(Code.TIMED_OUT, what, why, "brokerdemo status", result=result)
         if self._input_error:
-            why = f"the lines before it are written: {plural(self._written, 'record')}"
+            why = f"the lines before it are written: {plural(acked, 'record')}"
             raise ClusterError(Code.USAGE, str(self._input_error), why, result=result)
+        if not self._is_input_read and not self._interrupted:
+            what = "--within has expired before the end of the input"
+            raise ClusterError(Code.TIMED_OUT, what, written, "a longer --within, or none", result=result)
+        if self._lost_in:
+            what = f"{written}, but some have since been lost in {some(sorted(self._lost_in))}"
+            raise ClusterError(Code.USAGE, what, "", "brokerdemo timeline", result=result)
         if as_json:
             screen.emit(result, schema="brokerdemo.produced/1")
         else:
-            screen.say(f"{plural(self._written, 'record')} in {took_ms:.0f} ms")
+            screen.say(f"{plural(acked, 'record')} in {took_ms:.0f} ms")
         if self._interrupted:
             raise Interrupted

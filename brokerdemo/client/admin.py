@@ -5,11 +5,11 @@ Kafka counterpart: KafkaAdminClient.
 """
 
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import trio
 
@@ -83,6 +83,7 @@ RETRY_S = 0.05
 CHANGED_TIMEOUT_MS = 30_000
 CHANGED_WITHIN_S = 35.0  # longer than the timeout in the request
 ANY_MEMBER = ""
+NO_BROKER = "no broker answers"
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,6 +112,23 @@ class GroupDescription:
     epoch: int | None = None
 
 
+class Unavailable(NamedTuple):
+    """The reason why a partition's offset could not be read."""
+
+    why: str
+    code: ErrorCode = ErrorCode.BROKER_NOT_AVAILABLE
+
+
+class _NoResponseError(Exception):
+    """The broker that must serve a request is missing or silent. The message says which."""
+
+
+@dataclass(slots=True, eq=False)
+class _Wait:
+    since_s: float
+    why: str = "the brokers have not responded yet"
+
+
 @asynccontextmanager
 async def connected(bootstrap: Iterable[Address]) -> AsyncIterator["AdminClient"]:
     """Yield an `AdminClient` that connects to the plaintext ports of the `bootstrap` brokers."""
@@ -124,69 +142,134 @@ class AdminClient:
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
+        self._waits: list[_Wait] = []
+
+    def waiting_for(self, longer_than_s: float) -> list[str]:
+        """Return the last failure of the innermost call that has been running for longer than this, if any."""
+        return [wait.why for wait in self._waits if trio.current_time() > wait.since_s + longer_than_s][-1:]
 
     async def _patiently(self, attempt: Callable[[], Awaitable[T]], answer_within_s: float = ANSWER_WITHIN_S) -> T:
-        """Await `attempt`, retrying for up to `PATIENCE_S` after lost connections, timeouts and retriable errors."""
-        until = trio.current_time() + PATIENCE_S
-        while True:
-            try:
-                with trio.fail_after(answer_within_s):
+        """Retry as `_retrying` does, and also if `attempt` loses its connection or takes too long."""
+
+        async def limited() -> T:
+            with _expecting_response(NO_BROKER, answer_within_s):
+                return await attempt()
+
+        return await self._retrying(limited)
+
+    async def _retrying(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        """Await `attempt`, retrying for up to `PATIENCE_S` after `_NoResponseError` and retriable errors."""
+        self._waits.append(wait := _Wait(trio.current_time()))
+        try:
+            while True:
+                try:
                     return await attempt()
-            except (ConnectionEnded, trio.TooSlowError):
-                if trio.current_time() > until:
-                    raise KafkaError(ErrorCode.BROKER_NOT_AVAILABLE, "no broker answers") from None
-            except KafkaError as error:
-                lasting = not error.retriable or error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-                if lasting or trio.current_time() > until:
-                    raise
-            await trio.sleep(RETRY_S)
+                except _NoResponseError as error:
+                    failure = KafkaError(ErrorCode.BROKER_NOT_AVAILABLE, str(error))
+                except KafkaError as error:
+                    if not error.retriable or error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+                        raise
+                    failure = error
+                if trio.current_time() > wait.since_s + PATIENCE_S:
+                    raise failure
+                wait.why = str(failure)
+                await trio.sleep(RETRY_S)
+        finally:
+            self._waits.remove(wait)
 
-    async def _ask_any(self, api: Api[Any, Any], request: object, answer_within_s: float = ANSWER_WITHIN_S) -> Any:
+    @asynccontextmanager
+    async def _to_broker(self, broker: int, within_s: float = ANSWER_WITHIN_S) -> AsyncIterator[Connection]:
+        """Yield the connection to a broker. Raise `_NoResponseError` if it ends, or the block takes too long."""
+        silent = f"broker {broker} does not respond"
+        with _expecting_response(silent):
+            connection = await self._connections.to_broker(broker)
+        try:
+            with _expecting_response(silent, within_s):
+                yield connection
+        except _NoResponseError:
+            await connection.close()  # a retry would wait behind this request
+            raise
+
+    async def _change(self, api: Api[Any, Any], request: object) -> Any:
+        """Send a request that any broker can serve, but that only one may get, to a broker that has just responded."""
+
         async def ask() -> Any:
-            return await (await self._connections.to_any()).request(api, request)
+            await self._cluster()
+            with _expecting_response(NO_BROKER, CHANGED_WITHIN_S):
+                return await (await self._connections.to_any()).request(api, request)
 
-        return await self._patiently(ask, answer_within_s)
+        return await self._retrying(ask)
 
     # --- topics
 
     async def cluster(self) -> tuple[MetadataResponse, dict[PartitionKey, MetadataResponsePartition]]:
         """Return the cluster's Metadata response, and its partitions indexed by (topic, partition)."""
+        return await self._retrying(self._cluster)
 
-        async def ask() -> MetadataResponse:
-            return await self._connections.metadata(None)
-
-        found = await self._patiently(ask)
+    async def _cluster(self) -> tuple[MetadataResponse, dict[PartitionKey, MetadataResponsePartition]]:
+        with _expecting_response(NO_BROKER):
+            found = await self._connections.metadata(None)
         return found, {(str(t.name), p.partition_index): p for t in found.topics for p in t.partitions}
 
     async def create_partitions(self, topic: str, count: int) -> None:
         """Increase the topic's partition count to `count`."""
         wanted = CreatePartitionsTopic(name=topic, count=count, assignments=None)
         request = CreatePartitionsRequest(topics=[wanted], timeout_ms=CHANGED_TIMEOUT_MS, validate_only=False)
-        (result,) = (await self._ask_any(CREATE_PARTITIONS, request, CHANGED_WITHIN_S)).results
+        (result,) = (await self._change(CREATE_PARTITIONS, request)).results
         _check(result.error_code, result.error_message)
 
     async def offsets(self, timestamps: Mapping[PartitionKey, int]) -> dict[PartitionKey, int]:
         """Return each partition's offset for a timestamp in ms, EARLIEST or LATEST; -1 if there is no such record."""
 
         async def ask() -> dict[PartitionKey, int]:
-            _, partitions = await self.cluster()
-            by_leader: dict[int, dict[str, list[ListOffsetsPartition]]] = defaultdict(lambda: defaultdict(list))
-            for (topic, number), timestamp in timestamps.items():
-                if (topic, number) not in partitions:
-                    raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no partition {topic}/{number}")
-                asked = ListOffsetsPartition(partition_index=number, timestamp=timestamp)
-                by_leader[partitions[topic, number].leader_id][topic].append(asked)
-            found: dict[PartitionKey, int] = {}
-            for leader, topics in by_leader.items():
-                request = ListOffsetsRequest(topics=[ListOffsetsTopic(name=t, partitions=p) for t, p in topics.items()])
-                response = await (await self._connections.to_broker(leader)).request(LIST_OFFSETS, request)
-                for one in response.topics:
-                    for partition in one.partitions:
-                        _check(partition.error_code)
-                        found[one.name, partition.partition_index] = partition.offset
-            return found
+            offsets: dict[PartitionKey, int] = {}
+            for partition, offset in (await self._list_offsets(timestamps)).items():
+                if isinstance(offset, Unavailable):
+                    is_silent = offset.code is ErrorCode.BROKER_NOT_AVAILABLE
+                    raise _NoResponseError(offset.why) if is_silent else KafkaError(offset.code, offset.why)
+                offsets[partition] = offset
+            return offsets
 
-        return await self._patiently(ask)
+        return await self._retrying(ask)
+
+    async def available_offsets(self, timestamps: Mapping[PartitionKey, int]) -> dict[PartitionKey, int | Unavailable]:
+        """Return offsets as `offsets` does, but retry only briefly, and then return a partial result."""
+        until_s = trio.current_time() + SOON_S
+        while True:
+            is_last = trio.current_time() > until_s
+            offsets = await self._retrying(partial(self._list_offsets, timestamps))
+            if is_last or not any(isinstance(offset, Unavailable) for offset in offsets.values()):
+                return offsets
+            await trio.sleep(RETRY_S)
+
+    async def _list_offsets(self, timestamps: Mapping[PartitionKey, int]) -> dict[PartitionKey, int | Unavailable]:
+        _, partitions = await self._cluster()
+        offsets: dict[PartitionKey, int | Unavailable] = {}
+        by_leader: dict[int, dict[str, list[ListOffsetsPartition]]] = defaultdict(lambda: defaultdict(list))
+        for (topic, number), timestamp in timestamps.items():
+            if (topic, number) not in partitions:
+                raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no partition {topic}/{number}")
+            if (leader := partitions[topic, number].leader_id) < 0:
+                offsets[topic, number] = Unavailable(f"{topic}/{number} is offline")
+            else:
+                offsets[topic, number] = Unavailable(f"broker {leader} does not respond")  # until it does
+                by_leader[leader][topic].append(ListOffsetsPartition(partition_index=number, timestamp=timestamp))
+
+        async def ask(leader: int) -> None:
+            topics = [ListOffsetsTopic(name=name, partitions=asked) for name, asked in by_leader[leader].items()]
+            with suppress(_NoResponseError):
+                async with self._to_broker(leader) as connection:
+                    response = await connection.request(LIST_OFFSETS, ListOffsetsRequest(topics=topics))
+                for name, one in ((topic.name, one) for topic in response.topics for one in topic.partitions):
+                    offsets[name, one.partition_index] = one.offset
+                    if one.error_code:
+                        error = _error(one.error_code, None)
+                        offsets[name, one.partition_index] = Unavailable(f"broker {leader}: {error}", error.code)
+
+        async with trio.open_nursery() as nursery:
+            for leader in by_leader:
+                nursery.start_soon(ask, leader)
+        return offsets
 
     # --- replicas and leaders
 
@@ -205,16 +288,19 @@ class AdminClient:
         """
 
         async def ask() -> Any:
-            metadata, _ = await self.cluster()
+            metadata, _ = await self._cluster()
             asked = metadata.controller_id if broker is None else broker
             if asked not in {one.node_id for one in metadata.brokers}:
+                if broker is None:
+                    raise _NoResponseError("there is no controller")
                 raise KafkaError(ErrorCode.BROKER_NOT_AVAILABLE, f"there is no live broker {asked}")
-            response = await (await self._connections.to_broker(asked)).request(api, request)
+            async with self._to_broker(asked, answer_within_s) as connection:
+                response = await connection.request(api, request)
             for result in results(response):
                 _check(result.error_code, result.error_message)
             return response
 
-        return await self._patiently(ask, answer_within_s)
+        return await self._retrying(ask)
 
     async def move(self, replicas: Mapping[PartitionKey, list[int] | None]) -> dict[PartitionKey, KafkaError]:
         """Start reassigning partitions to the given replicas; None cancels. Return the errors of those that failed."""
@@ -254,7 +340,7 @@ class AdminClient:
             topic_partitions=None if partitions is None else wanted,
             timeout_ms=CHANGED_TIMEOUT_MS,
         )
-        response = await self._ask_any(ELECT_LEADERS, request, CHANGED_WITHIN_S)
+        response = await self._change(ELECT_LEADERS, request)
         _check(response.error_code)
         return {
             (topic.topic, one.partition_id): _error(one.error_code, one.error_message) if one.error_code else None
@@ -266,38 +352,39 @@ class AdminClient:
 
     async def groups(self) -> list[ListedGroup]:
         """Return the groups of all coordinators, sorted by group id."""
-        metadata, _ = await self.cluster()
-        found: dict[str, ListedGroup] = {}
-        for broker in metadata.brokers:
-            try:
-                connection = await self._connections.to_broker(broker.node_id)
-            except ConnectionEnded:
-                continue  # it has died, and its groups have other coordinators
 
-            async def ask(connection: Connection = connection) -> list[ListedGroup]:
-                response = await connection.request(LIST_GROUPS, ListGroupsRequest())
+        async def ask() -> list[ListedGroup]:
+            metadata, _ = await self._cluster()
+            found: dict[str, ListedGroup] = {}
+            for broker in metadata.brokers:
+                with _expecting_response(f"broker {broker.node_id} does not respond"):
+                    try:
+                        connection = await self._connections.to_broker(broker.node_id)
+                    except ConnectionEnded:
+                        continue  # it has died, and its groups have other coordinators
+                    response = await connection.request(LIST_GROUPS, ListGroupsRequest())
                 _check(response.error_code)
-                return response.groups
+                found |= {group.group_id: group for group in response.groups}
+            return [found[name] for name in sorted(found)]
 
-            found |= {group.group_id: group for group in await self._patiently(ask)}
-        return [found[name] for name in sorted(found)]
+        return await self._retrying(ask)
 
     async def _ask_coordinator(self, group: str, ask: Callable[[Any], Awaitable[T]], key_type: int = GROUP) -> T:
         """Call `ask` with a connection to the coordinator of `group`, retrying if the coordinator moves."""
 
         async def attempt() -> T:
-            coordinator = await self.find_coordinator(group, key_type)
-            await self.cluster()  # for the address
-            return await ask(await self._connections.to_broker(coordinator))
+            async with self._to_broker(await self.find_coordinator(group, key_type)) as coordinator:
+                return await ask(coordinator)
 
-        return await self._patiently(attempt)
+        return await self._retrying(attempt)
 
     async def find_coordinator(self, name: str, key_type: int) -> int:
         """Return the id of the broker that coordinates a group or a transactional id."""
         asked = FindCoordinatorRequest(key=name, key_type=key_type, coordinator_keys=[name])
-        found = await self._ask_any(FIND_COORDINATOR, asked)
+        found: Any = await self._patiently(lambda: self._connections.ask_any(FIND_COORDINATOR, asked))
         (coordinator,) = found.coordinators or [found]
         _check(coordinator.error_code, coordinator.error_message)
+        self._connections.learn_address(coordinator.node_id, (coordinator.host, coordinator.port))
         return int(coordinator.node_id)
 
     async def coordinator(self, name: str) -> int | None:
@@ -316,7 +403,7 @@ class AdminClient:
                     knows_it = await _describe(await self._connections.to_broker(broker), name) is not None
                 return broker if knows_it else None
 
-            found = await self._patiently(ask)
+            found = await self._retrying(ask)
             if found is not None:
                 return found
         if TRANSACTIONS_TOPIC in topics:
@@ -405,7 +492,16 @@ class AdminClient:
     async def create_internal_topics(self) -> None:
         """Make the brokers create both coordinators' topics now, instead of on first use."""
         for key_type in (GROUP, TRANSACTION):
-            await self._patiently(partial(self.find_coordinator, ADMIN_CLIENT_ID, key_type))
+            await self._retrying(partial(self.find_coordinator, ADMIN_CLIENT_ID, key_type))
+
+
+@contextmanager
+def _expecting_response(otherwise: str, within_s: float = ANSWER_WITHIN_S) -> Iterator[None]:
+    try:
+        with trio.fail_after(within_s):
+            yield
+    except (ConnectionEnded, trio.TooSlowError) as error:
+        raise _NoResponseError(otherwise) from error
 
 
 async def _remove_members(coordinator: Connection, name: str, only: Collection[str] | None = None) -> None:

@@ -1,9 +1,14 @@
-"""Client connections to Kafka brokers, and a pool with one connection per broker."""
+"""Client connections to Kafka brokers, and a pool with one connection per broker.
+
+A paused or cut broker causes no error, only silence. So the pool closes a connection whose response is overdue, and a
+request that any broker can serve goes to a second broker if the first is slow.
+"""
 
 import secrets
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
+from math import inf
 from typing import Any, TypeVar
 
 import trio
@@ -26,6 +31,9 @@ from coordination.faults.sockets import TcpStream, network
 PLAIN_PORT = Login()
 # Twice the time that a fetch waits when there are no new records.
 HANGS_AFTER_S = 1.0
+ASK_ANOTHER_AFTER_S = 0.5
+# Longer than the 30 s for which our requests allow a broker to wait. Kafka counterpart: request.timeout.ms.
+REQUEST_TIMEOUT_S = 35.0
 
 Address = tuple[str, int]
 Request = TypeVar("Request")
@@ -41,15 +49,19 @@ class _Asked:
     """A request in flight. It stays queued even if the task that sent it is cancelled."""
 
     api: Api[Any, Any]
+    timeout_s: float
     since_s: float = field(default_factory=trio.current_time)
     response: Any = None
     over: trio.Event = field(default_factory=trio.Event)
 
 
 class Connection:
-    """A connection to one broker. Any number of tasks may send requests, and responses arrive in request order."""
+    """A connection to one broker. Any number of tasks may send requests, and responses arrive in request order.
 
-    def __init__(self, stream: trio.abc.Stream, client_id: str) -> None:
+    The connection ends if the broker owes a response and sends nothing for `timeout_s`.
+    """
+
+    def __init__(self, stream: trio.abc.Stream, client_id: str, timeout_s: float = inf) -> None:
         self.ended = False
         self.versions: dict[int, int] = {}
         """The newest version that the broker supports, by API key."""
@@ -57,6 +69,13 @@ class Connection:
         self._protocol = ClientConnection(client_id)
         self._sending = trio.Lock()
         self._waiting: deque[_Asked] = deque()
+        self._timeout_s = timeout_s
+        self._receiving = trio.CancelScope()
+
+    @property
+    def is_busy(self) -> bool:
+        """True if a request is in flight, behind which a new one would wait."""
+        return bool(self._waiting)
 
     def awaits(self, api: Api[Any, Any]) -> bool:
         """Return True if a request of this API is in flight."""
@@ -67,12 +86,15 @@ class Connection:
         """True if the oldest request in flight has waited for more than `HANGS_AFTER_S`."""
         return bool(self._waiting) and trio.current_time() > self._waiting[0].since_s + HANGS_AFTER_S
 
-    async def request(self, api: Api[Request, Response], body: Request, newest: int | None = None) -> Response:
+    async def request(
+        self, api: Api[Request, Response], body: Request, newest: int | None = None, *, timeout_s: float | None = None
+    ) -> Response:
         """Send a request and return its response. Raise `ConnectionEnded` if the connection is lost first.
 
         The request uses the newest version that both sides support, up to `newest` or else `api.sent_version`.
+        `timeout_s` replaces the timeout of the connection.
         """
-        asked = _Asked(api)
+        asked = _Asked(api, timeout_s or self._timeout_s)
         await self._send(api, body, newest, asked)
         await asked.over.wait()
         if asked.response is None:
@@ -91,6 +113,8 @@ class Connection:
                 raise ConnectionEnded
             if asked is not None:
                 self._waiting.append(asked)
+                if len(self._waiting) == 1:
+                    self._restart_timeout()
             try:
                 await self._stream.send_all(self._protocol.request(api, body, version, answered=asked is not None))
             except (trio.BrokenResourceError, trio.ClosedResourceError):
@@ -100,6 +124,9 @@ class Connection:
                 await self.close()
                 raise
 
+    def _restart_timeout(self) -> None:
+        self._receiving.deadline = trio.current_time() + self._waiting[0].timeout_s if self._waiting else inf
+
     async def close(self) -> None:
         """Close the connection at once, even in a cancelled scope."""
         self.ended = True
@@ -108,11 +135,13 @@ class Connection:
     async def receive(self) -> None:
         """Read responses and pass them to the waiting tasks, until the connection ends."""
         try:
-            while data := await self._stream.receive_some():
-                for response in self._protocol.receive(data):
-                    asked = self._waiting.popleft()
-                    asked.response = response
-                    asked.over.set()
+            with self._receiving:
+                while data := await self._stream.receive_some():
+                    for response in self._protocol.receive(data):
+                        asked = self._waiting.popleft()
+                        asked.response = response
+                        asked.over.set()
+                    self._restart_timeout()
         except (trio.BrokenResourceError, trio.ClosedResourceError, ProtocolError):
             pass
         finally:
@@ -129,7 +158,7 @@ class Connections:
     def __init__(
         self, bootstrap: Iterable[Address], client_id: str, nursery: trio.Nursery, login: Login = PLAIN_PORT
     ) -> None:
-        self._addresses = list(bootstrap)
+        self._addresses = list(dict.fromkeys(bootstrap))
         self._by_broker: dict[int, Address] = {}
         self._client_id = client_id
         self._nursery = nursery
@@ -163,11 +192,57 @@ class Connections:
         return await self._connect(address)
 
     async def to_any(self) -> Connection:
-        """Return a connection with no Metadata request in flight, preferring one that is open and responsive.
+        """Return a connection, preferably to the broker that has responded last. Raise as `ask_any` does."""
+        return await self._first_result(self._connect)
 
-        A broker that hangs, or that holds its response until an election, therefore delays no other request. Raise
-        `ConnectionEnded` if no connection is usable and the next broker in turn is unreachable.
+    async def ask_any(self, api: Api[Request, Response], body: Request) -> Response:
+        """Return the first response from any broker. The request must be safe to repeat, since several may get it.
+
+        Raise `ConnectionEnded` if it has failed at every broker.
         """
+
+        async def ask(address: Address) -> Response:
+            return await (await self._connect(address)).request(api, body)
+
+        return await self._first_result(ask)
+
+    async def _first_result(self, attempt: Callable[[Address], Awaitable[Response]]) -> Response:
+        """Try one more broker whenever the previous one fails or is slow, as in Happy Eyeballs (RFC 8305)."""
+        addresses = sorted(self._addresses, key=self._rank)
+        results: list[Response] = []
+        failures: dict[Address, str] = {}
+
+        async def keep_trying(address: Address, failed: trio.Event) -> None:
+            # A broker that is down may return while the attempt at another one still hangs.
+            while True:
+                try:
+                    results.append(await attempt(address))
+                    self._addresses.sort(key=lambda other: other != address)
+                except ConnectionEnded as ended:
+                    failures[address] = str(ended)
+                    failed.set()
+                if results or len(failures) == len(addresses):
+                    nursery.cancel_scope.cancel()
+                await trio.sleep(ASK_ANOTHER_AFTER_S)
+
+        async with trio.open_nursery() as nursery:
+            for address in addresses:
+                nursery.start_soon(keep_trying, address, failed := trio.Event())
+                with trio.move_on_after(ASK_ANOTHER_AFTER_S):
+                    await failed.wait()
+        if not results:
+            raise ConnectionEnded(next(filter(None, failures.values()), ""))
+        return results[0]
+
+    def _rank(self, address: Address) -> int:
+        """Return a sort key that puts idle connections first, then busy ones, unopened ones, and blocked ones."""
+        connection = self._open.get(address)
+        if connection is None or connection.ended:
+            return 2
+        return 3 if connection.hangs or connection.awaits(METADATA) else int(connection.is_busy)
+
+    async def _to_unasked(self) -> Connection:
+        """Return a connection with no Metadata request in flight, preferring one that is open and responsive."""
         known = [self._open.get(address) for address in self._addresses]
         usable = [one for one in known if one is not None and not one.ended and not one.awaits(METADATA)]
         for connection in usable:
@@ -193,28 +268,47 @@ class Connections:
 
         `create` allows the broker to auto-create the topic.
         """
-        connection = await self.to_any()
-        topics = None if topic is None else [MetadataRequestTopic(name=topic)]
-        request = MetadataRequest(topics=topics, allow_auto_topic_creation=create)
-        response = await connection.request(METADATA, request)
+        response = await self.ask_any(METADATA, _metadata_request(topic, create=create))
+        self.learn(response)
+        return response
+
+    async def poll_metadata(self, topic: str | None) -> MetadataResponse:
+        """Fetch metadata as `metadata` does, but from one broker, for callers that ask again without waiting.
+
+        Concurrent calls go to different brokers. Raise `ConnectionEnded` if all have been asked, or this one fails.
+        """
+        response = await (await self._to_unasked()).request(METADATA, _metadata_request(topic, create=False))
         self.learn(response)
         return response
 
     async def _connect(self, address: Address) -> Connection:
-        async with self._opening.setdefault(address, trio.Lock()):
-            connection = self._open.get(address)
-            if connection is None or connection.ended:
-                connection = Connection(await _open(address, self._login), self._client_id)
-                self._nursery.start_soon(connection.receive)
-                if address not in self._versions:
-                    # Use version 0, which every broker supports.
-                    spoken = await connection.request(API_VERSIONS, ApiVersionsRequest(), 0)
-                    self._versions[address] = {api.api_key: api.max_version for api in spoken.api_keys}
-                connection.versions = self._versions[address]
-                if self._login.mechanism:
-                    await _authenticate(connection, self._login)
-                self._open[address] = connection
+        with trio.move_on_after(REQUEST_TIMEOUT_S):
+            async with self._opening.setdefault(address, trio.Lock()):
+                if address not in self._open or self._open[address].ended:
+                    self._open[address] = await self._new_connection(address)
+                return self._open[address]
+        raise ConnectionEnded("the connection attempt timed out")
+
+    async def _new_connection(self, address: Address) -> Connection:
+        connection = Connection(await _open(address, self._login), self._client_id, REQUEST_TIMEOUT_S)
+        self._nursery.start_soon(connection.receive)
+        try:
+            if address not in self._versions:
+                # Use version 0, which every broker supports.
+                spoken = await connection.request(API_VERSIONS, ApiVersionsRequest(), 0)
+                self._versions[address] = {api.api_key: api.max_version for api in spoken.api_keys}
+            connection.versions = self._versions[address]
+            if self._login.mechanism:
+                await _authenticate(connection, self._login)
+        except BaseException:
+            await connection.close()
+            raise
         return connection
+
+
+def _metadata_request(topic: str | None, *, create: bool) -> MetadataRequest:
+    topics = None if topic is None else [MetadataRequestTopic(name=topic)]
+    return MetadataRequest(topics=topics, allow_auto_topic_creation=create)
 
 
 async def _open(address: Address, login: Login) -> trio.abc.Stream:
@@ -224,7 +318,11 @@ async def _open(address: Address, login: Login) -> trio.abc.Stream:
         if login.tls is None:
             return stream
         secured = trio.SSLStream(stream, login.tls, server_hostname=address[0], https_compatible=True)
-        await secured.do_handshake()
+        try:
+            await secured.do_handshake()
+        except BaseException:
+            await trio.aclose_forcefully(stream)
+            raise
     except OSError as error:
         raise ConnectionEnded(str(error)) from None
     except trio.BrokenResourceError as error:

@@ -3,7 +3,8 @@
 Its inputs are the time, responses and lost connections. Its outputs are requests (`take`) and records (`fetched`). It
 has at most one request in flight per broker, because a broker responds in order and a fetch may wait for new records.
 
-A topic that is deleted and recreated has a new id, and is read from its first record.
+A topic that is deleted and recreated has a new id, and is read from its first record. So is a partition that is
+added. If a new leader lacks records that were read already, reading continues where the two logs diverge (KIP-320).
 """
 
 from collections.abc import Iterator, Mapping
@@ -11,11 +12,12 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import NamedTuple
 
-from brokerdemo.client.partitions import AskMetadata, Leader, leaders_of, topic_in
-from brokerdemo.durations import NEVER_NS, NS_PER_MS
+from brokerdemo.client.partitions import METADATA_MAX_AGE_S, AskMetadata, Leader, leaders_of, topic_in
+from brokerdemo.durations import NEVER_NS, NS_PER_MS, NS_PER_S
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.fetch import (
     READ_COMMITTED,
+    EpochEndOffset,
     FetchPartition,
     FetchRequest,
     FetchResponse,
@@ -58,6 +60,8 @@ class Begin:
 
     place: Place
     number: int = 0
+    leader_epoch: int = NO_LEADER_EPOCH
+    """For an offset, the leader epoch of the record before it, if known."""
 
 
 class Position(NamedTuple):
@@ -84,7 +88,15 @@ class Fetch:
     request: FetchRequest
 
 
-Action = AskMetadata | AskOffsets | Fetch
+class Reset(NamedTuple):
+    """A report that reading continues at another offset, because the log was truncated or its start was deleted."""
+
+    partition: int
+    old_offset: int
+    new_offset: int
+
+
+Action = AskMetadata | AskOffsets | Fetch | Reset
 
 
 @dataclass(slots=True, eq=False)
@@ -100,11 +112,15 @@ class _Partition:
     asks: list[int] = field(default_factory=list)
     """The timestamps to look up before the first fetch. Each needs a ListOffsets request of its own."""
     found: dict[int, int] = field(default_factory=dict)
+    old_offset: int | None = None
+    """The position that reading had reached before the current offset lookup."""
+    served_ns: int | None = None
+    """When a leader last responded without an error, or else when reading began."""
 
     def locate(self, begin: Begin) -> None:
         """Reset the position to `begin`, and queue the offset lookups that resolve it."""
         self.begin = begin
-        self.next_offset = None
+        self.next_offset, self.last_epoch = None, begin.leader_epoch
         self.asks = [EARLIEST, LATEST] + ([begin.number] if begin.place is Place.TIMESTAMP else [])
 
     @property
@@ -118,7 +134,7 @@ class Consumer:
     Args:
         begins: The starting position of each partition to read.
         to_end: Stop at the end offsets that the partitions have when reading starts.
-        whole: `begins` covers all partitions, so if the topic is recreated, read all of the new one.
+        whole: `begins` covers all partitions, so also read those that are added, and all of a recreated topic.
         topic_id: The id of the topic that the positions refer to, if known.
     """
 
@@ -135,14 +151,20 @@ class Consumer:
         self._topic_ids = [topic_id]  # the ids of the successive topics with this name
         self._to_end = to_end
         self._whole = whole
-        self._partitions = {number: _Partition(number, begin) for number, begin in begins.items()}
-        for partition in self._partitions.values():
-            partition.locate(partition.begin)
+        self._partitions: dict[int, _Partition] = {}
+        for number, begin in begins.items():
+            self._add(number, begin)
+        self._resets: list[Reset] = []
         self._asked_ns: dict[int, int] = {}  # brokers with a request in flight, and its send time
         self._retry_ns: dict[int, int] = {}  # by broker
         self._metadata_ns = 0
         self._asking_metadata = False
         self._stale = True  # a leader may have changed
+
+    def _add(self, number: int, begin: Begin) -> None:
+        old_offset = None if begin.leader_epoch == NO_LEADER_EPOCH else begin.number
+        self._partitions[number] = _Partition(number, begin, old_offset=old_offset)
+        self._partitions[number].locate(begin)
 
     @property
     def complete(self) -> bool:
@@ -165,6 +187,11 @@ class Consumer:
         found = self._partitions.items()
         return {n: Position(p.next_offset, p.last_epoch) for n, p in found if p.next_offset is not None}
 
+    def stalled(self, since_ns: int) -> list[int]:
+        """Return the unfinished partitions that no leader has served since `since_ns`."""
+        unfinished = (partition for partition in self._partitions.values() if not partition.complete)
+        return sorted(p.number for p in unfinished if p.served_ns is not None and p.served_ns < since_ns)
+
     # --- events
 
     def metadata(self, response: MetadataResponse | None, now_ns: int) -> None:
@@ -180,6 +207,9 @@ class Consumer:
             self._begin_again(topic)
         if topic.topic_id != self.topic_id:
             return  # the topic does not exist now, or this broker's metadata is stale
+        if self._whole and not self._to_end:
+            for number in range(len(self._partitions), len(topic.partitions)):
+                self._add(number, Begin(Place.START))
         for number, leader in leaders_of(topic):
             if number in self._partitions:
                 self._learn(self._partitions[number], leader)
@@ -188,11 +218,10 @@ class Consumer:
     def _begin_again(self, topic: MetadataResponseTopic) -> None:
         """Restart from the beginning, because the topic was deleted and recreated."""
         self._topic_ids.append(topic.topic_id)
-        start = Begin(Place.START)
         numbers = [found.partition_index for found in topic.partitions] if self._whole else list(self._partitions)
-        self._partitions = {number: _Partition(number, start) for number in numbers}
-        for partition in self._partitions.values():
-            partition.locate(start)
+        self._partitions = {}
+        for number in numbers:
+            self._add(number, Begin(Place.START))
 
     def _learn(self, partition: _Partition, leader: Leader) -> None:
         if leader.replaces(partition.leader):
@@ -203,14 +232,21 @@ class Consumer:
         """Process the ListOffsets response to `asked`. Pass None if the connection was lost."""
         answers = [] if response is None else response.topics[0].partitions
         self._answered(asked.broker, None if response is None else {answer.error_code for answer in answers}, now_ns)
+        timestamps = {one.partition_index: one.timestamp for one in asked.request.topics[0].partitions}
         for answer in answers if asked.topic_id == self.topic_id else ():
             partition = self._partitions[answer.partition_index]
-            if answer.error_code or not partition.asks:
+            is_late = partition.asks[:1] != [timestamps[partition.number]]  # a newer leader has responded first
+            if answer.error_code or is_late:
                 self._raise_if_lasting(answer.error_code)
                 continue
+            partition.served_ns = now_ns
             partition.found[partition.asks.pop(0)] = answer.offset
             if not partition.asks:
                 partition.next_offset = _first_offset(partition.begin, partition.found)
+                if partition.next_offset == partition.found[EARLIEST]:
+                    partition.last_epoch = NO_LEADER_EPOCH  # the leader has no earlier record to compare
+                if partition.old_offset is not None and partition.old_offset != partition.next_offset:
+                    self._resets.append(Reset(partition.number, partition.old_offset, partition.next_offset))
                 if self._to_end:
                     partition.stop_offset = partition.found[LATEST]
 
@@ -221,18 +257,35 @@ class Consumer:
         """
         answers = [] if response is None else [answer for topic in response.responses for answer in topic.partitions]
         self._answered(asked.broker, None if response is None else {answer.error_code for answer in answers}, now_ns)
+        offsets = {one.partition: one.fetch_offset for one in asked.request.topics[0].partitions}
         for answer in answers if asked.request.topics[0].topic_id == self.topic_id else ():
             # Move the partition to the end of the fetch order, so that a busy one cannot starve the others.
             partition = self._partitions[answer.partition_index] = self._partitions.pop(answer.partition_index)
             if answer.current_leader is not None:
                 self._learn(partition, Leader(answer.current_leader.leader_id, answer.current_leader.leader_epoch))
-            if answer.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
+            offset = offsets[partition.number]
+            if offset != partition.next_offset:
+                continue  # a newer leader has responded first
+            if answer.error_code == ErrorCode.OFFSET_OUT_OF_RANGE and partition.last_epoch != NO_LEADER_EPOCH:
+                partition.last_epoch = NO_LEADER_EPOCH  # Apache Kafka also sends this error for an unknown epoch
+            elif answer.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
                 # The offset was deleted by retention, or the topic was recreated: continue at the log start.
+                partition.old_offset = offset
                 partition.locate(Begin(Place.START))
             elif answer.error_code:
                 self._raise_if_lasting(answer.error_code)
+            elif answer.diverging_epoch is not None:
+                self._rewind(partition, offset, answer.diverging_epoch)
             elif not partition.complete:
+                partition.served_ns = now_ns
                 yield from self._records(partition, answer)
+
+    def _rewind(self, partition: _Partition, offset: int, common: EpochEndOffset) -> None:
+        """Continue at the end of the last leader epoch that the leader's log shares with the records read so far."""
+        partition.last_epoch = common.epoch
+        if 0 <= common.end_offset < offset:
+            partition.old_offset = offset
+            partition.locate(Begin(Place.OFFSET, common.end_offset, common.epoch))
 
     def _records(self, partition: _Partition, answer: PartitionData) -> Iterator[tuple[int, Record]]:
         data = answer.records
@@ -253,7 +306,8 @@ class Consumer:
                     if record.offset >= partition.next_offset:
                         partition.next_offset, partition.last_epoch = record.offset + 1, header.partition_leader_epoch
                         yield partition.number, record
-            partition.next_offset = max(partition.next_offset, header.last_offset + 1)
+            if header.last_offset >= partition.next_offset:
+                partition.next_offset, partition.last_epoch = header.last_offset + 1, header.partition_leader_epoch
 
     def _answered(self, broker: int, errors: set[int] | None, now_ns: int) -> None:
         self._asked_ns.pop(broker, None)
@@ -269,8 +323,9 @@ class Consumer:
     # --- actions
 
     def take(self, now_ns: int) -> list[Action]:
-        """Return the requests to send now."""
-        actions: list[Action] = []
+        """Return the requests to send and the reports to deliver now."""
+        actions: list[Action] = [*self._resets]
+        self._resets.clear()
         if now_ns >= self._suspect_ns():
             self._stale = True
         if self._stale and not self._asking_metadata and now_ns >= self._metadata_ns:
@@ -278,6 +333,8 @@ class Consumer:
             actions.append(AskMetadata())
         by_broker: dict[int, list[_Partition]] = {}
         for partition in self._partitions.values():
+            if partition.served_ns is None:
+                partition.served_ns = now_ns
             if partition.leader is not None and not partition.complete:
                 by_broker.setdefault(partition.leader.broker, []).append(partition)
         for broker, partitions in by_broker.items():
@@ -300,11 +357,10 @@ class Consumer:
         return min(retries, default=NEVER_NS)
 
     def _suspect_ns(self) -> int:
-        """Return the time at which a pending request is overdue, so that the metadata should be refreshed."""
+        """Return the time at which the metadata should be refreshed, because it is old or a request is overdue."""
         leaders = {partition.leader.broker for partition in self._partitions.values() if partition.leader is not None}
-        return min((self._asked_ns[broker] for broker in leaders & self._asked_ns.keys()), default=NEVER_NS) + (
-            SUSPECT_AFTER_NS
-        )
+        overdue_ns = [self._asked_ns[broker] + SUSPECT_AFTER_NS for broker in leaders & self._asked_ns.keys()]
+        return min([self._metadata_ns + METADATA_MAX_AGE_S * NS_PER_S, *overdue_ns])
 
     def _ask(self, broker: int, partitions: list[_Partition]) -> AskOffsets:
         asked = [ListOffsetsPartition(partition_index=p.number, timestamp=p.asks[0]) for p in partitions]
@@ -313,7 +369,12 @@ class Consumer:
 
     def _fetch(self, broker: int, partitions: list[_Partition]) -> Fetch:
         asked = [
-            FetchPartition(partition=p.number, fetch_offset=p.next_offset or 0, partition_max_bytes=PARTITION_BYTES_MAX)
+            FetchPartition(
+                partition=p.number,
+                fetch_offset=p.next_offset or 0,
+                last_fetched_epoch=p.last_epoch,
+                partition_max_bytes=PARTITION_BYTES_MAX,
+            )
             for p in partitions
         ]
         request = FetchRequest(

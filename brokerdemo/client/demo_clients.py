@@ -4,18 +4,16 @@ import signal
 import time
 from collections import deque
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 from typing import Final
 
 import trio
 
-from brokerdemo.client.connection import ConnectionEnded, Connections
+from brokerdemo.client.connection import Connections
 from brokerdemo.client.consumer import Begin, Place
 from brokerdemo.client.event_loops import ProducerLoop
 from brokerdemo.client.group_member import GroupMember
-from brokerdemo.client.partitions import topic_in
 from brokerdemo.client.producer import Producer
 from brokerdemo.kafka.record_batch import Record
 
@@ -25,7 +23,6 @@ TICK_S: Final = 0.1
 RECORDS_PER_TICK: Final = 6
 WAITING_MAX: Final = 1_000
 """The producer skips a partition that has this many unacknowledged records."""
-METADATA_EVERY_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +65,7 @@ async def _produce(connections: Connections, nursery: trio.Nursery, acks: int) -
     producer = Producer(TOPIC, 0)
     sending = ProducerLoop(producer, connections, nursery, lambda _report: None, acks)
     nursery.start_soon(sending.run)
-    nursery.start_soon(_follow_metadata, producer, connections)
+    nursery.start_soon(sending.follow_metadata)  # with acks=0, no response names a new leader
     numbers = count()
     while True:
         await trio.sleep(TICK_S)
@@ -78,14 +75,3 @@ async def _produce(connections: Connections, nursery: trio.Nursery, acks: int) -
             if waiting[partition := number % len(waiting)] < WAITING_MAX:
                 producer.add(partition, Record(b"%d" % number, None, time.time_ns() // 1_000_000), time.monotonic_ns())
         sending.recheck()
-
-
-async def _follow_metadata(producer: Producer, connections: Connections) -> None:
-    """Discover new partitions, and new leaders. With acks=0, no response names them."""
-    while True:
-        with trio.move_on_after(METADATA_EVERY_S):
-            with suppress(ConnectionEnded):
-                response = await connections.metadata(TOPIC)
-                producer.grow(len(topic_in(response, TOPIC).partitions))
-                producer.metadata(response)
-            await trio.sleep_forever()

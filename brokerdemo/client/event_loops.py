@@ -7,12 +7,13 @@ import trio
 
 from brokerdemo.client import real_time as time
 from brokerdemo.client.connection import ConnectionEnded, Connections
-from brokerdemo.client.consumer import AskOffsets, Consumer, Fetch
-from brokerdemo.client.partitions import AskMetadata
+from brokerdemo.client.consumer import AskOffsets, Consumer, Fetch, Reset
+from brokerdemo.client.partitions import METADATA_MAX_AGE_S, AskMetadata, topic_in
 from brokerdemo.client.producer import AskProducerId, Producer, Report, Send
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.kafka.api.fetch import FETCH
 from brokerdemo.kafka.api.list_offsets import LIST_OFFSETS
+from brokerdemo.kafka.api.metadata import MetadataResponseTopic
 from brokerdemo.kafka.api.produce import (
     ACKS_ALL,
     ACKS_NONE,
@@ -83,8 +84,21 @@ class ProducerLoop:
                         self._nursery.start_soon(self._ask_producer_id)
                     case Report():
                         self._report(action)
+                        self._answered.unpark_all()  # the callback may have discarded records
             with trio.move_on_after(max(0, self._producer.next_ns - time.monotonic_ns()) / NS_PER_S):
                 await self._events.wait()
+
+    async def follow_metadata(self, on_topic: Callable[[MetadataResponseTopic], None] = lambda _topic: None) -> None:
+        """Discover new partitions and leaders even while no write fails, until cancelled."""
+        while True:
+            with suppress(ConnectionEnded):
+                response = await self._connections.metadata(self._producer.topic)
+                if (topic := topic_in(response, self._producer.topic)).partitions:
+                    self._producer.grow(len(topic.partitions))
+                    self._producer.metadata(response)
+                    on_topic(topic)
+                    self.recheck()
+            await trio.sleep(METADATA_MAX_AGE_S)
 
     async def _send(self, attempt: Send) -> None:
         batch = attempt.batch
@@ -106,7 +120,7 @@ class ProducerLoop:
 
     async def _ask_metadata(self) -> None:
         try:
-            self._producer.metadata(await self._connections.metadata(self._producer.topic))
+            self._producer.metadata(await self._connections.poll_metadata(self._producer.topic))
         except ConnectionEnded:
             return
         self._events.set()
@@ -115,16 +129,20 @@ class ProducerLoop:
         producer = None if self._acks == ACKS_ALL else (NO_PRODUCER_ID, -1)
         with suppress(ConnectionEnded):
             if producer is None:
-                connection = await self._connections.to_any()
                 request = InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=0, producer_epoch=-1)
-                response = await connection.request(INIT_PRODUCER_ID, request)
+                response = await self._connections.ask_any(INIT_PRODUCER_ID, request)
                 if response.error_code == ErrorCode.NONE:
                     producer = (response.producer_id, response.producer_epoch)
         self._producer.producer_id(producer, time.monotonic_ns())
         self._events.set()
 
 
-async def fetch_all(consumer: Consumer, connections: Connections, deliver: Deliver) -> None:
+async def fetch_all(
+    consumer: Consumer,
+    connections: Connections,
+    deliver: Deliver,
+    on_reset: Callable[[Reset], None] = lambda _reset: None,
+) -> None:
     """Run the consumer and pass its records to `deliver`. Return only if it was created with `to_end` and is done."""
     events = trio.Event()
 
@@ -165,6 +183,8 @@ async def fetch_all(consumer: Consumer, connections: Connections, deliver: Deliv
                         nursery.start_soon(ask_offsets, action)
                     case Fetch():
                         nursery.start_soon(fetch, action)
+                    case Reset():
+                        on_reset(action)
             with trio.move_on_after(max(0, consumer.next_ns - time.monotonic_ns()) / NS_PER_S):
                 await events.wait()
         nursery.cancel_scope.cancel()

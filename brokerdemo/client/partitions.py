@@ -7,6 +7,9 @@ from typing import NamedTuple
 
 from brokerdemo.kafka.api.metadata import MetadataResponse, MetadataResponseTopic
 
+METADATA_MAX_AGE_S = 1
+"""How often a client refreshes its metadata while no request fails. Kafka counterpart: metadata.max.age.ms."""
+
 
 class Leader(NamedTuple):
     """A broker that leads a partition, as of this leader epoch."""

@@ -80,12 +80,14 @@ class Report:
     """An event for the producer's user.
 
     It is `first_ack` for the first acknowledgement from a new leader or after a failure, `writes_refused` when too few
-    replicas are in sync, or `write_failed` when records were dropped after a non-retriable error. The prober adds
+    replicas are in sync, or `write_failed` after a non-retriable error. The prober adds
     `writes_stalled` and `writes_resumed`.
     """
 
     event: "FirstAck | WritesRefused | WriteFailed | WritesStalled | WritesResumed"
     t_ns: int
+    message: str | None = None
+    """For `write_failed`, the error message of the broker, if it has sent one."""
 
 
 Action = Send | AskMetadata | AskProducerId | Report
@@ -106,6 +108,7 @@ class _Partition:
     """The producer id and epoch used for this partition."""
     sequence: int = 0
     acked_by: Leader | None = None
+    acked_ns: int = 0
     failed: bool = False
     """True if an attempt has failed since the last acknowledgement."""
     rejected: bool = False
@@ -118,14 +121,21 @@ class _Partition:
     def waiting(self) -> int:
         return len(self.due) + (self.batch.count if self.batch else 0)
 
+    def requeue(self, batch: Batch) -> None:
+        self.due.extendleft(Due(batch.due_ns, record) for record in reversed([*record_batch.records(batch.data)]))
+
 
 class Producer:
-    """Batches, sends and retries records for the partitions of one topic."""
+    """Batches, sends and retries records for the partitions of one topic.
 
-    def __init__(self, topic: str, partitions: int) -> None:
+    After a non-retriable error a batch is dropped or, with `keep_rejected`, sent again under a new producer id.
+    """
+
+    def __init__(self, topic: str, partitions: int, *, keep_rejected: bool = False) -> None:
         self.topic = topic
         self.acked = 0
         """The number of records acknowledged so far."""
+        self._keep_rejected = keep_rejected
         self._topic_id = NO_UUID
         self._partitions = [_Partition(number) for number in range(partitions)]
         self._metadata_ns = 0
@@ -149,7 +159,16 @@ class Producer:
         waits = [since for partition in self._partitions if (since := partition.waiting_since_ns) is not None]
         return now_ns - max(min(waits), since_ns) if waits else 0
 
+    def stalled(self, since_ns: int) -> list[int]:
+        """Return the partitions that have had records waiting, and no acknowledgement, since `since_ns`."""
+        waits = ((partition, partition.waiting_since_ns) for partition in self._partitions)
+        return [p.number for p, due_ns in waits if due_ns is not None and max(due_ns, p.acked_ns) < since_ns]
+
     # --- events
+
+    def discard(self, partition: int) -> None:
+        """Drop the queued records of a partition that are not in a batch."""
+        self._partitions[partition].due.clear()
 
     def add(self, partition: int, record: Record, now_ns: int) -> None:
         """Queue a record for a partition."""
@@ -205,11 +224,12 @@ class Producer:
         elif error in (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE) and batch.count > 1:
             self._split(partition, batch)
         elif not error.retriable:
-            # The error is permanent. Drop the batch, and start a new sequence under a new producer id.
+            # Start a new sequence under a new producer id.
             where = self._where(partition, attempt)
-            self._actions.append(
-                Report({"event": "write_failed", **where, "error": error.name, "records": batch.count}, now_ns)
-            )
+            failure: WriteFailed = {"event": "write_failed", **where, "error": error.name, "records": batch.count}
+            self._actions.append(Report(failure, now_ns, response.error_message if response else None))
+            if self._keep_rejected:
+                partition.requeue(batch)
             partition.batch = None
             partition.producer = None
             partition.sequence = 0
@@ -220,7 +240,7 @@ class Producer:
         Its sequence numbers are reused.
         """
         partition.bytes_max = len(batch.data) // 2
-        partition.due.extendleft(Due(batch.due_ns, one) for one in reversed([*record_batch.records(batch.data)]))
+        partition.requeue(batch)
         partition.sequence = (partition.sequence - batch.count) & 0x7FFFFFFF
         partition.batch = None
         partition.failed = False
@@ -231,7 +251,7 @@ class Producer:
         if partition.acked_by != attempt.leader or partition.failed:
             where, waited_ms = self._where(partition, attempt), round((now_ns - attempt.batch.due_ns) / NS_PER_MS, 3)
             self._actions.append(Report({"event": "first_ack", **where, "waited_ms": waited_ms}, now_ns))
-        partition.acked_by = attempt.leader
+        partition.acked_by, partition.acked_ns = attempt.leader, now_ns
         partition.batch = partition.attempt = None
         partition.failed = partition.rejected = False
 

@@ -3,6 +3,7 @@
 import json
 import shlex
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -59,6 +60,31 @@ def move(shell: Shell, directory: Path, topic: str, *replicas: list[int]) -> Non
 
 
 # --- records and offsets
+
+
+def test_produce_spreads_a_long_input_and_keeps_a_short_one_in_order(shell: Shell) -> None:
+    shell("topics create spread -p 3 -r 1")
+    shell("produce spread", "x\n" * 600)
+    assert Counter(shell("consume spread -e -f %p").out) == {"0": 200, "1": 200, "2": 200}
+    shell("produce spread", "a\nb\nc\nd\n")
+    assert "abcd" in shell("consume spread -e -f %s").out
+
+
+def test_produce_names_an_oversized_line_and_the_limit_and_writes_the_earlier_lines(shell: Shell) -> None:
+    shell("topics create small -p 3 -r 1 -c max.message.bytes=500")
+    ran = shell("produce small", "x\n" * 249 + "y" * 600 + "\nz\n", code=2)
+    assert "stdin:250: " in ran.err
+    assert "max.message.bytes of the topic, 500" in ran.err
+    assert shell("consume small -e -f %s").out == "x" * 249
+
+
+def test_surprising_topics_and_bytes_are_reported_once(shell: Shell, cli: Cli, shared: str) -> None:
+    assert "topic dmeo did not exist, and was created" in shell("produce dmeo", "a\n").err
+    assert shell("produce dmeo --json", "a\r\n").err == ""
+    assert "only LF ends a record" in shell("produce dmeo", "a\rb\r").err
+    assert shell("consume dmeo -e --json").err == ""
+    assert cli("produce dmeo", b"\x80\n\x81\n", BROKERDEMO_CLUSTER=shared).code == 0
+    assert shell("consume dmeo -e --json").err.count("not UTF-8") == 1
 
 
 def test_produce_and_consume_options(shell: Shell) -> None:

@@ -4,9 +4,15 @@ from typing import Any
 
 import pytest
 
-from brokerdemo.client.consumer import AskMetadata, AskOffsets, Begin, Consumer, Fetch, Place, Position
+from brokerdemo.client.consumer import AskMetadata, AskOffsets, Begin, Consumer, Fetch, Place, Position, Reset
 from brokerdemo.kafka import record_batch
-from brokerdemo.kafka.api.fetch import AbortedTransaction, FetchableTopicResponse, FetchResponse, PartitionData
+from brokerdemo.kafka.api.fetch import (
+    AbortedTransaction,
+    EpochEndOffset,
+    FetchableTopicResponse,
+    FetchResponse,
+    PartitionData,
+)
 from brokerdemo.kafka.api.list_offsets import (
     EARLIEST,
     LATEST,
@@ -51,11 +57,14 @@ class Script:
     def __init__(self, begin: Begin = START, *, to_end: bool = False, topic_id: bytes = NO_UUID) -> None:
         self.consumer = Consumer(TOPIC, {0: begin}, to_end=to_end, whole=True)
         self.now_ns = 0
+        self.resets: list[Reset] = []
         assert self.consumer.take(0) == [AskMetadata()]
         self.consumer.metadata(leaders((1, 0), topic_id=topic_id), 0)
 
     def take(self) -> Any:
-        (action,) = self.consumer.take(self.now_ns)
+        actions = self.consumer.take(self.now_ns)
+        self.resets += [action for action in actions if isinstance(action, Reset)]
+        (action,) = [action for action in actions if not isinstance(action, Reset)]
         return action
 
     def located(self) -> Fetch:
@@ -146,6 +155,38 @@ def test_a_log_that_was_deleted_meanwhile_is_read_from_its_start() -> None:
     script = Script(Begin(Place.OFFSET, 40))
     script.answer(script.located(), error_code=ErrorCode.OFFSET_OUT_OF_RANGE)
     assert offset_of(script.located()) == 10
+    assert script.resets == [Reset(0, 40, 10)]
+
+
+def test_a_truncated_log_is_read_from_where_it_diverges() -> None:
+    script = Script(Begin(Place.OFFSET, 40, leader_epoch=3))
+    asked = script.located()
+    assert asked.request.topics[0].partitions[0].last_fetched_epoch == 3
+    script.answer(asked, diverging_epoch=EpochEndOffset(epoch=3, end_offset=35))
+    assert (offset_of(script.located()), script.resets) == (35, [Reset(0, 40, 35)])
+    assert script.answer(asked, batch(40, b"late, from the old leader")) == []
+
+
+@pytest.mark.parametrize(
+    "fields", [{"diverging_epoch": EpochEndOffset()}, {"error_code": ErrorCode.OFFSET_OUT_OF_RANGE}]
+)
+def test_an_offset_with_an_unknown_leader_epoch_is_kept(fields) -> None:
+    script = Script(Begin(Place.OFFSET, 40, leader_epoch=99))
+    script.answer(script.located(), **fields)
+    (asked,) = script.take().request.topics[0].partitions
+    assert (asked.fetch_offset, asked.last_fetched_epoch) == (40, -1)
+
+
+def test_a_late_offset_is_not_taken_for_the_response_to_the_next_lookup() -> None:
+    script = Script(to_end=True)
+    hanging = script.take()
+    script.consumer.metadata(leaders((2, 1)), 0)
+    start = ListOffsetsTopicResponse(
+        name=TOPIC, partitions=[ListOffsetsPartitionResponse(partition_index=0, offset=10)]
+    )
+    for asked in (script.take(), hanging):
+        script.consumer.offsets(asked, ListOffsetsResponse(topics=[start]), 0)
+    assert not script.consumer.complete
 
 
 def test_a_recreated_topic_is_read_from_its_first_record() -> None:

@@ -1,19 +1,20 @@
 """A group member whose coordinator stops responding, and the partitioning of keys and of members' ranges."""
 
+from math import inf
 from typing import Any, cast
 
+import pytest
 import trio
 from hypothesis import given
 from hypothesis import strategies as st
 from kafka.partitioner import murmur2 as theirs
 from trio.testing import MockClock
 
-from brokerdemo.client.connection import Connections
+from brokerdemo.client.connection import ConnectionEnded, Connections
 from brokerdemo.client.consumer import Begin, Place
 from brokerdemo.client.group_member import GroupMember, ranges
 from brokerdemo.client.partitions import murmur2, partition_of
 from brokerdemo.kafka.api.group_membership import (
-    FIND_COORDINATOR,
     HEARTBEAT,
     JOIN_GROUP,
     LEAVE_GROUP,
@@ -28,7 +29,6 @@ from brokerdemo.kafka.api.group_offsets import OFFSET_FETCH, OffsetFetchResponse
 from brokerdemo.kafka.api.metadata import MetadataResponse
 
 ANSWERS = {
-    FIND_COORDINATOR: FindCoordinatorResponse(coordinators=[Coordinator(key="g", node_id=1, host="", port=1)]),
     JOIN_GROUP: JoinGroupResponse(leader="another", member_id="m", members=[]),
     SYNC_GROUP: SyncGroupResponse(assignment=b""),
     OFFSET_FETCH: OffsetFetchResponse(groups=[OffsetFetchResponseGroup(group_id="g", topics=[])]),
@@ -39,15 +39,19 @@ ANSWERS = {
 class Broker:
     """A fake for all of the member's connections: a broker that responds to everything except heartbeats."""
 
-    def __init__(self) -> None:
+    is_busy = False
+
+    def __init__(self, successor: int) -> None:
+        self.successor = successor
+        self.coordinator = 1
         self.joined = 0
         self.joined_again = trio.Event()
 
     def another(self, nursery: trio.Nursery) -> "Broker":
         return self
 
-    async def to_any(self) -> "Broker":
-        return self
+    async def ask_any(self, api: Any, body: Any) -> Any:
+        return FindCoordinatorResponse(coordinators=[Coordinator(key="g", node_id=self.coordinator, host="", port=1)])
 
     def learn_address(self, broker_id: int, address: tuple[str, int]) -> None:
         pass
@@ -58,9 +62,11 @@ class Broker:
     async def metadata(self, topic: str) -> MetadataResponse:
         return MetadataResponse(brokers=[], topics=[])
 
-    async def request(self, api: Any, body: Any) -> Any:
+    async def request(self, api: Any, body: Any, timeout_s: float = inf) -> Any:
         if api is HEARTBEAT:
-            await trio.sleep_forever()
+            self.coordinator = self.successor
+            await trio.sleep(timeout_s)
+            raise ConnectionEnded
         if api is JOIN_GROUP:
             self.joined += 1
             if self.joined == 2:
@@ -68,8 +74,9 @@ class Broker:
         return ANSWERS[api]
 
 
-async def test_a_member_joins_again_when_its_coordinator_hangs(autojump_clock: MockClock) -> None:
-    broker = Broker()
+@pytest.mark.parametrize(("successor", "within_s"), [(1, 60), (2, 3)])
+async def test_a_member_joins_again_when_its_coordinator_hangs(successor, within_s, autojump_clock: MockClock) -> None:
+    broker = Broker(successor)
     async with trio.open_nursery() as nursery:
         member = GroupMember("g", "t", Begin(Place.START), cast("Connections", broker), nursery)
 
@@ -77,7 +84,7 @@ async def test_a_member_joins_again_when_its_coordinator_hangs(autojump_clock: M
             await member.run(lambda broker, records: None, to_end=False)
 
         nursery.start_soon(run)
-        with trio.fail_after(60):
+        with trio.fail_after(within_s):
             await broker.joined_again.wait()
         nursery.cancel_scope.cancel()
 

@@ -1,0 +1,70 @@
+"""Tells the user on stderr what a command that acts as a Kafka client is waiting for."""
+
+import time
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import trio
+
+from brokerdemo.cli import screen
+from brokerdemo.client.connection import ConnectionEnded, Connections
+from brokerdemo.client.partitions import topic_in
+from brokerdemo.durations import NS_PER_S
+from brokerdemo.observe.events import some
+
+REPORT_AFTER_S = 3.0  # longer than a failover with default settings
+CHECK_EVERY_S = 0.5
+METADATA_WITHIN_S = 2.0
+
+
+async def report(find_reasons: Callable[[], Awaitable[list[str]]]) -> None:
+    """Print each reason once for each wait, until cancelled."""
+    printed: set[str] = set()
+    previous: list[str] = []
+    while True:
+        await trio.sleep(CHECK_EVERY_S)
+        reasons = await find_reasons()
+        # A single check proves nothing: this process may have been suspended, or blocked by the reader of its output.
+        for reason in reasons:
+            if reason in previous and reason not in printed:
+                printed.add(reason)
+                screen.say(f"waiting: {reason}")
+        if not reasons:
+            printed.clear()
+        previous = reasons
+
+
+async def of_partitions(
+    topic: str, stalled: Callable[[int], list[int]], connections: Connections, missing: str
+) -> list[str]:
+    """Describe the partitions that are `stalled`. `missing` is what their leaders have not sent."""
+    since_ns = time.monotonic_ns() - int(REPORT_AFTER_S * NS_PER_S)
+    if not stalled(since_ns):
+        return []
+    leaders = None
+    with trio.move_on_after(METADATA_WITHIN_S):
+        # Use new connections, because the others may be blocked by the very requests that are stalled.
+        async with trio.open_nursery() as nursery:
+            with suppress(ConnectionEnded):
+                described = topic_in(await connections.another(nursery).metadata(topic), topic)
+                leaders = {one.partition_index: one.leader_id for one in described.partitions}
+            nursery.cancel_scope.cancel()
+    if not (partitions := stalled(since_ns)):
+        return []
+    if leaders is None:
+        return ["no broker answers"]
+    if not leaders:
+        return [f"the brokers know no topic {topic}"]
+    by_leader: dict[int | None, list[str]] = defaultdict(list)
+    for number in partitions:
+        by_leader[leaders.get(number)].append(f"{topic}/{number}")
+    return [_describe(leader, names, missing) for leader, names in by_leader.items()]
+
+
+def _describe(leader: int | None, names: list[str], missing: str) -> str:
+    if leader is None:
+        return f"the topic no longer has {some(names)}"
+    if leader < 0:
+        return f"{some(names)} {'is' if len(names) == 1 else 'are'} offline"
+    return f"no {missing} from broker {leader}, the leader of {some(names)}"
