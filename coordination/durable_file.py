@@ -35,14 +35,16 @@ def write_at(fd: int, data: bytes, position: int) -> None:
     """Write all of `data` at `position`. A full disk first causes a short write, and the error only on the next one."""
     written = os.pwrite(fd, data, position)
     while written < len(data):
-        written += os.pwrite(fd, data[written:], position + written)
+        with disk.writing:
+            written += os.pwrite(fd, data[written:], position + written)
 
 
 def sync_directory(directory: Path) -> None:
     """Fsync a directory. Creating, renaming or deleting a file is durable only after this."""
     fd = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        fsync(fd)
+        with disk.writing:
+            fsync(fd)
     finally:
         os.close(fd)
 
@@ -79,7 +81,10 @@ def replace_file(
     unfinished = path.with_name(f".{path.name}.tmp")
     mode = mode if like is None else 0o600
     try:
-        with open(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode), "wb") as file:
+        with (
+            disk.writing,
+            open(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode), "wb") as file,
+        ):
             if like is not None:
                 with suppress(OSError):
                     os.fchown(file.fileno(), -1, like.st_gid)

@@ -10,6 +10,7 @@
 import json
 import os
 import socket
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -45,6 +46,7 @@ class Channel:
         if self._socket is not None:
             self._socket.setblocking(False)
         self._unsent: deque[bytes] = deque()
+        self._sending = threading.Lock()
         self._unlogged: list[dict[str, object]] = []
         self._is_batching = False
         self._work = trio.Event()
@@ -67,6 +69,14 @@ class Channel:
         self._to_log.set()
         for listener in self.listeners:
             listener(payload)
+
+    def send_from_thread(self, event: "BrokerEvent") -> None:
+        """Send an event from another thread, even while the event loop is blocked. The event is not logged."""
+        if self._socket is not None:
+            self._unsent.append(
+                _to_json({**event, "t_ns": time.monotonic_ns(), "source": self._source}).encode() + b"\n"
+            )
+            self._try_to_send()  # if the socket is full, the line goes with the next event
 
     @contextmanager
     def batch(self) -> Iterator[None]:
@@ -92,25 +102,31 @@ class Channel:
         self._unsent.append(_to_json(line).encode() + b"\n")
         if len(self._unsent) > QUEUED_LINES_MAX:
             del self._unsent[1]  # never drop the first line: it may be partly sent
-        if len(self._unsent) == 1 and not self._is_batching:
+        if not self._is_batching and not self._work.is_set():
             self._send_queued()
 
     def _send_queued(self) -> None:
         """Send as many queued lines as the socket accepts, and leave the rest to `drain`."""
+        if not self._try_to_send():
+            self._work.set()
+
+    def _try_to_send(self) -> bool:
+        """Send the queued lines, from any thread. Return False if the socket is full."""
         unsent = self._unsent
-        while unsent and self._socket is not None:
-            try:
-                sent = self._socket.send(b"".join(islice(unsent, LINES_PER_SEND)))
-            except BlockingIOError:
-                self._work.set()
-                return
-            except OSError:
-                unsent.clear()  # the supervisor has exited; `listen` will exit this process
-                return
-            while unsent and sent >= len(unsent[0]):
-                sent -= len(unsent.popleft())
-            if sent:
-                unsent[0] = unsent[0][sent:]
+        with self._sending:
+            while unsent and self._socket is not None:
+                try:
+                    sent = self._socket.send(b"".join(islice(unsent, LINES_PER_SEND)))
+                except BlockingIOError:
+                    return False
+                except OSError:
+                    unsent.clear()  # the supervisor has exited; `listen` will exit this process
+                    break
+                while unsent and sent >= len(unsent[0]):
+                    sent -= len(unsent.popleft())
+                if sent:
+                    unsent[0] = unsent[0][sent:]
+        return True
 
     async def drain(self) -> None:
         """Send the queued events and write them to the log, until cancelled."""

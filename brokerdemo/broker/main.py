@@ -9,7 +9,7 @@ Three lifetimes are nested:
 * The ports are bound before the broker registers, so that no client is sent to a closed port.
 * On SIGTERM, SIGINT or `stop` on the channel, the broker hands over its leaderships, closes the session and exits.
 * When its session expires, the broker emits `broker_fenced` and registers again under a new broker epoch.
-* A broker that its disk has blocked for a session timeout ends its session itself, so that others take over its roles.
+* A broker that its disk or its link keeps from serving gives up its session, so that others take over its roles.
 * A broker whose disk fails shuts down as on a signal, so that others take over its partitions.
 * No log is opened before the data directory is checked and claimed. A clean shutdown syncs all logs.
 
@@ -45,7 +45,7 @@ from brokerdemo.broker.coordinators.transaction_verifier import TransactionVerif
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership.controlled_shutdown import hand_over
 from brokerdemo.broker.membership.data_directory import DataDirectory, OtherClusterError
-from brokerdemo.broker.membership.fence import Fence, watch_clock
+from brokerdemo.broker.membership.fence import SILENCE, Fence, watch_clock
 from brokerdemo.broker.membership.registration import (
     OUTCOME_UNKNOWN,
     IdTakenError,
@@ -93,6 +93,8 @@ from coordination.storage.errors import DirectoryLockedError, StorageError
 SWITCH_INTERVAL_S = 0.0005
 # With CPython's default of 700, garbage collection took a quarter of the CPU time to open 10,000 replicas.
 GC_THRESHOLD = 10_000
+# The session timeouts until a session without heartbeats has expired: the last one may be slow, and servers round up.
+EXPIRY_TIMEOUTS = 2
 
 OWNER_FILE = "owner"
 LOCK_FILE = ".lock"
@@ -169,10 +171,6 @@ def _give_up(channel: Channel, code: int, message: str) -> int:
     return code
 
 
-class _BlockedError(Exception):
-    """The broker ends its session, because a slow disk or a slow link keeps it from acting."""
-
-
 class Broker:
     """One broker process. `channel` carries its events to the supervisor."""
 
@@ -184,6 +182,7 @@ class Broker:
         self._fence = Fence(self._report_fenced, is_off=not start.fences)
         channel.before_emit = self._fence.check
         self._controller_loop: ControllerLoop | None = None
+        self._watchdog: Watchdog | None = None
         self._disk_failure = ""
         self.metadata = MetadataCache()
         self._topics = CurrentTopics(self.metadata)
@@ -302,10 +301,7 @@ class Broker:
             except* coordination.NotConnectedError as group:
                 self._channel.log("warning", "coordination_unreachable", reason=str(first_leaf(group)))
             except* coordination.SessionExpiredError:
-                self._fence.fence("the session expired")
-                self._channel.emit({"event": "session_expired", "broker": self._channel.broker_id})
-            except* _BlockedError as group:
-                self._channel.log("warning", "session_given_up", reason=str(first_leaf(group)))
+                await self._on_session_lost()
             except* (IdTakenError, OtherClusterError) as group:
                 code = _give_up(self._channel, Code.CONFLICT, str(first_leaf(group)))
             except* (coordination.AuthFailedError, coordination.NoAuthError, coordination.RemoteProtocolError) as group:
@@ -317,11 +313,24 @@ class Broker:
                 )
             finally:
                 self._fence.detach()
-                self.replicas.pause_fetchers(False)
+                self._watchdog = None
         return code
+
+    async def _on_session_lost(self) -> None:
+        """Fence the broker and report the loss. If the watchdog has given the session up, wait for it to expire."""
+        self._fence.fence("the session expired")
+        given_up = self._watchdog.given_up if self._watchdog else None
+        if given_up is None:
+            self._channel.emit({"event": "session_expired", "broker": self._id})
+            return
+        reason = f"waited {given_up['blocked_ms']} ms for {given_up['waiting_for']}"
+        self._channel.log("warning", "session_given_up", reason=reason)
+        # A new session would replace the znodes of the old one, including /master, before another broker could.
+        await trio.sleep(EXPIRY_TIMEOUTS * self._fence.limit_s / SILENCE)
 
     async def _session(self, zk: "coordination.Client") -> None:
         self._channel.certificate(zk.session_id, zk.session_password.reveal())
+        self._watchdog = Watchdog(self._fence, zk, self._channel, self._has_successor)
         try:
             self.metadata.cluster_id = await self._directory.join(zk)
         except OSError as error:
@@ -338,7 +347,7 @@ class Broker:
                 self._channel.log("warning", "records_may_be_lost", reason=possible_loss)
             self.replicas.registered(registration.epoch)
             self._fence.attach(zk)
-            zk.abandon_session_if(Watchdog(self._fence, zk, self._has_successor).is_hung)
+            zk.abandon_session_if(self._watchdog.gives_up)
             self._channel.emit(
                 {
                     "event": "broker_registered",
@@ -396,8 +405,6 @@ class Broker:
                 nursery.start_soon(self.replicas.isr_writer.run, zk)
                 nursery.start_soon(delete_stray_logs, zk, self.replicas)
                 nursery.start_soon(config.run)
-                nursery.start_soon(self._give_way_if_blocked, controller_loop)
-                nursery.start_soon(self._give_way_if_link_is_slow, zk, controller_loop)
                 await watch_registration(zk, self._fence, path, epoch, self._owner, unfenced)
                 self._controller_loop.reason_to_end = "its registration is gone"
                 nursery.cancel_scope.cancel()
@@ -408,23 +415,6 @@ class Broker:
     def _has_successor(self) -> bool:
         """Return True if another broker could take over. The watchdog calls this from the connection thread."""
         return not self.metadata.brokers.keys() <= {self._id}
-
-    async def _give_way_if_blocked(self, controller_loop: ControllerLoop) -> None:
-        """Raise `_BlockedError` once the disk has blocked this broker for a session timeout."""
-        blocked_s = await self._fence.until_blocked()
-        while not self._has_successor():
-            blocked_s = await self._fence.until_blocked()
-        self.replicas.pause_fetchers(True)  # each of their writes would delay the end of the session
-        controller_loop.reason_to_end = f"it was blocked for {blocked_s:.1f} s (slow disk?)"
-        raise _BlockedError(controller_loop.reason_to_end)
-
-    async def _give_way_if_link_is_slow(self, zk: "coordination.Client", controller_loop: ControllerLoop) -> None:
-        """Raise `_BlockedError` once a slow link keeps this broker fenced, but does not end its session."""
-        await self._fence.until_link_is_too_slow(zk)
-        while not self._has_successor():
-            await self._fence.until_link_is_too_slow(zk)
-        controller_loop.reason_to_end = "the coordination service kept answering too late (slow link?)"
-        raise _BlockedError(controller_loop.reason_to_end)
 
     async def _apply_settings(self, zk: "coordination.Client", old: Settings, new: Settings) -> None:
         if new.get(LOG_LEVEL) != old.get(LOG_LEVEL):

@@ -157,6 +157,11 @@ def _about_brokers(e: "Event") -> str | None:
             return f"broker {e['broker']} fences itself: {e.get('reason', '')}"
         case "broker_unfenced":
             return f"the registration of broker {e['broker']} survived; it serves again"
+        case "session_given_up":
+            awaited = "its disk" if e["waiting_for"] == "disk" else "the coordination service"
+            return (
+                f"broker {e['broker']} gave up its session after waiting {e['blocked_ms'] / 1000:.1f} s for {awaited}"
+            )
         case "session_expired":
             return f"the session of broker {e['broker']} has ended, so it is rejected"
         case "session_timeout_changed":
@@ -269,7 +274,8 @@ _EVENTS_OF: Mapping[str, tuple[str, ...]] = {
     ),
     "warn": (
         "broker_fenced", "broker_lost", "controller_resigned", "coordination_looking", "group_stood_still",
-        "replica_moves_scheduled", "session_closed", "session_expired", "writes_refused", "writes_stalled",
+        "replica_moves_scheduled", "session_closed", "session_expired", "session_given_up", "writes_refused",
+        "writes_stalled",
     ),
     "accent": (
         "assignment_planned", "assignment_written", "controller_elected", "coordination_voted", "records_checked",

@@ -185,12 +185,12 @@ class Outage(TypedDict):
     cause: NotRequired[str]
     """A name for `why`, such as `too_few_in_sync`. It is `stalled` if only the prober's writes show the outage."""
     until: str
-    """What will end the outage, in words that can follow "until", such as `replicas move`. Empty unless that is
-    certain."""
+    """`replicas move` if the controller has scheduled moves that give these partitions enough replicas; otherwise
+    empty."""
     waits_for: list[int | str]
     """The processes whose repair would end the outage. Empty if the cluster is about to end it by itself."""
     in_ms: int | None
-    """The time until a timer brings that about, if one does."""
+    """The time until those moves begin."""
 
 
 class GivenUp(TypedDict):
@@ -600,6 +600,17 @@ class BrokerUnfenced(Attributable):
     """The broker epoch, which has not changed."""
 
 
+class SessionGivenUp(Attributable):
+    """A broker has stopped its heartbeats, because it was out of service and waiting for three session timeouts."""
+
+    event: Literal["session_given_up"]
+    broker: int
+    waiting_for: Literal["disk", "coordination"]
+    """Whether the broker was writing to its disk, or the replies of the coordination service came too late."""
+    blocked_ms: int
+    """For how long the heartbeats have observed that."""
+
+
 class SessionExpired(Attributable):
     """A broker has learned that its session expired. It opens a new one."""
 
@@ -928,7 +939,7 @@ class WritesStalled(Attributable):
     topic: str
     partition: int
     since_ns: int
-    """When that write was due."""
+    """When that write was due, or the partition's previous acknowledgement if that was later."""
 
 
 class WritesResumed(Attributable):
@@ -937,6 +948,8 @@ class WritesResumed(Attributable):
     event: Literal["writes_resumed"]
     topic: str
     partition: int
+    longest_ms: NotRequired[float]
+    """The longest time without an acknowledgement during the stall."""
 
 
 class LoadLimited(Attributable):
@@ -1043,7 +1056,7 @@ ElectionEvent: TypeAlias = (
 BrokerEvent: TypeAlias = (
     BrokerRegistered | SessionTimeoutChanged | BrokerFenced | BrokerUnfenced | SessionExpired | DiskFailed
     | BrokerStopping | ControllerElected | ControllerResigned | LeaderStarted | FollowerStarted | IsrChanged
-    | LogTruncated | LogDiscarded
+    | LogTruncated | LogDiscarded | SessionGivenUp
     | GroupResumed | GroupStoodStill | ConfigApplied | ConfigRejected | RequestFaultStruck
 )  # fmt: skip
 ControllerEvent: TypeAlias = (

@@ -49,7 +49,8 @@ def sync_files(paths: Iterable[str]) -> None:
 
 def _sync(fsync: Callable[[int], None], file: LogFile) -> None:
     try:
-        fsync(file.fd)
+        with disk.writing:
+            fsync(file.fd)
     except OSError as error:
         raise SyncError(*error.args) from error
 

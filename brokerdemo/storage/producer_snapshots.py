@@ -88,7 +88,7 @@ class StoredProducers:
         self.aborted.write(segments.ends)
         offset = segments.end_offset
         disk.before_write()
-        with open(self._path(offset), "wb") as file:
+        with disk.writing, open(self._path(offset), "wb") as file:
             if offset not in self.offsets:
                 self.offsets.append(offset)
             file.write(encode_snapshot(self.state))

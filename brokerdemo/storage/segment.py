@@ -136,7 +136,8 @@ class Segment:
         fd = (self._file or self.create()).fd
         try:
             disk.before_write()
-            written = os.writev(fd, parts)
+            with disk.writing:
+                written = os.writev(fd, parts)
             while written < size:
                 # A full disk first causes a short write, and reports the error on the next one.
                 written += os.write(fd, b"".join(parts)[written:])

@@ -251,6 +251,10 @@ class Client:
         """
         return self._session.last_heard_s
 
+    def round_trip(self) -> float:
+        """Return the seconds that the latest reply took. A blocked event loop does not add to them."""
+        return self._session.round_trip_s
+
     def alive_until(self) -> float:
         """Return the time before which the server cannot expire the session, on the `time.monotonic()` clock.
 
@@ -263,7 +267,7 @@ class Client:
         """Stop the heartbeats of this session for good once `is_hung` returns True, so that the server expires it.
 
         A thread sends the heartbeats, so a program whose event loop hangs would keep its ephemeral znodes. That thread
-        calls `is_hung` before each ping. The function must not block or use trio.
+        calls `is_hung` before each ping and each reconnect. The function must not block or use trio.
         """
         self._session.abandon_if(is_hung)
 

@@ -344,6 +344,8 @@ class KazooConnection(ConnectionHandler):
         self._untrusted: set[str] = set()  # servers whose certificates are not trusted
 
     def _connect(self, host: str, hostip: str, port: int) -> Any:
+        if self._kazoo_handler.is_program_hung():  # a handshake renews the session, as a ping does
+            raise SessionExpiredError
         try:
             silent_s = time.monotonic() - self._kazoo_handler.last_heard_s
             if self.client.last_zxid and silent_s > self._kazoo_handler.session_timeout_s:

@@ -166,6 +166,10 @@ class KazooSession:
         return self._handler.last_heard_s
 
     @property
+    def round_trip_s(self) -> float:
+        return self._handler.round_trip_s
+
+    @property
     def alive_until_s(self) -> float:
         """The `time.monotonic()` before which the server cannot expire the session. It is past once that has ended."""
         return -math.inf if self.is_over else self._handler.confirmed_s + self._handler.session_timeout_s

@@ -165,9 +165,7 @@ BREAKAGES = {
         },
     ),
     "stays-controller-while-blocked": Breakage(
-        "brokerdemo.broker.membership.fence",
-        {"self._became_blocked.set()": "pass"},
-        also=Breakage("brokerdemo.broker.membership.watchdog", {"self._has_successor()": "False"}),
+        "brokerdemo.broker.membership.watchdog", {"self._has_successor()": "False"}
     ),
     "keeps-deleted-logs-in-checkpoint": Breakage(
         "brokerdemo.broker.replicas.replica_manager",

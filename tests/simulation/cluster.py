@@ -10,7 +10,6 @@ import trio
 from brokerdemo import migrations
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.main import Broker
-from brokerdemo.broker.membership import fence, watchdog
 from brokerdemo.broker.replicas.replica import Replica
 from brokerdemo.broker.serving.connection import PendingResponse
 from brokerdemo.errors import Code
@@ -18,6 +17,7 @@ from brokerdemo.kafka.server_connection import Request
 from brokerdemo.listeners import PLAINTEXT
 from brokerdemo.settings.startup import StartSettings
 from coordination.client.close_session import CloseOutcome, close_session
+from coordination.faults.disk import writing
 
 from . import coordination_server
 from .ensemble.service import Service
@@ -72,7 +72,8 @@ class BrokerDisk(Disk):
 
     def before(self, call: str) -> None:
         if call == "write" and self.write_s:
-            kernel.current.block(self.write_s)
+            with writing:
+                kernel.current.block(self.write_s)
         super().before(call)
 
 
@@ -198,7 +199,6 @@ class Cluster:
         self.session_owners: dict[int, BrokerProcess] = {}
         self.last_event_s = kernel.now
         self.observers: list[Observer] = []
-        fence.thread_time = watchdog.process_time = lambda: 0.0  # simulated work takes no time
         network.has_small_buffers = parameters.has_small_socket_buffers
         before_each_call(PendingResponse, "answer", self._responded)
 

@@ -2,6 +2,6 @@
 
 Start with `registration.py`, which creates and watches that znode. `fence.py` stops the broker from serving while its
 session may have expired, and `data_directory.py` proves that a returning broker still has its records.
-`watchdog.py` ends the session of a hung broker, and `controlled_shutdown.py` hands over the leaderships of one that is
-leaving.
+`watchdog.py` ends the session of a blocked broker, and `controlled_shutdown.py` hands over the leaderships of one that
+is leaving.
 """

@@ -1,34 +1,60 @@
-"""The watchdog, which ends the session of a broker whose event loop does not return from blocking calls.
+"""The watchdog, which gives up the session of a broker that its disk or its link keeps from serving.
 
-`Fence.until_blocked` notices a stall only when it is over. One turn of the event loop can make many writes to a slow
-disk, and a write may never return. The client's connection thread would keep the session alive for all that time.
+A thread sends the heartbeats, so such a broker would keep /master and its partitions for good. There is one rule: the
+heartbeats stop once all of them, for three session timeouts, have found the broker out of service and waiting for I/O.
+
+A broker that is short of CPU time may be fenced for much longer, but is not waiting for I/O. It keeps its session,
+because its successor would be no faster, and each failover causes more work.
 """
 
+import math
 from collections.abc import Callable
-from time import process_time
+from typing import TYPE_CHECKING
 
 import coordination
-from brokerdemo.broker.membership.fence import BLOCKED_CPU_SHARE, Fence
+from brokerdemo.broker.event_channel import Channel
+from brokerdemo.broker.membership.fence import Fence
+from coordination.faults import disk
+
+if TYPE_CHECKING:
+    from brokerdemo.observe.event_types import SessionGivenUp
+
+BLOCKED_TIMEOUTS = 3
 
 
 class Watchdog:
-    """Observes the event loop from another thread. `has_successor` says whether another broker could take over."""
+    """Observes the event loop in which it is created. `has_successor` says whether another broker could take over."""
 
-    def __init__(self, fence: Fence, zk: "coordination.Client", has_successor: Callable[[], bool]) -> None:
+    def __init__(
+        self, fence: Fence, zk: "coordination.Client", channel: Channel, has_successor: Callable[[], bool]
+    ) -> None:
         self._fence = fence
         self._zk = zk
+        self._channel = channel
         self._has_successor = has_successor
-        self._noticed_s = self._cpu_s = 0.0
+        # Without a check between them, the fence would take several slow writes for one long stall.
+        self._is_writing = disk.writing.observe_this_thread(after_write=fence.check)
+        self._blocked_s = 0.0
+        self._seen_blocked_s = math.inf
+        self.given_up: SessionGivenUp | None = None
 
-    def is_hung(self) -> bool:
-        """Return True if the event loop has been blocked for two session timeouts, and another broker can take over.
-
-        Calls of this method must have observed the second timeout. Otherwise a process that has just been resumed would
-        look blocked. Time that is spent computing does not count.
-        """
-        now_s, ticked_s, timeout_s = self._fence.now_s(), self._fence.ticked_s, self._zk.session_timeout_ms / 1000
-        if self._fence.is_off or now_s - ticked_s < timeout_s:
+    def gives_up(self) -> bool:
+        """Emit `session_given_up` and return True if the heartbeats must stop. Call this before each of them."""
+        now_s, timeout_s, is_writing = self._fence.now_s(), self._zk.session_timeout_ms / 1000, self._is_writing()
+        is_waiting = is_writing or self._zk.round_trip() > self._fence.limit_s
+        if not (is_waiting and self._fence.is_out_of_service() and self._has_successor()):
+            self._blocked_s, self._seen_blocked_s = 0.0, math.inf
             return False
-        if self._noticed_s <= ticked_s or process_time() - self._cpu_s > BLOCKED_CPU_SHARE * timeout_s:
-            self._noticed_s, self._cpu_s = now_s, process_time()  # a new stall, or one that was spent computing
-        return now_s - self._noticed_s >= timeout_s and self._has_successor()
+        # A long gap between two heartbeats may have been a pause of the whole process.
+        self._blocked_s += min(max(0.0, now_s - self._seen_blocked_s), timeout_s)
+        self._seen_blocked_s = now_s
+        if self._blocked_s < BLOCKED_TIMEOUTS * timeout_s:
+            return False
+        self.given_up = {
+            "event": "session_given_up",
+            "broker": self._channel.broker_id,
+            "waiting_for": "disk" if is_writing else "coordination",
+            "blocked_ms": round(self._blocked_s * 1000),
+        }
+        self._channel.send_from_thread(self.given_up)
+        return True

@@ -77,7 +77,6 @@ class Replicas(Protocol):
 
     broker_id: int
     broker_epoch: int
-    are_fetchers_paused: bool
     channel: Channel
     metadata: MetadataCache
     replicas: dict[tuple[str, int], Replica]

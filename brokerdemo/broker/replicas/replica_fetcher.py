@@ -234,8 +234,6 @@ class ReplicaFetcher:
                 nursery.start_soon(self._watch_leader, worker, nursery.cancel_scope)
                 while True:
                     await trio.lowlevel.wait_readable(connected)
-                    if self._manager.are_fetchers_paused:
-                        await self._manager.metadata.until(lambda: not self._manager.are_fetchers_paused, float("inf"))
                     # The rest of a large response has usually arrived already, so try a second read.
                     for response in self._receive(connected) or self._receive(connected):
                         self._apply(response)

@@ -71,7 +71,6 @@ class ReplicaManager:
         self.broker_id = broker_id
         self.broker_epoch = -1
         self.stopping = False
-        self.are_fetchers_paused = False
         self.replicas: dict[tuple[str, int], Replica] = {}
         self.sessions: dict[int, FetchSession] = {}
         """The fetch session of each follower, by broker id."""
@@ -274,12 +273,6 @@ class ReplicaManager:
             fetcher = self._fetchers[leader] = ReplicaFetcher(self, leader)
             self._nursery.start_soon(fetcher.run)
         return fetcher
-
-    def pause_fetchers(self, is_paused: bool) -> None:
-        """Stop or resume the processing of fetch responses."""
-        if is_paused != self.are_fetchers_paused:
-            self.are_fetchers_paused = is_paused
-            self.metadata.notify()
 
     def stay_connected(self, broker_id: int) -> None:
         """Connect to another broker even if it leads nothing that this one follows, to detect its death at once.

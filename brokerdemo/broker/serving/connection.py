@@ -14,6 +14,7 @@ import traceback
 from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
+from time import monotonic
 from typing import Any, Protocol, TypeVar
 
 import trio
@@ -31,6 +32,8 @@ from coordination.faults.sockets import TcpSocket, network
 
 # Reading from a client pauses while it has more than this many pending responses.
 UNANSWERED_MAX = 1000
+# Other tasks get a turn after this long. One read can bring hundreds of requests, each with a write to a slow disk.
+TURN_MAX_S = 0.05
 # Log slices up to this size are copied instead of sent with sendfile: one system call instead of three.
 COPIED_BYTES_MAX = 32 * 1024
 # The most that one sendfile call sends, so that other clients get their turn.
@@ -221,8 +224,13 @@ class Connection:
             if self._muted_until_s:
                 await trio.sleep_until(self._muted_until_s)
                 self._muted_until_s = 0.0
+            yield_at_s = monotonic() + TURN_MAX_S
             # The rest of a large frame has usually arrived already, so try a second read.
-            self._serve(self._receive() or self._receive())
+            for event in self._receive() or self._receive():
+                if monotonic() > yield_at_s:
+                    await trio.lowlevel.checkpoint()
+                    yield_at_s = monotonic() + TURN_MAX_S
+                self._serve([event])
             while len(self._pending_responses) > UNANSWERED_MAX:
                 self._room = trio.Event()
                 await self._room.wait()

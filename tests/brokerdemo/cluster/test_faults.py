@@ -119,25 +119,27 @@ def test_a_write_that_stalls_on_a_slow_disk_delays_the_moment_when_clients_can_w
 
 
 @pytest.mark.parametrize(
-    ("verb", "arguments", "reason"),
+    ("verb", "arguments", "awaited"),
     [
-        ("slow", {"peers": "coordination", "delay_ms": 800}, "slow link?"),
-        pytest.param("disk", {"kind": "slow", "delay_ms": 2_000}, "slow disk?", marks=pytest.mark.long),
+        ("slow", {"peers": "coordination", "delay_ms": 800}, "coordination"),
+        pytest.param("disk", {"kind": "slow", "delay_ms": 2_000}, "disk", marks=pytest.mark.long),
     ],
 )
-def test_a_controller_that_stays_fenced_with_a_live_session_gives_way(up: Up, verb, arguments, reason) -> None:
+def test_a_controller_that_stays_fenced_with_a_live_session_gives_way(up: Up, verb, arguments, awaited) -> None:
     cluster = up(session_timeout_ms=2_000)
     cluster.call("load", rate_per_s=20)
     cluster.call(verb, targets="controller", **arguments)
-    resigned = cluster.call("await", event={"event": "controller_resigned"}, since="last-fault", within_ms=30_000)
-    assert reason in resigned["event"]["reason"]
-    cluster.call("await", event={"event": "controller_elected"}, since="last-fault", within_ms=30_000)
+    given_up = cluster.call("await", event={"event": "session_given_up"}, since="last-fault", within_ms=30_000)["event"]
+    assert given_up["waiting_for"] == awaited
+    elected = cluster.call("await", event={"event": "controller_elected"}, since="last-fault", within_ms=30_000)
+    assert elected["event"]["broker"] != given_up["broker"]
 
 
 def test_a_controller_whose_write_does_not_return_loses_its_session(up: Up) -> None:
     cluster = up(session_timeout_ms=1_000)
     cluster.call("load", rate_per_s=20)
     cluster.call("disk", targets="controller", kind="slow", delay_ms=60_000)
+    cluster.call("await", event={"event": "session_given_up"}, since="last-fault", within_ms=30_000)
     cluster.call("await", event={"event": "controller_elected"}, since="last-fault", within_ms=30_000)
     cluster.call("kill", targets=cluster.call("status")["faults"][0]["target"])
 

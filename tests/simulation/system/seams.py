@@ -102,7 +102,9 @@ def _replace_sockets() -> None:
 
 def _replace_threads() -> None:
     from coordination.client import kazoo_handler, kazoo_sockets
+    from coordination.faults import disk
 
+    disk.get_ident = threads.get_ident
     trio.to_thread.run_sync = threads.run_in_thread
     kazoo_handler.threading = SimpleNamespace(Event=threads.Event, Thread=threads.Thread)
     kazoo_handler.KazooHandler.event_object = threads.Event

@@ -43,6 +43,12 @@ class Thread(greenlet.greenlet):
         self._ended.wait()
 
 
+def get_ident() -> int:
+    """Return the id of the current thread. A process's main thread has the id of the process object."""
+    current = greenlet.getcurrent()
+    return id(current if isinstance(current, Thread) else kernel.current)
+
+
 class Event:
     """A `threading.Event` with at most one waiter."""
 

@@ -6,7 +6,6 @@ import signal
 import socket
 from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -16,7 +15,7 @@ import trio.testing
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.main import LOCK_FILE, owner_of, run
-from brokerdemo.broker.membership.fence import Fence, lift_while_registered
+from brokerdemo.broker.membership.fence import Fence
 from brokerdemo.settings.startup import StartSettings, parse
 from brokerdemo.znodes import Master, MasterEpoch, Worker
 from coordination.storage.directory_lock import DirectoryLock
@@ -304,57 +303,6 @@ def test_conditions_that_fence_a_broker(
     assert fence.fenced == (reason is not None)
     assert len(said) == (reason is not None)
     assert reason is None or said[0].startswith(reason)
-
-
-@pytest.mark.parametrize(
-    ("steps", "is_blocked"),
-    [
-        ([("blocked", 1.0)], True),
-        ([("blocked", 0.7)], False),
-        ([("blocked", 0.7), ("running", 0.5), ("blocked", 0.7)], True),
-        ([("blocked", 0.7), ("running", 0.5), ("running", 0.5), ("blocked", 0.7)], False),
-        ([("blocked", 0.5)] * 4, False),
-        ([("paused", 1.0)] * 2, False),
-        ([("computing", 1.0)] * 2, False),
-    ],
-)
-async def test_stalls_that_count_as_blocked(steps, is_blocked: bool, nursery: trio.Nursery, monkeypatch) -> None:
-    clock, cpu, session = [0.0], [0.0], Session()
-    monkeypatch.setattr("brokerdemo.broker.membership.fence.thread_time", lambda: cpu[0])
-    fence = Fence(lambda _: None, now_s=lambda: clock[0])
-    fence.attach(session)  # type: ignore[arg-type]
-    nursery.start_soon(fence.until_blocked)
-    await trio.testing.wait_all_tasks_blocked()
-    for state, duration_s in steps:
-        clock[0] += duration_s
-        cpu[0] += duration_s if state == "computing" else 0
-        session.heard_s = session.heard_s if state == "paused" else clock[0]
-        fence.tick()
-    await trio.testing.wait_all_tasks_blocked()
-    assert bool(nursery.child_tasks) != is_blocked
-
-
-@pytest.mark.parametrize(("round_trips_s", "is_too_slow"), [([0.7, 0.7, 0.7], True), ([0.7, 0.7, 0.5, 0.7], False)])
-async def test_three_late_replies_in_a_row_show_a_slow_link(
-    round_trips_s, is_too_slow: bool, nursery: trio.Nursery, autojump_clock
-) -> None:
-    remaining = iter(round_trips_s)
-
-    async def exists(_path):
-        await trio.sleep(next(remaining, float("inf")))
-        return SimpleNamespace(czxid=7)
-
-    async def wait_for(_state):
-        await trio.sleep_forever()  # the connection stays up
-
-    session, fence = Session(), Fence(lambda _: None, now_s=trio.current_time)
-    session.exists, session.wait_for = exists, wait_for
-    fence.attach(session)  # type: ignore[arg-type]
-    fence.fence("not heard")
-    nursery.start_soon(lift_while_registered, session, fence, "/workers/1", 7, lambda: fence.fence("not heard again"))
-    with trio.move_on_after(60) as waiting:
-        await fence.until_link_is_too_slow(session)  # type: ignore[arg-type]
-    assert waiting.cancelled_caught != is_too_slow
 
 
 def test_a_broker_that_gives_up_its_session_serves_nothing_more() -> None:

@@ -1,4 +1,4 @@
-"""No response may end with a MSG_MORE send, because the kernel would hold its last bytes back."""
+"""How a connection shares the event loop, and how it sends: the kernel holds back the bytes of a MSG_MORE send."""
 
 import os
 import socket
@@ -72,3 +72,15 @@ def leaves_late(api: Api[Any, Any], version: int, response: Any, nursery: trio.N
     connection._begin_response(request).answer(response)
     assert sent.size == sum(map(len, request.frame(response)))
     return sent.waits
+
+
+async def test_other_tasks_run_between_the_slow_requests_of_one_read(nursery: trio.Nursery, monkeypatch) -> None:
+    served = []
+    monkeypatch.setattr("brokerdemo.broker.serving.connection.monotonic", lambda: 0.2 * len(served))
+    connection = Connection(None, "127.0.0.1:1", None, ServerConnection(SERVED), nursery)
+    connection._wait_readable, connection._serve = trio.lowlevel.checkpoint, served.extend
+    connection._receive = lambda: ["request"] * 100
+    nursery.start_soon(connection._read)
+    while not served:
+        await trio.lowlevel.checkpoint()
+    assert len(served) <= 2
