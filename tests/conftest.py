@@ -14,6 +14,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from brokerdemo.cli import app
+from brokerdemo.cluster.processes import fork_server, launcher
 from brokerdemo.pytest_plugin.fixtures import Clusters
 
 # Any example can be slow on a loaded machine, so Hypothesis must not judge time. pytest-timeout catches hangs.
@@ -76,6 +77,14 @@ def _plain_environment() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         for name in (*IGNORED_VARIABLES, *(name for name in os.environ if name.startswith("BROKERDEMO_"))):
             patch.delenv(name, raising=False)
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _up_uses_the_fork_server() -> Iterator[None]:
+    """Let an `up` that runs in this process fork its cluster. In a subprocess, it starts as it does for users."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(launcher, "spawn", fork_server.new_zygote)
         yield
 
 

@@ -26,7 +26,7 @@ from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import FaultInjector
 from brokerdemo.cluster.partition_checks import PartitionChecks
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, LocalBrokers
-from brokerdemo.cluster.processes.child import ForkServer
+from brokerdemo.cluster.processes.child import ZygoteClient
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer, Ensemble
 from brokerdemo.cluster.processes.demo_clients import DemoClients
 from brokerdemo.cluster.processes.host import start_time
@@ -55,7 +55,7 @@ class ClusterContext:
         paths: StateDir,
         *,
         zygote_pid: int,
-        forks: ForkServer,
+        forks: ZygoteClient,
         log: EventLog,
         nursery: Background,
     ) -> None:

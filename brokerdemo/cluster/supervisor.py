@@ -27,7 +27,7 @@ from brokerdemo.cluster.control_socket.server import ControlServer, handle, list
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.operations import brokers, fault_rules, faults, load, settings, status, topics, traffic
 from brokerdemo.cluster.operations.conditions import after_sample, after_timed_outage, unless_coordination_hangs
-from brokerdemo.cluster.processes.child import ForkServer
+from brokerdemo.cluster.processes.child import ZygoteClient
 from brokerdemo.cluster.processes.fault_table import FaultTable
 from brokerdemo.cluster.replies import UpReply
 from brokerdemo.cluster.startup import Startup
@@ -116,7 +116,7 @@ class Supervisor:
         try:
             async with trio.open_nursery() as nursery:
                 background = Background(nursery)
-                forks = ForkServer(self._zygote, FaultTable(background))
+                forks = ZygoteClient(self._zygote, FaultTable(background))
                 self._context = context = ClusterContext(
                     self._options,
                     self._paths,
@@ -143,7 +143,7 @@ class Supervisor:
             log.flush()
         return self._exit_code
 
-    async def _watch_zygote(self, forks: ForkServer) -> None:
+    async def _watch_zygote(self, forks: ZygoteClient) -> None:
         await forks.run()
         if not self._context.brokers.stopping:
             # The zygote's children were killed with it, and no process can be forked any more.

@@ -17,7 +17,7 @@ import trio
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
-from brokerdemo.cluster.processes.fork_server import ForkServer
+from brokerdemo.cluster.processes import fork_server
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.explore.capacity import cpu_seconds_of
 from brokerdemo.explore.execution import Execution, Subject
@@ -106,7 +106,6 @@ class RunnerPool:
         self.spare_clusters: list[Cluster] = []
         """The clusters that were started ahead of time, and have no runner yet."""
         self._options = cluster
-        self._fork_server: ForkServer | None = None
         self._stacks: list[ExitStack] = []
         self._stack_of: dict[Cluster, ExitStack] = {}
         self._checks = trio.CapacityLimiter(CHECKS_PER_CORE * max(2, cores))
@@ -158,10 +157,9 @@ class RunnerPool:
         await trio.to_thread.run_sync(_close_all, [self._stack_of.pop(cluster) for cluster in surplus])
 
     async def _start_cluster(self) -> Cluster:
-        self._fork_server = self._fork_server or ForkServer()
         options = replace(self._options, name=f"explore-{os.getpid()}-{len(self._stacks)}")
         self._stacks.append(stack := ExitStack())
-        name = await trio.to_thread.run_sync(stack.enter_context, fresh_cluster(options, self._fork_server.fork))
+        name = await trio.to_thread.run_sync(stack.enter_context, fresh_cluster(options, fork_server.new_zygote))
         cluster = Cluster(AsyncControlClient(state_dir.layout(name).socket_path))
         await prepare_cluster(cluster)
         await cluster.refresh()
@@ -174,8 +172,6 @@ class RunnerPool:
 
     def stop_clusters(self) -> None:
         _close_all(self._stacks)
-        if self._fork_server:
-            self._fork_server.close()
 
     async def execute(self, runner: Runner, run: Run, references: Sequence[Reference], *, alone: bool = False) -> None:
         head_start, began_cpu_s = self.head_start, _cpu_seconds(runner.cluster)

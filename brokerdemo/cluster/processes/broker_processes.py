@@ -26,7 +26,7 @@ import coordination
 from brokerdemo.broker.membership.data_directory import simulate_power_cut
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.event_log import EventLog
-from brokerdemo.cluster.processes.child import Child, ForkServer, Process, read_lines
+from brokerdemo.cluster.processes.child import Child, Process, ZygoteClient, read_lines
 from brokerdemo.cluster.processes.host import log_tail
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import Event, FaultInjected, LostBy, ProcessExited
@@ -281,9 +281,9 @@ class LocalBroker(Process):
 
 
 class LocalBrokers:
-    """All brokers of this host, and what they share: the event log, the fork server, the coordination service."""
+    """All brokers of this host, and what they share: the event log, the zygote, the coordination service."""
 
-    def __init__(self, log: EventLog, forks: ForkServer, *, certificates: bool) -> None:
+    def __init__(self, log: EventLog, forks: ZygoteClient, *, certificates: bool) -> None:
         self.log = log
         self.forks = forks
         self.certificates = certificates

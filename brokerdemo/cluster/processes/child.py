@@ -200,7 +200,7 @@ class MessageSocket:
         return messages
 
 
-class ForkServer:
+class ZygoteClient:
     """The supervisor's client of the zygote, which forks the cluster's processes and reports their exit codes."""
 
     def __init__(self, sock: socket.socket, fault_table: FaultTable) -> None:
@@ -259,7 +259,7 @@ class ForkServer:
                     child = await self._next_forked.receive()
             except (OSError, trio.EndOfChannel) as error:
                 raise ClusterError(
-                    Code.BUG, "no process can be started", "the fork server has ended", "brokerdemo down, then up"
+                    Code.BUG, "no process can be started", "the zygote has ended", "brokerdemo down, then up"
                 ) from error
         self.fault_table.forked(name, lambda: child.alive and not child.stopped)
         return child

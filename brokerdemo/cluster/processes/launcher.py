@@ -6,6 +6,7 @@ the cluster no longer needs the launcher.
 
 `up` starts the zygote before it imports the command-line libraries. Both processes then import in parallel, which saves
 60 to 100 ms. For the same reason, this module has no top-level imports from the project.
+A process that starts many clusters gets their zygotes from `fork_server.new_zygote` instead.
 """
 
 import os
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
 
 RECEIVED = b"\n"
 """The launcher's acknowledgement that the cluster is ready. If it does not arrive, the supervisor stops the cluster."""
+PER_CLUSTER_VARIABLES = ("BROKERDEMO_HOME", "BROKERDEMO_CLUSTER", "PYTEST_CURRENT_TEST")
+"""The environment variables that are sent with the options, because they often change while a fork server runs."""
 
 
 class Zygote:
@@ -117,10 +120,12 @@ def start(options: "UpOptions", new_zygote: Callable[[], Zygote] = spawn) -> Gen
         abandon_early()
         raise state_dir.already_running(place)
     zygote, _early = _early or new_zygote(), None
+    variables = {name: os.environ.get(name) for name in PER_CLUSTER_VARIABLES}
+    request = {"options": options.to_json(), "asked_ns": zygote.started_ns, "variables": variables}
     started = False
     try:
         with suppress(BrokenPipeError):  # a zygote that has died is reported below
-            os.write(zygote.to_fd, client.encode({"options": options.to_json(), "asked_ns": zygote.started_ns}))
+            os.write(zygote.to_fd, client.encode(request))
         with open(zygote.from_fd, "rb", closefd=False) as lines:
             for line in lines:
                 answer = client.decode(line)

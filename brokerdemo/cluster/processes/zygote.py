@@ -90,6 +90,11 @@ def run(from_launcher: int, to_launcher: int, loaded: dict[str, int]) -> int:
     if not line:
         return 0  # the command failed before it started a cluster
     asked = json.loads(line)
+    for name, value in asked["variables"].items():
+        if value is None:
+            os.environ.pop(name, None)
+        else:
+            os.environ[name] = value
     place = state_dir.layout(asked["options"]["name"])  # the launcher has checked the name
     try:
         place.prepare()

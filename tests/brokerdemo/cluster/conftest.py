@@ -17,7 +17,7 @@ import pytest
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
-from brokerdemo.cluster.processes import launcher
+from brokerdemo.cluster.processes import fork_server, launcher
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError
@@ -129,7 +129,7 @@ class Launched:
     def up(self, **options: Any) -> Cluster:
         """Start a cluster, by default with three brokers. A failed start raises ClusterError."""
         wanted = UpOptions(**{"base_port": 0, "brokers": 3, **options})
-        steps = list(launcher.start(wanted))
+        steps = list(launcher.start(wanted, fork_server.new_zygote))
         cluster = Cluster(wanted, steps, steps[-1]["result"])
         self._started.append(cluster)
         return cluster

@@ -5,6 +5,7 @@ import os
 import signal
 import socket
 import subprocess
+import sys
 
 import pytest
 
@@ -141,6 +142,45 @@ def test_a_start_fails_with_an_error_if_the_fork_server_has_died(home: object) -
     with pytest.raises(ClusterError, match="ended while it was starting"):
         next(launcher.start(UpOptions(base_port=0), forks.fork))
     forks.close()
+
+
+CALLER = """
+import json, os, pathlib, resource, socket
+from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.processes import fork_server, host
+from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.harness.control.fresh_cluster import fresh_cluster
+
+def start(name):
+    os.mkdir(name)
+    os.chdir(name)
+    os.environ["BROKERDEMO_HOME"] = os.path.abspath("home")
+    with fresh_cluster(UpOptions(name=name, base_port=0, brokers=1, topics=()), fork_server.new_zygote):
+        processes = state_dir.read_cluster_json(state_dir.layout(name))["processes"]
+        pid, server = processes[0]["pid"], fork_server._shared._pid
+        assert os.readlink(f"/proc/{pid}/cwd") == os.getcwd()
+        assert resource.prlimit(pid, resource.RLIMIT_CPU) == resource.getrlimit(resource.RLIMIT_CPU)
+        if name == "variable":
+            assert b"NEW_VARIABLE=1" in pathlib.Path(f"/proc/{pid}/environ").read_bytes()
+            processes.append({"name": "fork server", "pid": server, "start_time": host.start_time(server)})
+            print(json.dumps(processes), flush=True)
+            os.kill(os.getpid(), 9)
+    return server
+
+socket.setdefaulttimeout(60)
+assert start("first") == start("second")
+resource.setrlimit(resource.RLIMIT_CPU, (1000, 1000))
+start("limit")
+os.environ["NEW_VARIABLE"] = "1"
+start("variable")
+"""
+
+
+@needs_proc
+def test_forked_clusters_get_the_current_state_of_their_caller_and_end_with_it(tmp_path) -> None:
+    done = subprocess.run([sys.executable, "-c", CALLER], cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.returncode == -signal.SIGKILL, done.stderr
+    assert wait_gone({p["name"]: (p["pid"], p["start_time"]) for p in json.loads(done.stdout)}) == {}
 
 
 def test_down_keeps_the_data_on_request_and_stops_paused_brokers_gracefully(up: Up) -> None:
