@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.processes import launcher
+from brokerdemo.cluster.processes import fork_server, launcher
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.listeners import PLAINTEXT
@@ -16,7 +16,9 @@ _EVERY_ADDRESS = {"0.0.0.0", "::"}
 
 
 @contextmanager
-def fresh_cluster(options: UpOptions, new_zygote: Callable[[], launcher.Zygote] = launcher.spawn) -> Iterator[str]:
+def fresh_cluster(
+    options: UpOptions, new_zygote: Callable[[], launcher.Zygote] = fork_server.new_zygote
+) -> Iterator[str]:
     """Start a cluster and yield its name, then stop it and delete its files.
 
     It also stops if this process is killed.
