@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Mapping
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 
 import typer
 
@@ -21,7 +21,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe import event_line
 
 if TYPE_CHECKING:
-    from brokerdemo.observe.fault_report import FaultReport
+    from brokerdemo.observe.fault_report import FaultReport, Incident
 
 
 def add(app: typer.Typer) -> None:
@@ -115,17 +115,19 @@ def timeline(
     ] = False,
     as_json: opt.Json = False,
 ) -> None:
-    """Show and explain each stage of a recovery."""
-    from brokerdemo.observe.joint_report import joint_report
-
+    """List the faults and changes of an incident, and time its recovery."""
     recorded = _recorded_events()
-    report_of = live_report if recorded is None else _recorded_reports(recorded)
-    found = report_of(fault)
-    reports = of_same_command(found, report_of)
+    try:
+        found, reports, incident = _live(fault) if recorded is None else _replayed(fault, recorded)
+    except ClusterError as error:
+        if error.code == Code.NOT_FOUND and fault == "last" and not (as_json or svg or html):
+            _show_changes(recorded or state_dir.recorded_events(find_place()))
+        raise
     if svg:
+        from brokerdemo.observe.timeline import timeline_of
         from brokerdemo.observe.waterfall import draw
 
-        _write(svg, draw(joint_report(reports)), "brokerdemo timeline --svg ./timeline.svg")
+        _write(svg, draw(timeline_of(reports, incident)), "brokerdemo timeline --svg ./timeline.svg")
     if html:
         from brokerdemo.dashboard.recording import Recording, page_with
 
@@ -147,12 +149,46 @@ def timeline(
             since = f"{(event['t_ns'] - reports[0]['t_ns']) / 1e6:+.1f} ms".rjust(11)
             screen.out(look.paint(event_line.line(event, clock=since), event_line.role_of(event)))
         screen.out()
-    kill.show(reports, explain=True)
+    kill.show(reports, incident, brief=False)
 
 
-def live_report(fault: str) -> "FaultReport":
-    """Return the report of a fault of the selected running cluster."""
-    return opt.client().call(verbs.timeline(fault=fault))
+_Found: TypeAlias = tuple["FaultReport", list["FaultReport"], "Incident | None"]
+"""The report of a fault, the reports of its command, and its incident."""
+
+
+def _live(fault: str) -> _Found:
+    client = opt.client()
+    found = client.call(verbs.timeline(fault=fault))
+    reports = of_same_command(found, lambda name: client.call(verbs.timeline(fault=name)))
+    return found, reports, kill.live_incident(client, found)
+
+
+def _replayed(fault: str, events: list[Any]) -> _Found:
+    """Build the supervisor's replies from the recorded events of a stopped cluster."""
+    from brokerdemo.observe.incident import incident_of
+    from brokerdemo.observe.model.cluster_model import ClusterModel
+
+    model = ClusterModel(events)
+
+    def report_of(name: str) -> "FaultReport":
+        known = model.fault(name)
+        return {**model.report(known), "events": known.events_of(events), "repair": []}
+
+    found = report_of(fault)
+    return found, of_same_command(found, report_of), incident_of(model, model.fault(fault))
+
+
+def _show_changes(events: list[Any]) -> None:
+    """List the changes of a cluster that has had no fault, such as those of `restart` or of a signal from outside."""
+    from brokerdemo.observe import incident, timeline, waterfall
+    from brokerdemo.observe.model.cluster_model import ClusterModel
+
+    model, look = ClusterModel(events), screen.look()
+    ready_ns = next((event["t_ns"] for event in events if event["event"] == "cluster_ready"), model.now_ns)
+    if changes := incident.listed_changes(model, ready_ns):
+        lines = timeline.lines_of(incident.rows_of(model, changes), changes[0].t_ns)
+        for line in waterfall.render_lines(lines, look.width, look.paint):
+            screen.out(line)
 
 
 def of_same_command(report: "FaultReport", report_of: Callable[[str], "FaultReport"]) -> list["FaultReport"]:
@@ -172,19 +208,6 @@ def _write(name: str, text: str, do: str) -> None:
     except OSError as error:
         raise ClusterError(Code.ENVIRONMENT, f"{name} cannot be written", str(error.strerror), do) from None
     screen.say(f"wrote {name}")
-
-
-def _recorded_reports(events: list[Any]) -> Callable[[str], "FaultReport"]:
-    """Return a function that builds the response to `timeline` from the recorded events of a stopped cluster."""
-    from brokerdemo.observe.model.cluster_model import ClusterModel
-
-    model = ClusterModel(events)
-
-    def report_of(name: str) -> "FaultReport":
-        fault = model.fault(name)
-        return {**model.report(fault), "events": fault.events_of(events), "repair": []}
-
-    return report_of
 
 
 # --- stopped clusters

@@ -1,6 +1,7 @@
 """The commands `kill`, `pause` and `resume`, which send signals to brokers and time the recovery."""
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -14,8 +15,9 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.fault_kinds import damage_of, process_name
 
 if TYPE_CHECKING:
+    from brokerdemo.cluster.control_socket.client import ControlClient
     from brokerdemo.cluster.replies import FaultsReply, ResumeReply
-    from brokerdemo.observe.fault_report import FaultReport
+    from brokerdemo.observe.fault_report import FaultReport, Incident
 
 
 def add(app: typer.Typer) -> None:
@@ -55,7 +57,7 @@ def kill(
     """Kill brokers and time the recovery.
 
     Waits until the affected partitions have new leaders, then shows how long each stage took, and whether clients can
-    write again. `timeline` explains the result, and follows the rest of the recovery.
+    write again. `timeline` lists each change, and follows the rest of the recovery.
     """
     signal = signal.upper().removeprefix("SIG")
     if signal not in ("KILL", "TERM", "INT", "STOP"):
@@ -108,7 +110,7 @@ def _inject_and_report(call: "verbs.Call[FaultsReply]", as_json: bool) -> None:
         answer = {**only, "schema": "brokerdemo.faults/1", "faults": faults}
         screen.emit({**answer, "error": late.to_json()} if late else answer)
     else:
-        show(faults)
+        show(faults, live_incident(opt.client(), faults[0]), brief=True)
     if late:
         raise late
 
@@ -129,13 +131,22 @@ def still_down_text(verb: str, targets: list[str], signal: str | None, for_ms: i
     return f"\nStopped waiting; the fault stays: {', '.join(targets)} is still {state}.   brokerdemo {do}"
 
 
-def show(faults: Sequence["FaultReport"], *, explain: bool = False) -> None:
-    """Print one chart for the faults of one command. `explain` adds the explanations."""
-    from brokerdemo.observe import waterfall  # slow to import, and most commands do not need it
-    from brokerdemo.observe.joint_report import joint_report
+def live_incident(client: "ControlClient", fault: "FaultReport") -> "Incident | None":
+    """Return the incident of a fault, or None if the supervisor is of an earlier release or has just stopped."""
+    with suppress(ClusterError):
+        return client.call(verbs.incident(fault=fault["fault"]))
+    return None
 
-    look, fault = screen.look(), joint_report(faults)
-    for line in waterfall.render(fault, width=look.width, paint=look.paint, unicode=look.unicode, brief=not explain):
+
+def show(faults: Sequence["FaultReport"], incident: "Incident | None", *, brief: bool) -> None:
+    """Print the timeline of the faults of one command, and suggest the next commands."""
+    from brokerdemo.observe import waterfall  # slow to import, and most commands do not need it
+    from brokerdemo.observe.timeline import timeline_of
+
+    look, timeline = screen.look(), timeline_of(faults, incident, brief=brief)
+    lines = waterfall.render(timeline, width=look.width, paint=look.paint, unicode=look.unicode)
+    more = [f"brokerdemo timeline {faults[0]['fault']}"] if brief else []
+    for line in lines + waterfall.render_next([*timeline.repair, *more], look.width):
         screen.out(screen.typeable(line))
 
 

@@ -1,4 +1,4 @@
-"""Chooses what the foreground mode of `up` shows: what happens to the cluster, and one line about its clients.
+"""Chooses what the foreground mode of `up` shows: what happens to the cluster, and the results of each fault.
 
 `brokerdemo events` lists all events.
 """
@@ -14,11 +14,11 @@ from brokerdemo.errors import ClusterError
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe import event_line
 from brokerdemo.observe.events import is_internal, partition_of
-from brokerdemo.observe.moments import REPLICATED, WRITABLE
+from brokerdemo.observe.fault_kinds import kind_of
 
 if TYPE_CHECKING:
     from brokerdemo.observe.event_types import Event
-    from brokerdemo.observe.fault_report import FaultReport
+    from brokerdemo.observe.fault_report import FaultReport, Incident
 
 # These events occur once per partition, or a chart says the same.
 _HIDDEN = {
@@ -29,29 +29,25 @@ _HIDDEN = {
 
 
 class EventPrinter:
-    """Prints a running cluster's events. The faults of one command get one chart, and one line about clients."""
+    """Prints a running cluster's events. A command's faults get one timeline, and a line for each later result."""
 
     def __init__(self, client: ControlClient) -> None:
         self._client = client
-        self._charted: set[str] = set()
-        self._awaited: dict[str, set[str]] = {}
-        """The moments of a recovery, such as "clients can write again", that had not come when a chart was printed.
-
-        They are printed when they are reached. The key is the id of the first fault of the command.
-        """
-        self._outcomes: dict[str, object] = {}
-        """For the first fault of each command, what the last line about clients has said, apart from its counts."""
+        self._said: dict[str, set[object]] = {}
+        """For the first fault of each command whose timeline was printed: the results that were printed."""
+        self._awaited: set[str] = set()
+        """Those faults after which some replicas are not in sync yet."""
 
     def show(self, event: "Event") -> None:
         with suppress(ClusterError):  # the cluster is stopping, and no longer reports on its faults
             if event["event"] == "fault_recovered":
-                self._show_chart(self._reports(event["fault"]))
+                self._show_timeline(self._reports(event["fault"]))
             elif event["event"] == "partitions_checked":
-                if not event["outages"]:
-                    self._show_moments(event)
+                for fault in sorted(self._awaited) if not event["outages"] else ():
+                    self._show_results(event, self._reports(fault))
             elif event["event"] == "records_checked":
                 if "fault" in event:
-                    self._show_clients(event, self._reports(event["fault"]))
+                    self._show_results(event, self._reports(event["fault"]))
             elif _is_notable(event):
                 line = event_line.line(event, clock=clock_of(event), numbered=False)
                 screen.out(screen.look().paint(line, event_line.role_of(event)))
@@ -62,56 +58,42 @@ class EventPrinter:
 
         return of_same_command(report_of(fault), report_of)
 
-    def _show_chart(self, reports: list["FaultReport"]) -> None:
-        from brokerdemo.observe.joint_report import joint_report  # slow to import
-
-        joint = joint_report(reports)
-        if joint["recovered"] and joint["fault"] not in self._charted:
-            self._charted.add(joint["fault"])
+    def _show_timeline(self, reports: list["FaultReport"]) -> None:
+        fault = reports[0]["fault"]
+        is_recovered = all(one["recovered"] or (kind_of(one).part and not one["detected_by"]) for one in reports)
+        if is_recovered and fault not in self._said:
+            incident = kill.live_incident(self._client, reports[0])
             screen.out()
-            kill.show([{**joint, "acked": None, "unavailable_ms": None, "waiting_ms": None}])  # clients get a line
+            kill.show(reports, incident, brief=True)
             screen.out()
-            if awaited := _awaited(joint):
-                self._awaited[joint["fault"]] = awaited
+            self._said[fault] = set(_final_results(reports, incident))
+            self._awaited.add(fault)
 
-    def _show_moments(self, event: "Event") -> None:
-        """Print a line for each moment of a recovery that has been reached since its fault's chart was printed."""
-        from brokerdemo.observe.fault_chart import chart_of
-        from brokerdemo.observe.joint_report import joint_report
-
-        for fault, awaited in list(self._awaited.items()):
-            joint = joint_report(self._reports(fault))
-            for name, when in chart_of(joint).moments:
-                if name in awaited - _awaited(joint):
-                    awaited.remove(name)
-                    screen.out(
-                        screen.look().paint(f"  {clock_of(event)}  {f'fault {fault}':<12}  {name} {when}", "good")
-                    )
-            if not awaited:
-                del self._awaited[fault]
-
-    def _show_clients(self, event: "Event", reports: list["FaultReport"]) -> None:
-        from brokerdemo.observe.fault_chart import chart_of
-        from brokerdemo.observe.joint_report import joint_report
-
-        joint = joint_report(reports)
-        chart = chart_of(joint)
-        outcome = joint["waiting_ms"] is None, joint["acked_lost"], joint["duplicates"]
-        if chart.effects and joint["settled"] and self._outcomes.get(joint["fault"]) != outcome:
-            self._outcomes[joint["fault"]] = outcome
-            line = f"  {clock_of(event)}  {'clients':<12}  {'; '.join(chart.effects)}"
-            screen.out(screen.look().paint(line, "bad" if chart.hurt else "good"))
+    def _show_results(self, event: "Event", reports: list["FaultReport"]) -> None:
+        """Print a line for each result that has become known since the timeline was printed."""
+        fault = reports[0]["fault"]
+        if fault not in self._said:
+            return
+        for key, (text, role) in _final_results(reports, kill.live_incident(self._client, reports[0])).items():
+            if key not in self._said[fault]:
+                self._said[fault].add(key)
+                screen.out(screen.look().paint(f"  {clock_of(event)}  {f'fault {fault}':<12}  {text}", role))
+        if all("moments" not in one or one["moments"]["replicated_ms"] is not None for one in reports):
+            self._awaited.discard(fault)
 
 
-def _awaited(report: "FaultReport") -> set[str]:
-    """Return the names of the moments that have not come yet."""
-    if (moments := report.get("moments")) is None:
-        return set()
-    has_come = {
-        WRITABLE: moments["writable_ms"] is not None or "not_measured" in moments,
-        REPLICATED: moments["replicated_ms"] is not None,
-    }
-    return {name for name in has_come if not has_come[name]}
+def _final_results(reports: list["FaultReport"], incident: "Incident | None") -> dict[object, tuple[str, str]]:
+    """Return the text and the colour of each result that has a value. A result with a new key is worth a new line."""
+    from brokerdemo.observe.statements import types, wording  # slow to import
+    from brokerdemo.observe.timeline import role_of, timeline_of
+
+    results: dict[object, types.Statement] = {}
+    for result in timeline_of(reports, incident, brief=True).results:
+        if isinstance(result, types.Recovery | types.Replicated) and result.ms is not None:
+            results[type(result), result.ms] = result
+        elif isinstance(result, types.RecordsChecked) and not result.unreadable:
+            results[result.lost, result.duplicates] = result
+    return {key: (wording.say(result), role_of(result) or "good") for key, result in results.items()}
 
 
 def _is_notable(event: "Event") -> bool:

@@ -8,7 +8,7 @@ from brokerdemo.cluster.fault_injection import FaultInjector
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe.event_types import Event
-from brokerdemo.observe.model.recoveries import signs_of_deletion
+from brokerdemo.observe.model.failover import signs_of_deletion
 
 LOOK_BACK_EVENTS = 200
 LOOK_BACK_MS = 1_000

@@ -26,7 +26,8 @@ from brokerdemo.cluster.replies import AwaitReply, EmitReply, EventsReply
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import Event
 from brokerdemo.observe.events import matches
-from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.fault_report import FaultReport, Incident
+from brokerdemo.observe.incident import incident_of
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
 
 CAPACITY = 10_000
@@ -187,7 +188,7 @@ class EventLog:
             self._fd = None
 
 
-# --- the requests `events`, `timeline`, `await` and `emit`, which read and extend the log
+# --- the requests `events`, `timeline`, `incident`, `await` and `emit`, which read and extend the log
 
 
 class Recorded(Protocol):
@@ -233,6 +234,11 @@ async def timeline(cluster: Recorded, request: Request) -> FaultReport:
     fault = log.model.fault(request.text("fault", "last"))
     events = fault.events_of(log.kept(fault.injected["seq"] - 1))
     return {**log.model.report(fault, time.monotonic_ns()), "events": events}
+
+
+async def incident(cluster: Recorded, request: Request) -> Incident:
+    model = cluster.log.model
+    return incident_of(model, model.fault(request.text("fault", "last")), time.monotonic_ns())
 
 
 async def await_event(cluster: Recorded, request: Request) -> AwaitReply:

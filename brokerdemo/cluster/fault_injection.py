@@ -2,7 +2,7 @@
 
 A fault's time is taken just before its signal is sent, and nothing is awaited between the signals to several targets. A
 process that exits without a command is also recorded as a fault, of the kind `exit`, and a znode that is deleted by
-hand as one of the kind `delete`. `observe/model/fault.py` defines the stages of a recovery.
+hand as one of the kind `delete`. `observe/model/stages.py` defines the stages of a recovery.
 
 Network and disk faults last until they are healed. They model a fault of the machine, so they outlive the process: a
 restarted broker is still cut off.
@@ -30,6 +30,7 @@ from brokerdemo.observe.fault_kinds import kind_of
 from brokerdemo.observe.model.cluster_model import Update, roles_of
 from brokerdemo.observe.model.entities import Leadership
 from brokerdemo.observe.model.fault import Fault, healed_event
+from brokerdemo.observe.model.injections import ends_process
 from brokerdemo.observe.model.state import State
 
 SIGNALS = {"KILL": signal.SIGKILL, "TERM": signal.SIGTERM, "INT": signal.SIGINT, "STOP": signal.SIGSTOP}
@@ -169,7 +170,7 @@ class FaultInjector:
         if child is None or child.expected_end or child.asked_to_stop or broker.disk_faults or self._brokers.stopping:
             return
         if not any(
-            one.injected.get("pid") == child.pid and one.ends_the_process for one in self._model.faults.values()
+            one.injected.get("pid") == child.pid and ends_process(one.injected) for one in self._model.faults.values()
         ):
             self.inject([target], "exit", None, t0_ns=t0_ns, fields={target: cause})
 

@@ -15,26 +15,28 @@ A replay ends at the latest when the next fault begins.
 from collections.abc import Sequence
 from typing import Any, Final
 
-from brokerdemo.dashboard.captions.target import opening
+from brokerdemo.dashboard.captions import opening, title_of
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.quiz import questions
-from brokerdemo.dashboard.replay import steps
+from brokerdemo.dashboard.replay import Frame, frames_of, steps
 from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.durations import NS_PER_S, readable_ms
 from brokerdemo.internal_topics import OWN_TOPICS, PROBER_TOPIC
-from brokerdemo.observe.event_types import ClientChecked, Event
-from brokerdemo.observe.events import describe_given_up
-from brokerdemo.observe.fault_chart import Chart, chart_of, longest_wait_ms, records_of
+from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import GRACEFUL, kind_of, processes_name
-from brokerdemo.observe.fault_report import FaultReport
-from brokerdemo.observe.joint_report import joint_report
+from brokerdemo.observe.fault_report import STAGES, FaultReport
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.state import State
-from brokerdemo.plurals import noun_for, plural
+from brokerdemo.observe.moments import REPLICATED, SERVING, WRITABLE
+from brokerdemo.observe.statements import measurements
+from brokerdemo.observe.statements import types as t
+from brokerdemo.observe.statements.types import Verdict
+from brokerdemo.observe.statements.wording import say, sentence
 
 EVENTS_PER_FAULT_MAX: Final = 5_000
-VISIBLE_MS: Final = 400
+NAMED_FAULTS_MAX: Final = 100
 OUTCOME_WITHIN_NS: Final = 2 * NS_PER_S
 _FIRST_EVENTS: Final = {
     "failover": "fault_injected",
@@ -44,6 +46,12 @@ _FIRST_EVENTS: Final = {
     "client": "client_checked",
 }
 """The event with which each act begins."""
+_OUTCOMES: Final = {
+    Verdict.WAS_SLOW: "slow writes", Verdict.IS_SLOW: "slow writes", Verdict.NO_OUTAGE: "no outage",
+    Verdict.NO_OUTAGE_SO_FAR: "no outage so far", Verdict.NO_FAILOVER: "no failover",
+    Verdict.NOT_RECOVERED: "not recovered", Verdict.NOT_CHECKED: "not judged yet", Verdict.NEEDS_LOAD: "not judged",
+}  # fmt: skip
+"""What the list of faults shows in place of a recovery time."""
 
 
 class FaultRecord:
@@ -67,7 +75,7 @@ class FaultRecord:
         self._is_followed = False
         self._healed: set[int | str] = set()
         self._returned: set[int] = set()
-        self._client: ClientChecked | None = None
+        self._client: t.RecordsChecked | None = None
 
     def feed(self, event: Event) -> bool:
         """Add an event that the model has applied to the replay. Return True if it has completed an act."""
@@ -82,7 +90,8 @@ class FaultRecord:
         elif not self._is_followed:
             self._follow(event, is_own=is_own)
         if event["event"] == "client_checked" and is_own:
-            self._client = event
+            at_ms = self._faults[0].ms(event["t_ns"])
+            self._client = t.RecordsChecked(at_ms, event["acked"], event["lost"], acks=event["acks"])
             self._complete("client")
         if self._end_ns is not None and (is_check or len(self._acts) > acts or self._is_truncation(event)):
             self._end_ns = max(self._end_ns, event["t_ns"])
@@ -116,10 +125,11 @@ class FaultRecord:
                 self._returned.add(event["broker"])
             case "log_truncated" if self._acts and self._is_truncation(event):
                 self._complete("truncation")
-            case "replica_moves_finished" if self._acts and (moves := self._report()["replica_moves"]):
-                if moves["finished_ms"] is not None:
+            case "replica_moves_finished" if self._acts:
+                started = [one.replica_moves for one in self._faults if one.replica_moves.started_ns]
+                if started and all(moves.finished_ns for moves in started):
                     self._complete("reassignment")
-        is_writable = all(fault.writable_ns is not None or not fault.has_moments for fault in self._faults)
+        is_writable = all(fault.moments.writable_ns is not None or not fault.has_moments for fault in self._faults)
         if is_settled and not self._awaits_prober and (is_writable or not self._awaits_check):
             self._complete("failover")
             if returning and returning <= self._returned:
@@ -141,76 +151,54 @@ class FaultRecord:
             if event["t_ns"] <= (sampled_ns if event["event"] in ("brokers_sampled", "isr_changed") else end_ns)
         ]
 
-    def _report(self) -> FaultReport:
-        return joint_report([self._model.report(fault) for fault in self._faults])
+    def _reports(self) -> list[FaultReport]:
+        return [self._model.report(fault) for fault in self._faults]
 
     def summary(self) -> Values:
         """Return the entry in the page's list of faults."""
-        report = self._report()
-        chart = chart_of(report)
-        lost, harm = report["acked_lost"], ""
-        if given_up := describe_given_up(report.get("given_up", ())):
-            harm = "; ".join([*given_up, *([records_of(report)] if lost else [])])
-        elif lost or report["duplicates"] or report["unreadable"]:
-            harm = records_of(report)
-        elif self._client and self._client["lost"]:
-            lost, harm = self._client["lost"], _loss_of(self._client)
+        reports = self._reports()
+        first, incident = reports[0], self._faults[0].incident
+        recovery = measurements.recovery(reports, [fault.id for fault in incident[-NAMED_FAULTS_MAX:]])
+        checks = [check for check in (measurements.records(reports), self._client) if check]
+        harms = [measurements.given_up(reports), *(c for c in checks if c.lost or c.duplicates or c.unreadable)]
+        stages = _stages(reports, recovery)
+        outcome = _OUTCOMES.get(recovery.verdict) or readable_ms(recovery.ms or 0)
+        obstacle = next(measurements.pending(reports), None) if recovery.ms is None else None
+        related = obstacle or measurements.longest_wait(reports)
         return {
-            "kind": report["kind"],
-            "name": _name(report),
-            "outcome": _outcome(chart, report),
-            "lost": lost,
-            "harm": harm,
-            "happened": opening(self._faults, self._before).title,
-            "target": report["target"],
+            "kind": first["kind"],
+            "name": _name(reports),
+            "outcome": outcome,
+            "lost": max((check.lost for check in checks if not check.unreadable), default=None),
+            "harm": "; ".join(say(harm) for harm in harms if harm),
+            "happened": title_of(opening(reports)),
+            "target": first["target"],
             "faults": [fault.id for fault in self._faults],
-            "t_ms": round(report["t_ns"] / 1e6, 3),
-            "total_ms": chart.total_ms,
-            "recovered": report["recovered"],
-            "moments": chart.moments,
-            "verdict": self._verdict(chart, report),
+            "t_ms": round(first["t_ns"] / 1e6, 3),
+            "total_ms": stages[-1]["to_ms"] if stages else 0.0,
+            "recovered": all(report["recovered"] for report in reports),
+            "moments": _moments(reports, recovery, outcome) if "moments" in first else [],
+            "verdict": {"title": title_of(recovery), "detail": sentence(say(related)) if related else ""},
             "complete": bool(self._acts) or self._is_followed,
-            "acts": len(self._acts),  # the page shows the verdict as soon as this number grows
-            "questions": questions(report, self._before),
-            "stages": [
-                {"name": stage.name, "from_ms": stage.start_ms, "to_ms": stage.end_ms}
-                for stage in chart.stages
-                if stage.applies and stage.end_ms is not None
-            ],
+            "acts": len(self._acts),
+            "questions": questions(reports, self._before),
+            "stages": stages,
         }
 
-    def _verdict(self, chart: Chart, report: FaultReport) -> dict[str, str]:
-        """Return the headline (`title` and `detail`) that the page shows before it plays the latest act."""
-        act = self._acts[-1] if self._acts else "failover"
-        if act == "return":
-            count, who = len(self._returned), processes_name(sorted(self._returned)).capitalize()
-            woke = noun_for(count, "is heard again", "are heard again")
-            know = noun_for(count, "Does it know?", "Do they know?")
-            if report["signal"] == "STOP":
-                woke = noun_for(count, "wakes up", "wake up")
-            return {
-                "title": f"{who} {woke}.",
-                "detail": f"{noun_for(count, 'Its session has', 'Their sessions have')} ended. {know}",
-            }
-        if act == "truncation":
-            return {"title": "A log is truncated.", "detail": "It had records that the new leader lacks."}
-        if act == "reassignment":
-            return {"title": "Replicas have moved.", "detail": f"Others have replaced {_targets(report)}. Here is how."}
-        if act == "client" and self._client:
-            return {"title": "The client has read its records back.", "detail": f"{_loss_of(self._client)}."}
-        return _failover_verdict(chart, report)
+    def frames(self) -> list[Frame]:
+        return list(frames_of(self._faults, self._reports(), self._before, self._sampled, self._shown_events()))
 
     def replay(self) -> dict[str, Any]:
         """Return the replay as JSON for the page. `acts_at_s` has the playback time at which each act begins."""
         checks = [one for one in self._events if one["event"] == "records_checked" and one.get("fault") in self._ids]
-        played = steps(self._model, self._faults, self._before, self._sampled, self._shown_events())
+        played, wait = steps(self._faults, self.frames()), measurements.longest_wait(self._reports())
         first_at_s = {step["event"]: step["at_s"] for step in reversed(played) if step["title"]}
         return {
             "fault": self.id,
             "t0_ms": round(self._faults[0].t0_ns / 1e6, 3),
             "acks": next((check["acks"] for check in reversed(checks) if check.get("acks")), []),
             "topic": checks[0].get("topic") if checks else PROBER_TOPIC,
-            "waited_ms": longest_wait_ms(self._report()),
+            "waited_ms": wait.ms if wait else None,
             "before": PageState(self._before).values | self._sampled.values,
             "steps": played,
             "acts_at_s": [first_at_s.get(_FIRST_EVENTS[act], 0.0) for act in self._acts],
@@ -222,18 +210,10 @@ def _will_return(fault: Fault) -> bool:
     return fault.injected["kind"] in ("pause", "cut") and fault.detected_by is not None
 
 
-def _loss_of(client: ClientChecked) -> str:
-    records = plural(client["acked"], "acknowledged record")
-    return f"{client['lost']} of {records} of the client with acks={client['acks']} lost"
-
-
-def _targets(report: FaultReport) -> str:
-    return processes_name(report.get("targets", [report["target"]]))
-
-
-def _name(report: FaultReport) -> str:
+def _name(reports: Sequence[FaultReport]) -> str:
     """Return the fault's name in the list of faults, such as `kill broker 3` or `power cut of broker 3`."""
-    kind, target = kind_of(report), _targets(report)
+    report = reports[0]
+    kind, target = kind_of(report), processes_name([one["target"] for one in reports])
     if "znode" in report:
         return f"delete {report['znode']}"
     if report["signal"] in GRACEFUL and report["kind"] == "kill":
@@ -242,32 +222,30 @@ def _name(report: FaultReport) -> str:
     return f"{report['kind']} {target}" if is_command else f"{kind.name} of {target}"
 
 
-def _outcome(chart: Chart, report: FaultReport) -> str:
-    """Return the fault's recovery time, or the reason why it has none."""
-    if "not_measured" in report.get("moments", {}) and not chart.has_outage:
-        return "not judged"
-    if chart.recovered:
-        return readable_ms(chart.total_ms) if chart.total_ms else "no failover"
-    if chart.harmless and not chart.has_outage:
-        return "healed" if chart.is_over else "active"
-    return "not recovered"
+def _stages(reports: Sequence[FaultReport], recovery: t.Recovery) -> list[Values]:
+    """Return the sections of the fault's bar."""
+    ends_ms = {stage: measurements.stage_ms(reports, stage) for stage in STAGES}
+    ends_ms["writable"] = None if recovery.verdict in _OUTCOMES else recovery.ms
+    stages: list[Values] = []
+    for name, to_ms in ends_ms.items():
+        from_ms = stages[-1]["to_ms"] if stages else 0.0
+        if to_ms is not None and to_ms > from_ms:
+            stages.append({"name": name, "from_ms": from_ms, "to_ms": to_ms})
+    return stages
 
 
-def _failover_verdict(chart: Chart, report: FaultReport) -> dict[str, str]:
-    result = f"{chart.result[0].upper()}{chart.result[1:]}."
-    if chart.has_outage:
-        return {"title": "Clients cannot write yet.", "detail": result}
-    if "strike" in report and not chart.total_ms:
-        return {"title": f"{report['at']} was triggered.", "detail": f"{report['strike']}."}
-    if chart.harmless and chart.recovered and chart.total_ms:
-        return {"title": f"Clients could write again after {readable_ms(chart.total_ms)}.", "detail": ""}
-    if chart.harmless and (waited_ms := longest_wait_ms(report) or 0.0) >= VISIBLE_MS:
-        return {"title": f"Clients waited up to {readable_ms(waited_ms)}.", "detail": ""}
-    if chart.harmless:
-        return {"title": "It has caused no failover.", "detail": result if "moments" in report else ""}
-    if not chart.recovered:
-        return {"title": "Here is what has happened so far.", "detail": result}
-    detail = ("Too fast to see. " if chart.total_ms < VISIBLE_MS else "") + "Here it is in slow motion."
-    if report["detected_by"] == "session_timeout" and (share := dict(chart.shares).get("detection", 0)) > 0.5:
-        detail = f"{share:.0%} of it was waiting for the session to expire."
-    return {"title": f"That took {readable_ms(chart.total_ms)}.", "detail": detail}
+def _moments(reports: Sequence[FaultReport], recovery: t.Recovery, outcome: str) -> list[tuple[str, str]]:
+    """Return the name and the time of each moment that the recovery has."""
+
+    def when(ms: float | None) -> str:
+        return "not yet" if ms is None else f"after {readable_ms(ms)}"
+
+    moments = []
+    if any(report["moved"] or report["offline"] for report in reports):
+        moments.append((SERVING, when(measurements.stage_ms(reports, "serving"))))
+    moments.append((WRITABLE, outcome if recovery.verdict in _OUTCOMES else when(recovery.ms)))
+    if replicated := measurements.replicated(reports):
+        moments.append((REPLICATED, when(replicated.ms)))
+    if recovery.overlapping:
+        moments.append(("overlapping faults", some(recovery.overlapping)))
+    return moments

@@ -1,6 +1,5 @@
 """The headline of the live page. It says what `brokerdemo status` says, from the same reply and the same code."""
 
-import re
 import textwrap
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, TypedDict
@@ -8,6 +7,9 @@ from typing import Any, Final, TypedDict
 from brokerdemo.cluster import health
 from brokerdemo.cluster.replies import Status
 from brokerdemo.observe.fault_kinds import listed
+from brokerdemo.observe.statements import conditions
+from brokerdemo.observe.statements import types as t
+from brokerdemo.observe.statements.wording import sentence
 from brokerdemo.plurals import noun_for, plural
 
 DETAIL_MAX: Final = 150
@@ -36,13 +38,13 @@ def headline(values: Mapping[str, Any], status: Status | None) -> Headline:
     if state != "up" or status is None:
         title, detail = _NOT_UP.get(state, ("Waiting for the cluster's status.", ""))
         return {"title": title, "detail": detail, "more": []}
-    problems = [problem.strip() for problem in health.problems(status) + health.under_replicated(status)]
-    stalled = health.stalled_writes(status)
-    title = _title(status, is_healthy=not problems and not stalled)
-    if stalled:
-        title, problems = f"{title} Writes fail.", [*problems, stalled]
+    model = health.as_model(status)
+    troubles = [*health.unhealthy(status, model), *conditions.under_replicated(model), *health.stalled(status)]
     # The reason why clients cannot write comes first, so that it always fits.
-    problems = list(dict.fromkeys([*health.blocked_writes(status), *problems, *health.replica_moves(status)]))
+    troubles.sort(key=lambda one: not (isinstance(one, t.Unwritable) and one.effect != "offline"))
+    title = _title(status, troubles)
+    problems = [line.strip() for line in health.lines_of([*troubles, *health.planned(status, model)])]
+    problems += status.get("stalls", ())
     if not problems:
         detail = "Kill a broker, and see how long that stays true." if status["topics"] else ""
         return {"title": title, "detail": detail, "more": []}
@@ -55,7 +57,7 @@ def headline(values: Mapping[str, Any], status: Status | None) -> Headline:
     return {"title": title, "detail": detail, "more": problems[count:]}
 
 
-def _title(status: Status, *, is_healthy: bool) -> str:
+def _title(status: Status, troubles: Sequence[t.Condition]) -> str:
     if status["coordination"]["state"] != "connected":
         return "The coordination service does not answer."
     partitions = health.partitions_of(status["topics"])
@@ -66,15 +68,16 @@ def _title(status: Status, *, is_healthy: bool) -> str:
         is_fenced = all(one.get("fenced") for one in status["brokers"] if one["id"] in silent)
         who = f"{noun_for(len(silent), 'Broker')} {listed(silent)} {noun_for(len(silent), 'is', 'are')}"
         return f"{who} fenced." if is_fenced else f"{who} silent."
-    if blocked := sum(len(outage["partitions"]) for outage in health.unwritable(status)):
+    if blocked := sum(len(one.subjects) for one in troubles if isinstance(one, t.Unwritable)):
         return f"{blocked} of {plural(len(partitions), 'partition')} {noun_for(blocked, 'is', 'are')} not writable."
+    if health.stalled(status):
+        return "Writes are delayed."
     if not partitions:
         return "The cluster has no topic yet."
-    return "Every partition is served." if is_healthy else "Every partition has a leader."
+    return "Every partition has a leader." if troubles or status.get("stalls") else "Every partition is served."
 
 
 def _sentence(problems: Sequence[str], count: int) -> str:
-    """Join the first `count` problems, and count the others. A leading name such as `demo/0` keeps its case."""
+    """Join the first `count` problems, and count the others."""
     others = [f"and {len(problems) - count} more"] if count < len(problems) else []
-    text = "; ".join([*problems[:count], *others])
-    return f"{text[0].upper() if re.match('[a-z]+ ', text) else text[0]}{text[1:]}."
+    return sentence("; ".join([*problems[:count], *others]))

@@ -45,6 +45,7 @@ from brokerdemo.observe.model.entities import (
 )
 from brokerdemo.observe.model.outages import Cause, cause_of, has_leader
 from brokerdemo.observe.model.state import State
+from brokerdemo.observe.statements.wording import why
 from brokerdemo.topic_partition import TopicPartition
 
 Values = dict[str, Any]
@@ -202,7 +203,7 @@ def _problems_of(state: State, key: TopicPartition, partition: Partition) -> Val
     counts = [name for name, is_counted in metrics.items() if is_counted]
     if cause is None:
         return {"outage": None, "why": "", "counts": counts} if counts else None
-    return {"outage": cause.effect, "why": cause.why.format(min_isr=min_isr), "counts": counts}
+    return {"outage": cause.effect, "why": why(cause, min_isr), "counts": counts}
 
 
 def _state_of(broker: Broker) -> str:

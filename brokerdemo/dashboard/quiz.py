@@ -1,13 +1,15 @@
 """The questions of the mode "Predict first", which a class answers before a fault is replayed."""
 
+from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any, Final
 
 from brokerdemo.durations import readable_ms
-from brokerdemo.observe.fault_chart import longest_wait_ms
 from brokerdemo.observe.fault_kinds import POWER_CUT
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.state import State
+from brokerdemo.observe.statements import measurements
+from brokerdemo.observe.statements.types import LongestWait, RecordsChecked
 
 _DETECTED: Final = {
     "certificate": "the operating system",
@@ -19,15 +21,16 @@ _DETECTED: Final = {
 _FEW: Final = 100
 
 
-def questions(report: FaultReport, before: State) -> list[dict[str, Any]]:
+def questions(reports: Sequence[FaultReport], before: State) -> list[dict[str, Any]]:
     """Return multiple-choice questions for a class to answer before a fault is replayed.
 
     Each has the text `ask`, the `answers`, the index `truth` of the correct answer (None if it is not known yet), and
     the actual outcome `was`. `before` is the state before the fault.
     """
-    quiz = [_who_leads(report, before) or _who_notices(report), _how_long(report)]
+    report = next((one for one in reports if one["detected_by"]), reports[0])
+    quiz = [_who_leads(report, before) or _who_notices(report), _how_long(report, measurements.longest_wait(reports))]
     if report["conditions"] and report["conditions"].get("writes_per_s"):
-        quiz.append(_how_many(report))
+        quiz.append(_how_many(measurements.records(reports)))
     return quiz
 
 
@@ -55,23 +58,21 @@ def _who_notices(report: FaultReport) -> dict[str, Any]:
     return _question("Who notices first?", answers, truth)
 
 
-def _how_long(report: FaultReport) -> dict[str, Any]:
+def _how_long(report: FaultReport, wait: LongestWait | None) -> dict[str, Any]:
     """Return the question about the longest client wait. Its ranges are scaled to the session timeout."""
     limits = [round((report["session_timeout_ms"] or 1500) / 1000 * share, 1) for share in (0.2, 0.6, 2)]
     answers = [f"less than {limits[0]:g} s", *(f"{a:g} to {b:g} s" for a, b in pairwise(limits)), "longer"]
-    waited_ms = longest_wait_ms(report)
-    if waited_ms is None:
-        return _question("How long do clients wait, at most?", answers, None)
-    truth = sum(waited_ms / 1000 >= limit for limit in limits)
-    return _question("How long do clients wait, at most?", answers, truth, readable_ms(waited_ms))
+    ask = "How long does the prober wait, at most?"
+    if wait is None or wait.is_waiting:
+        return _question(ask, answers, None)
+    return _question(ask, answers, sum(wait.ms / 1000 >= limit for limit in limits), readable_ms(wait.ms))
 
 
-def _how_many(report: FaultReport) -> dict[str, Any]:
-    lost = report["acked_lost"]
-    truth = None if lost is None else int(lost > 0) + int(lost > _FEW)
-    answers = ["none", f"up to {_FEW}", "more"]
-    ask = "How many of the prober's acknowledged records are lost?"
-    return _question(ask, answers, truth, f"{lost} of {report['acked']}")
+def _how_many(check: RecordsChecked | None) -> dict[str, Any]:
+    ask, answers = "How many of the prober's acknowledged records are lost?", ["none", f"up to {_FEW}", "more"]
+    if check is None or check.unreadable:
+        return _question(ask, answers, None)
+    return _question(ask, answers, int(check.lost > 0) + int(check.lost > _FEW), f"{check.lost} of {check.acked}")
 
 
 def _question(ask: str, answers: list[str], truth: int | None, was: str = "") -> dict[str, Any]:

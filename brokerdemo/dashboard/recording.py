@@ -12,6 +12,7 @@ from typing import Any, Final, cast
 
 from brokerdemo.dashboard.fault_record import FaultRecord
 from brokerdemo.dashboard.page_state import PageState, Values
+from brokerdemo.dashboard.replay import Frame
 from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.observe.event_types import Event
 from brokerdemo.observe.events import JSON
@@ -93,6 +94,10 @@ class Recording:
         """Return the replay of a fault as JSON for the page, or None if the fault is unknown."""
         record = self._find(fault)
         return None if record is None else record.replay()
+
+    def frames(self, fault: str) -> list[Frame]:
+        """Return the frames of a fault's replay, whose captions have their statements."""
+        return self._records[fault].frames()
 
     def replays(self) -> Mapping[str, Any]:
         """Return the replays of all faults by id, for a report."""

@@ -439,6 +439,7 @@ HANDLERS: dict[str, Handler[Any]] = dict.fromkeys(VERBS, _reject) | {
     "down": ExternalCluster.down,
     "events": event_log.events,
     "timeline": event_log.timeline,
+    "incident": event_log.incident,
     "await": event_log.await_event,
     "emit": event_log.emit,
 }

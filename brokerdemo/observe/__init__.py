@@ -4,10 +4,12 @@
     fault_kinds.py              the catalogue of faults
     fault_report.py             the type of a fault's report
     model/                      the cluster's state, outages and faults, from which everything else here is derived
-    moments.py                  the words for the three moments of a recovery, and for outages
+    statements/                 everything that is said about faults: changes, measurements and conditions
+    moments.py                  the names of the three moments of a recovery
     metrics.py                  the metrics of a scenario's run
     event_line.py               formats an event as a line of text
-    waterfall.py                draws a fault's stages, with the texts from fault_chart.py
+    timeline.py                 what a fault's timeline shows: the chart (fault_chart.py) and the list (incident.py)
+    waterfall.py                draws a timeline as text or SVG
     sequence_diagram.py         draws messages between processes, such as those from request_diagram.py
     logs.py, visible_text.py    logging, and escaping of control characters
 

@@ -9,12 +9,19 @@ from typing import TYPE_CHECKING, cast
 from brokerdemo.durations import readable_ms
 from brokerdemo.observe.events import EVERY, JSON, describe_given_up, partition_of, some
 from brokerdemo.observe.fault_kinds import kind_of, lasting_fault, process_name
-from brokerdemo.observe.moments import REPLICATED, SERVING, describe_outages
+from brokerdemo.observe.moments import REPLICATED, SERVING
 from brokerdemo.observe.visible_text import visible_line
 from brokerdemo.plurals import plural
 
 if TYPE_CHECKING:
-    from brokerdemo.observe.event_types import AssignmentPlanned, ConfigApplied, Event, FaultInjected, RecordsChecked
+    from brokerdemo.observe.event_types import (
+        AssignmentPlanned,
+        ConfigApplied,
+        Event,
+        FaultInjected,
+        Outage,
+        RecordsChecked,
+    )
 
 _FRAME = {*EVERY, "seq", "fault", "ok"}
 
@@ -115,6 +122,12 @@ def _checked(event: "RecordsChecked") -> str:
     )
 
 
+def _outages(outages: list["Outage"]) -> str:
+    from brokerdemo.observe.statements import conditions, wording  # slow to import
+
+    return "; ".join(map(wording.say, conditions.of_outages(outages)))
+
+
 def _about_faults(e: "Event") -> str | None:
     match e["event"]:
         case "fault_injected":
@@ -123,12 +136,12 @@ def _about_faults(e: "Event") -> str | None:
             return f"{e['kind']} of {process_name(e['target'])} is over"
         case "fault_recovered":
             if e["ms"] is None:
-                return "it has caused no failover"
+                return "there is no failover to wait for"
             return f"{SERVING} after {readable_ms(e['ms'])}" + (
                 f", detected by {by}" if (by := e["detected_by"]) else ""
             )
         case "partitions_checked":
-            return "; ".join(describe_outages(e["outages"])) or (REPLICATED if e["replicated"] else "no outage is seen")
+            return _outages(e["outages"]) or (REPLICATED if e["replicated"] else "no outage is seen")
         case "znodes_read":
             changed = [f"broker {broker}" for broker, *_ in e.get("brokers", ())] + list(e.get("partitions", ()))
             return some([*(["the controller"] if "controller" in e else []), *changed])

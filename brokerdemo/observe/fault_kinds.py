@@ -36,7 +36,7 @@ class Button(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FaultKind:
-    """A kind of fault. Its texts may contain `{who}`, `{peers}`, `{delay_ms}`, `{jitter}`, `{strike}`, `{znode}`.
+    """A kind of fault. Its texts may contain `{who}`, `{peers}`, `{delay_ms}`, `{jitter}`, `{strike}`.
 
     A process fault is a signal, and ends when the process is back. A fault with a `part` lasts until it is healed.
     """
@@ -45,13 +45,10 @@ class FaultKind:
     """The name of the fault in the headline of its timeline."""
     state: str = ""
     """One word for the target's state after the fault. If it is empty, `name` is used."""
-    caption: tuple[str, str] = ("{who}: {kind}.", "")
-    """The title and the detail that open the fault's replay.
-
-    An empty detail is replaced by the target's former roles.
-    """
-    title_for_several: str = "{who}: {kind}."
-    """The title of `caption` if the fault hits several processes."""
+    happens: str = ""
+    """What happens to the targets. `[is|are]` stands for the singular and the plural."""
+    explanation: str = ""
+    """A fixed sentence about this kind of fault, for the first caption of a replay."""
     part: str = ""
     """The part of the fault table that carries this fault to the processes: `network`, `disk`, or empty."""
     sentences: Mapping[str, str] = field(default_factory=dict)
@@ -67,38 +64,36 @@ class FaultKind:
 
 KINDS: Final = {
     "kill": FaultKind(
-        name="SIGKILL", state="killed", caption=("{who} is killed.", ""),
-        title_for_several="{who} are killed.",
+        name="SIGKILL", state="killed", happens="[is|are] killed",
         request=ControlRequest("kill", {"wait": False}),
     ),
     LOSE_DISK: FaultKind(
-        name="lost disk", state="killed", caption=("{who} is killed, and loses its disk.", ""),
-        title_for_several="{who} are killed, and lose their disks.",
+        name="lost disk", state="killed", happens="[is killed, and loses its disk|are killed, and lose their disks]",
         request=ControlRequest("kill", {"wait": False, "damage": LOSE_DISK}),
         button=Button("Lose disk", "it dies, and its records are gone"),
     ),
     POWER_CUT: FaultKind(
-        name="power cut", state="killed", caption=("{who} loses power, and every record that it has not synced.", ""),
-        title_for_several="{who} lose power, and their unsynced records.",
+        name="power cut", state="killed", happens="lose[s|] power",
+        explanation="A power cut discards the records that were not synced.",
         request=ControlRequest("kill", {"wait": False, "damage": POWER_CUT}),
         button=Button("Power cut", "it dies, and loses unsynced records"),
     ),
     "pause": FaultKind(
-        name="SIGSTOP", state="paused", caption=("{who} hangs.", ""),
-        title_for_several="{who} hang.", request=ControlRequest("pause", {"wait": False}),
+        name="SIGSTOP", state="paused", happens="[is|are] paused",
+        explanation="A paused process sends no heartbeats.", request=ControlRequest("pause", {"wait": False}),
     ),
-    "exit": FaultKind(name="exit", caption=("{who} ends.", "")),
-    "delete": FaultKind(name="deletion", state="deleted", caption=("{znode} is deleted by hand.", "")),
+    "exit": FaultKind(name="exit", happens="die[s|]"),
+    "delete": FaultKind(name="deletion", state="deleted"),
     "exit disk": FaultKind(
-        name="disk failure", state="failed", caption=("The disk of {who} fails.", ""), ends_process=True,
+        name="disk failure", state="failed", happens="stop[s|] after a disk failure", ends_process=True,
     ),
     "restart": FaultKind(
-        name="restart", caption=("{who} is restarted.", ""),
+        name="restart", happens="[is|are] restarted",
         request=ControlRequest("restart", {}), button=Button("Restart", "it stops, and comes back"),
     ),
     "cut": FaultKind(
-        name="cut", part="network", caption=("{who} is {label}.", ""),
-        title_for_several="{who} are {label}.", label="cut from {peers}",
+        name="cut", part="network", happens="lose[s|] network links",
+        explanation="A cut link drops packets, and reports no error.", label="cut from {peers}",
         sentences={
             "both": "{who} is cut from {peers}", "out": "{who} cannot send to {peers}",
             "in": "{who} cannot hear {peers}",
@@ -107,8 +102,7 @@ KINDS: Final = {
     ),
     "slow": FaultKind(
         name="slow", part="network", label="{delay_ms} ms late",
-        caption=("{who} is hard to reach.", "Every message takes {delay_ms} ms longer."),
-        title_for_several="{who} are hard to reach.",
+        happens="get[s|] slow links",
         sentences={
             "both": "{who} and {peers} hear each other {delay_ms}{jitter} ms late",
             "out": "{peers} hear {who} {delay_ms}{jitter} ms late",
@@ -119,28 +113,25 @@ KINDS: Final = {
     ),
     "disk slow": FaultKind(
         name="slow disk", state="slow", part="disk", label="disk slow",
-        caption=("{who} has a slow disk.", "Every write takes {delay_ms} ms longer."),
-        title_for_several="{who} have slow disks.",
+        happens="get[s|] slow disks",
         sentences={"both": "the disk of {who} is slow by {delay_ms} ms"},
         request=ControlRequest("disk", {"kind": "slow", "delay_ms": 200}),
         button=Button("Slow disk", "every write takes 200 ms longer"),
     ),
     "disk full": FaultKind(
         name="full disk", state="full", part="disk", label="disk full", ends_process=True,
-        caption=("{who} has a full disk.", "Nothing more can be stored."),
-        title_for_several="{who} have full disks.",
+        happens="get[s|] full disks",
         sentences={"both": "the disk of {who} is full"},
         request=ControlRequest("disk", {"kind": "full"}), button=Button("Full disk", "it can store nothing more"),
     ),
     "disk failing": FaultKind(
         name="failing disk", state="failing", part="disk", label="disk fails", ends_process=True,
-        caption=("{who} has a failing disk.", "Writes end with an error."),
-        title_for_several="{who} have failing disks.",
+        happens="get[s|] failing disks",
         sentences={"both": "the disk of {who} is failing"},
         request=ControlRequest("disk", {"kind": "failing"}), button=Button("Failing disk", "writes end with an error"),
     ),
     "request": FaultKind(
-        name="request fault", state="triggered", caption=("A request to {who} triggers a fault.", "{strike}."),
+        name="request fault", state="triggered",
         sentences={"both": "{strike}"},
     ),
 }  # fmt: skip
@@ -176,12 +167,12 @@ def process_name(target: object) -> str:
 def processes_name(targets: Sequence[object]) -> str:
     """Return the name of one or several targets for use in a sentence, such as `brokers 1-3 and coordination`."""
     brokers = sorted(target for target in targets if isinstance(target, int))
-    names = [str(target) for target in targets if not isinstance(target, int)]
+    names = sorted(str(target) for target in targets if not isinstance(target, int))
     if len(brokers) > 2 and brokers[-1] - brokers[0] == len(brokers) - 1:
         names.insert(0, f"brokers {brokers[0]}-{brokers[-1]}")
     elif brokers:
         names.insert(0, f"{noun_for(len(brokers), 'broker')} {','.join(map(str, brokers))}")
-    return " and ".join(names)
+    return listed(names)
 
 
 def listed(names: Sequence[object], conjunction: str = "and") -> str:
@@ -190,19 +181,17 @@ def listed(names: Sequence[object], conjunction: str = "and") -> str:
     return f"{', '.join(first)} {conjunction} {last}" if first else last
 
 
-def fill(text: str, fault: JSON, **more: str) -> str:
+def fill(text: str, fault: JSON) -> str:
     """Fill in the placeholders in a text of a `FaultKind` with the details of this fault."""
     details = fault.get(str(fault["kind"]), fault)
     known = {
         "who": process_name(fault["target"]),
-        "kind": str(fault["kind"]),
         "strike": str(fault.get("strike", "")),
-        "znode": str(fault.get("znode", "")),
         "peers": ", ".join(map(str, fault.get("peers", ()))),
         "delay_ms": str(details.get("delay_ms", "")),
         "jitter": f" ± {fault['jitter_ms']}" if fault.get("jitter_ms") else "",
     }
-    return text.format_map(known | more)
+    return text.format_map(known)
 
 
 def are_cut(faults: Iterable[JSON], one: object, other: object) -> bool:

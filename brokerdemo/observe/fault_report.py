@@ -50,7 +50,9 @@ class ReplicaMovesReport(TypedDict):
     started_ms: float | None
     finished_ms: float | None
     is_scheduled: NotRequired[bool]
-    """Whether the moves have not begun, and the present controller has announced them."""
+    """Whether the moves have not begun, and the present controller has announced them and can make them."""
+    in_ms: NotRequired[int | None]
+    """If they are scheduled: the time from this report until they begin."""
 
 
 class NextFault(TypedDict):
@@ -85,8 +87,40 @@ class MomentsReport(TypedDict):
     later_outages: NotRequired[list[tuple[float, float | None]]]
     """The outages of a second or more that began after `writable_ms`, while a network or disk fault lasted and before
     the next fault, as `[began_ms, ended_ms]`. `ended_ms` is null for one that is not over."""
+    was_only_slow: NotRequired[bool]
+    """Whether the last of these outages ended with slow writes of the prober, for which the state showed no reason."""
     shared_with: NotRequired[dict[str, list[str]]]
     """For each of `serving`, `writable` and `replicated`: the first ten later faults that began before that moment."""
+
+
+class ProberCheck(TypedDict):
+    """What the prober has measured from a fault until `ms`. The counts are those of the event `records_checked`."""
+
+    ms: float
+    longest_wait_ms: float
+    is_waiting: bool
+    """Whether a write was still unacknowledged."""
+    acked: int
+    lost: int
+    unreadable: int
+    duplicates: int
+
+
+class Row(TypedDict):
+    """An observed change. `fault` has the id of a fault that begins, and `t_ns` is None for an earlier condition."""
+
+    t_ns: int | None
+    fault: str
+    text: str
+
+
+class Incident(TypedDict):
+    """Faults that overlap, and the changes from the first of them to the next incident."""
+
+    reports: list["FaultReport"]
+    changes: list[Row]
+    is_complete: bool
+    """False if the first changes are no longer in memory."""
 
 
 class ClientReport(TypedDict):
@@ -162,7 +196,7 @@ class FaultReport(ClientReport, FaultDetails):
     notes: list[str]
     """Sentences about anything else that is notable."""
     moments: NotRequired[MomentsReport]
-    """Absent for a request fault and in an external cluster, where the partitions are not checked."""
+    """Absent for a request fault, after which the partitions are not checked."""
     lost_brokers: NotRequired[list[int]]
     """The brokers whose registrations ended during this fault, and before the next one."""
     next_fault: NotRequired[NextFault]
@@ -175,8 +209,8 @@ class FaultReport(ClientReport, FaultDetails):
     """The time after which the fault is healed automatically."""
     injected_with: NotRequired[list[str]]
     """If the command hit several processes: the ids of all its faults, including this one."""
-    targets: NotRequired[list[int | str]]
-    """Never in the JSON output: all processes of a report that combines the faults of one command."""
+    last_check: NotRequired[ProberCheck]
+    """The prober's latest check of this fault. Unlike the fields above, it may include the effects of later faults."""
     repair: NotRequired[list[str]]
     """From `kill`, `pause` and `timeline`: the commands that would now bring back the processes of that command."""
     degraded: NotRequired[Degraded | None]

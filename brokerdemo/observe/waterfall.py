@@ -1,17 +1,18 @@
-"""Draws the waterfall chart of a fault, as text or as SVG, with one bar for each stage of the recovery.
+"""Draws a `Timeline` as text or as SVG.
 
-`fault_chart` provides the contents. A bar's length is proportional to its stage's duration; a bar that would be too
-short to see is drawn as a tick.
+In the chart, a bar's length is proportional to its stage's duration. A bar that would be too short is drawn as a tick.
 """
 
 import math
 import textwrap
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from html import escape
 
 from brokerdemo.durations import readable_ms
-from brokerdemo.observe.events import JSON
-from brokerdemo.observe.fault_chart import Chart, Stage, chart_of
+from brokerdemo.observe.fault_chart import Stage
+from brokerdemo.observe.fault_kinds import GRACEFUL, kind_of
+from brokerdemo.observe.statements.wording import say
+from brokerdemo.observe.timeline import Line, Timeline, role_of, stamp_of
 from brokerdemo.observe.visible_text import visible_lines
 
 Paint = Callable[[str, str], str]
@@ -19,72 +20,70 @@ Paint = Callable[[str, str], str]
 MARGIN = "  "
 STAMP_W, LABEL_W = 10, 11
 BAR_MIN_W, BAR_MAX_W = 14, 44
-LINES_MAX = 23
-"""Explanations that would not fit on a terminal of 24 lines are left out."""
 
 _ROLES = {"detected": "warn", "controller": "accent", "reassigned": "accent", "writable": "warn"}
 
 
-def render(
-    fault: JSON, *, width: int = 100, paint: Paint = lambda text, role: text, unicode: bool = True, brief: bool = False
-) -> list[str]:
-    """Render a fault report as lines of text. They fit into `width` columns, which must be at least 80.
+def _plain(text: str, role: str) -> str:
+    return text
 
-    With `brief`, the chart is followed only by the verdict and the next step, without explanations.
-    """
-    chart = chart_of(fault)
+
+def render(timeline: Timeline, *, width: int = 100, paint: Paint = _plain, unicode: bool = True) -> list[str]:
+    """Render a timeline as lines of text. They fit into `width` columns, which must be at least 80."""
+    tag = f"fault {timeline.fault.get('fault', '?')}"
+    headline = cut(timeline.headline, width - len(tag) - len(MARGIN), unicode)
+    gap = max(len(MARGIN), min(width, 100) - len(headline) - len(tag))
+    lines = [paint(headline, "strong") + " " * gap + paint(tag, "dim"), ""]
+    if timeline.stages:
+        lines += [*_chart(timeline, width, paint, unicode), ""]
+    if timeline.lines:
+        lines += [*render_lines(timeline.lines, width, paint), ""]
+    for result in timeline.results:
+        lines += [paint(line, role_of(result)) for line in _wrap(say(result), width)]
+    return lines
+
+
+def render_lines(lines: Sequence[Line], width: int, paint: Paint = _plain) -> Iterator[str]:
+    """Render a list of changes in three columns: the time, the id of a fault that begins, and the change."""
+    fault_w = max((len(line.fault) for line in lines), default=0)
+    for stamp, fault, text in lines:
+        left = f"{stamp.rjust(STAMP_W)}{MARGIN}{fault.ljust(fault_w)}{MARGIN}"
+        for part in _wrap(text, max(20, width - len(left))):
+            yield paint(left, "strong" if fault else "dim") + paint(part, "bad" if fault else "")
+            left = " " * len(left)
+
+
+def _wrap(text: str, width: int) -> list[str]:
+    return textwrap.wrap(text, width, subsequent_indent=MARGIN, break_on_hyphens=False)
+
+
+def _total_ms(stages: Iterable[Stage]) -> float:
+    return max((stage.end_ms or 0.0 for stage in stages), default=0.0)
+
+
+def _chart(timeline: Timeline, width: int, paint: Paint, unicode: bool) -> Iterator[str]:
+    fault, stages = timeline.fault, timeline.stages
     before_bar = STAMP_W + len(MARGIN) + LABEL_W
-    beside_details = width - before_bar - len(MARGIN) - max((len(one.detail) for one in chart.stages), default=0)
+    beside_details = width - before_bar - len(MARGIN) - max(len(stage.detail) for stage in stages)
     bar_w = max(BAR_MIN_W, min(BAR_MAX_W, (max(width, 80) - before_bar - 6) // 2, beside_details))
     detail_w = max(20, width - (before_bar + bar_w + len(MARGIN)))
 
     def row(stamp: str, label: str, bar: str, detail: str, role: str, detail_role: str, stamp_role: str = "") -> str:
         left = paint(stamp.rjust(STAMP_W), stamp_role or role) + MARGIN + paint(label.ljust(LABEL_W), role)
-        return left + bar + MARGIN + paint(detail, detail_role)
+        return left + bar + MARGIN + paint(cut(detail, detail_w, unicode), detail_role)
 
-    def stage_row(stage: Stage) -> str:
-        detail = cut(stage.detail, detail_w, unicode)
+    did = "asked" if fault.get("signal") in GRACEFUL else kind_of(fault).state or kind_of(fault).name
+    process = f"pid {fault['pid']}" if fault.get("pid") else ""
+    yield row(stamp_of(0), did, paint(_tick(unicode).ljust(bar_w), "bad"), process, "dim", "")
+    for stage in stages:
         if not stage.applies:
-            return row("-", stage.label, " " * bar_w, detail, "dim", "dim")
-        if stage.end_ms is None:
-            return row("?", stage.label.upper(), " " * bar_w, detail, "bad", "bad")
-        role = _ROLES.get(stage.name, "good")
-        drawn = paint(bar(stage.start_ms, stage.end_ms, chart.total_ms, bar_w, unicode=unicode), role)
-        stamp = f"{'+' if stage.end_ms else ''}{readable_ms(stage.end_ms)}"
-        return row(stamp, stage.label.upper(), drawn, detail, role, "", "strong")
-
-    def wrapped(texts: Iterable[str], role: str, indent: str = "") -> list[str]:
-        lines = (textwrap.wrap(text, width, initial_indent=indent, subsequent_indent=MARGIN) for text in texts)
-        return [paint(line, role) for paragraph in lines for line in paragraph]
-
-    tag = f"fault {chart.fault}"
-    headline = cut(chart.headline, width - len(tag) - len(MARGIN), unicode)
-    gap = max(len(MARGIN), min(width, before_bar + bar_w + 40) - len(headline) - len(tag))
-    lines = [paint(headline, "strong") + " " * gap + paint(tag, "dim")]
-    if not chart.harmless:
-        signal = row("0.0 ms", chart.did, paint(_tick(unicode).ljust(bar_w), "bad"), chart.process, "dim", "")
-        lines += ["", signal, *map(stage_row, chart.stages), ""]
-    lines += wrapped([chart.cut_short], "warn")
-    if "strike" not in fault or not chart.harmless:
-        lines += wrapped([chart.result], _role(chart))
-    lines += wrapped(chart.facts, "") + wrapped(chart.effects, "bad" if chart.hurt else "good")
-    timeline = f"brokerdemo timeline {chart.fault}"
-    next_step = _next([*chart.repair, timeline if brief else f"{timeline} --svg {chart.fault}.svg"], width)
-    next_step = [] if chart.is_over else next_step
-    shares = [f"{name} {share:.0%}" for name, share in chart.shares if chart.recovered and not chart.cut_short]
-    remarks = [*chart.remarks, *([f"time spent on {', '.join(shares)}"] if len(shares) > 1 else [])]
-    for remark in remarks if chart.harmless or not brief else ():
-        paragraph = wrapped([remark], "accent", MARGIN)
-        if len(lines) + len(paragraph) + len(next_step) <= LINES_MAX:
-            lines += paragraph
-    return lines + next_step
-
-
-def _role(chart: Chart) -> str:
-    """Return the colour role of the result."""
-    if chart.recovered:
-        return "good"
-    return "warn" if chart.harmless and not chart.has_outage else "bad"
+            yield row("-", stage.label, " " * bar_w, stage.detail, "dim", "dim")
+        elif stage.end_ms is None:
+            yield row("?", stage.label.upper(), " " * bar_w, stage.detail, "bad", "bad")
+        else:
+            role = _ROLES.get(stage.name, "good")
+            drawn = paint(bar(stage.start_ms, stage.end_ms, _total_ms(stages), bar_w, unicode=unicode), role)
+            yield row(stamp_of(stage.end_ms), stage.label.upper(), drawn, stage.detail, role, "", "strong")
 
 
 def bar(start_ms: float, end_ms: float, total_ms: float, width: int, *, unicode: bool = True) -> str:
@@ -112,10 +111,10 @@ def cut(text: str, width: int, unicode: bool) -> str:
     return text[: room if space < 0 else space] + mark
 
 
-def _next(commands: list[str], width: int) -> list[str]:
+def render_next(commands: Sequence[str], width: int) -> list[str]:
     """Return the suggested next commands, on one line if they fit."""
     joined = MARGIN + "next: " + "     ".join(commands)
-    if len(joined) <= width:
+    if commands and len(joined) <= width:
         return [joined]
     return [MARGIN + ("      " if n else "next: ") + command for n, command in enumerate(commands)]
 
@@ -126,7 +125,9 @@ LEFT, PLOT, RIGHT = 215, 395, 20
 """The widths in pixels of the labels on the left, of the plot area, and of the right margin."""
 CHARACTER, TITLE_CHARACTER = 7.9, 9.1
 """The width of a character in pixels, in the body text and in the title."""
-ROW = 34
+ROW, LINE = 34, 20
+"""The heights in pixels of a row of the chart, and of a line of text."""
+LIST_LEFT = 155
 TOP = 70
 
 _STYLE = """
@@ -145,63 +146,71 @@ _STYLE = """
 """.strip("\n")
 
 
-def draw(fault: JSON) -> str:
-    """Render a fault report as an SVG document. It has no scripts, fonts or links, so a README can embed it."""
-    chart = chart_of(fault)
-    notes = [*filter(None, [chart.cut_short]), *chart.facts, *chart.effects, *chart.remarks]
+def draw(timeline: Timeline) -> str:
+    """Render a timeline's chart, or else its list, as SVG without scripts, fonts or links, for a README."""
+    stages, lines, total_ms = timeline.stages, () if timeline.stages else timeline.lines, _total_ms(timeline.stages)
+    tag, (result, *notes) = f"fault {timeline.fault.get('fault', '?')}", map(say, timeline.results)
     # Make the drawing wide enough for its longest text, because SVG text does not wrap.
-    detail_w = max((len(stage.detail) for stage in chart.stages), default=0) * CHARACTER
-    note_w = max(map(len, [chart.result, *notes])) * CHARACTER
-    title_w = (len(chart.headline) + 2) * TITLE_CHARACTER + len(f"fault {chart.fault}") * CHARACTER
-    width = round(max(LEFT + PLOT + 14 + detail_w, note_w + RIGHT, title_w + RIGHT) + RIGHT)
-    bottom = TOP + ROW * len(chart.stages) + 14
-    result_y = bottom + 42
-    height = result_y + 20 * len(notes) + 20
+    widths = [
+        *(LEFT + PLOT + 14 + len(stage.detail) * CHARACTER for stage in stages),
+        *(LIST_LEFT + len(line.text) * CHARACTER for line in lines),
+        *(RIGHT + len(note) * CHARACTER for note in (result, *notes)),
+        RIGHT + (len(timeline.headline) + 2) * TITLE_CHARACTER + len(tag) * CHARACTER,
+    ]
+    width, bottom = round(max(widths) + RIGHT), TOP + ROW * len(stages) + 14
+    result_y = bottom + 42 if stages else TOP + LINE * len(lines) + 14
+    height = result_y + LINE * len(notes) + 20
     body = [
         f'<rect class="paper" width="{width}" height="{height}"/>',
-        _text(20, 30, chart.headline, "title"),
-        _text(width - RIGHT, 30, f"fault {chart.fault}", "dim", anchor="end"),
-        *_axis(chart, bottom),
-        f'<line class="signal" x1="{LEFT}" y1="{TOP - 18}" x2="{LEFT}" y2="{bottom}"/>',
-        *(line for number, stage in enumerate(chart.stages) for line in _row(stage, chart, TOP + ROW * number)),
-        _text(20, result_y, chart.result, _role(chart)),
-        *(_text(20, result_y + 22 + 20 * n, note, "dim") for n, note in enumerate(notes)),
+        _text(20, 30, timeline.headline, "title"),
+        _text(width - RIGHT, 30, tag, "dim", anchor="end"),
+        *(_axis(total_ms, bottom) if stages else ()),
+        *(part for number, stage in enumerate(stages) for part in _row(stage, total_ms, TOP + ROW * number)),
+        *(part for number, line in enumerate(lines) for part in _line(line, TOP + LINE * number)),
+        _text(20, result_y, result, role_of(timeline.results[0])),
+        *(_text(20, result_y + 22 + LINE * number, note, "dim") for number, note in enumerate(notes)),
     ]
-    seen = [f"{s.label} not seen" if s.end_ms is None else f"{s.label} {readable_ms(s.end_ms)}" for s in chart.stages]
+    seen = [f"{s.label} not seen" if s.end_ms is None else f"{s.label} {readable_ms(s.end_ms)}" for s in stages]
     return visible_lines(
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}" height="{height}" '
-        f'role="img" aria-labelledby="t d">\n<title id="t">{_escaped(chart.headline)}</title>\n'
-        f'<desc id="d">{_escaped(chart.result)}. {_escaped(", ".join(seen))}.</desc>\n<style>\n{_STYLE}\n</style>\n'
+        f'role="img" aria-labelledby="t d">\n<title id="t">{_escaped(timeline.headline)}</title>\n'
+        f'<desc id="d">{_escaped(result)}. {_escaped(", ".join(seen))}.</desc>\n<style>\n{_STYLE}\n</style>\n'
         + "\n".join(body)
         + "\n</svg>\n"
     )
 
 
-def _axis(chart: Chart, bottom: int) -> list[str]:
+def _axis(total_ms: float, bottom: int) -> list[str]:
     """Draw the time axis, with 3 to 6 grid lines at multiples of 1, 2 or 5 times a power of ten."""
     step, count = 0.0, 0
-    if chart.total_ms > 0:
-        power = 10 ** math.floor(math.log10(chart.total_ms / 5))
-        step = next(power * factor for factor in (1, 2, 5, 10) if chart.total_ms / (power * factor) <= 5)
-        count = int(chart.total_ms / step + 1e-9)
+    if total_ms > 0:
+        power = 10 ** math.floor(math.log10(total_ms / 5))
+        step = next(power * factor for factor in (1, 2, 5, 10) if total_ms / (power * factor) <= 5)
+        count = int(total_ms / step + 1e-9)
     drawn = []
     for ms in (step * number for number in range(count + 1)):
-        x = LEFT + (PLOT * ms / chart.total_ms if ms else 0)
+        x = LEFT + (PLOT * ms / total_ms if ms else 0)
         drawn.append(f'<line class="grid" x1="{x:.1f}" y1="{TOP - 18}" x2="{x:.1f}" y2="{bottom}"/>')
         drawn.append(
             _text(x, bottom + 16, f"{ms / 1000:g} s" if step >= 1000 else f"{ms:g} ms", "dim", anchor="middle")
         )
-    return drawn
+    return [*drawn, f'<line class="signal" x1="{LEFT}" y1="{TOP - 18}" x2="{LEFT}" y2="{bottom}"/>']
 
 
-def _row(stage: Stage, chart: Chart, y: int) -> list[str]:
+def _line(line: Line, y: int) -> list[str]:
+    look = "bad" if line.fault else ""
+    stamp = _text(105, y, line.stamp, "dim", anchor="end")
+    return [stamp, _text(117, y, line.fault, look), _text(LIST_LEFT, y, line.text, look)]
+
+
+def _row(stage: Stage, total_ms: float, y: int) -> list[str]:
     stamp, look = "-", "dim"
     if stage.applies:
         stamp, look = ("?", "bad") if stage.end_ms is None else (f"+{readable_ms(stage.end_ms)}", stage.name)
     row = [_text(105, y + 4, stamp, look, anchor="end"), _text(117, y + 4, stage.label.upper(), look)]
-    if stage.applies and stage.end_ms is not None and chart.total_ms:
-        x = LEFT + PLOT * stage.start_ms / chart.total_ms
-        width = max(2.0, PLOT * stage.took_ms / chart.total_ms)
+    if stage.applies and stage.end_ms is not None and total_ms:
+        x = LEFT + PLOT * stage.start_ms / total_ms
+        width = max(2.0, PLOT * (stage.end_ms - stage.start_ms) / total_ms)
         row.append(f'<rect class="{stage.name}" x="{x:.1f}" y="{y - 9}" width="{width:.1f}" height="18" rx="2"/>')
     return [*row, _text(LEFT + PLOT + 14, y + 4, stage.detail, "dim")]
 

@@ -38,7 +38,6 @@ from brokerdemo.client.connection import PLAIN_PORT, Connection, ConnectionEnded
 from brokerdemo.client.event_loops import FETCH_BY_NAME, ProducerLoop
 from brokerdemo.client.producer import Report
 from brokerdemo.client.security_settings import Login
-from brokerdemo.durations import NS_PER_S
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic, PartitionData
 from brokerdemo.kafka.api.list_offsets import (
@@ -51,7 +50,6 @@ from brokerdemo.kafka.api.list_offsets import (
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.event_types import LoadLimited, ProberEvent, RecordsChecked
 from brokerdemo.observe.events import JSON
-from brokerdemo.observe.moments import STALL_NS
 from brokerdemo.prober.history import CheckResult, Reading
 from brokerdemo.prober.producer import Crash, Schedule, ScheduledProducer
 
@@ -64,6 +62,7 @@ READ_OFFLINE_WITHIN_S = 0.5
 FETCH_BYTES_MAX = 1 << 20
 FETCH_WAIT_MS = 50
 RETRY_S = 0.02
+PROBE_EVERY_S = 0.1
 RATE_INTERVAL_S = 2.0
 
 
@@ -160,10 +159,11 @@ class Prober:
         due_ns = time.monotonic_ns()
         self._producer.write_everywhere(due_ns)
         self._sending.recheck()
-        with trio.move_on_after(STALL_NS / NS_PER_S):
-            await self._sending.until(partial(self._producer.written, due_ns))
-        for report in self._producer.stall_reports(time.monotonic_ns()):
-            self._emit(report)
+        while not self._producer.is_probed(due_ns):
+            with trio.move_on_after(PROBE_EVERY_S):
+                await self._sending.until(partial(self._producer.is_probed, due_ns))
+            for report in self._producer.stall_reports(time.monotonic_ns()):
+                self._emit(report)
         self._reply({"number": number, "acks": []})
 
     async def _report_rate(self) -> None:

@@ -14,7 +14,7 @@ from brokerdemo.kafka.api.metadata import MetadataResponse
 from brokerdemo.kafka.api.produce import PartitionProduceResponse
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record
-from brokerdemo.observe.event_types import Ack
+from brokerdemo.observe.event_types import Ack, WritesResumed, WritesStalled
 from brokerdemo.observe.moments import STALL_NS
 from brokerdemo.prober.history import AckedBatches
 
@@ -22,8 +22,6 @@ CHECK_WITHIN_MS = 10_000
 """How long a check waits by default for all writes to be acknowledged and readable."""
 WATCHING_PER_S = 250
 """The minimum write rate while a fault is being measured."""
-OVERLOADED_RECORDS = 1_000
-"""With this many writes queued for a partition, the prober itself may be why they wait."""
 BACKLOG_MAX = 100_000
 """The maximum number of pending writes (about 25 MB). Further ones are skipped: the oldest measures the outage."""
 
@@ -136,8 +134,8 @@ class ScheduledProducer(Producer):
         self._wall_clock_ns = wall_clock_ns
         self._turn = 0
         self._written: list[int] = []
-        self._stalled: set[int] = set()
-        """The partitions for which `writes_stalled` was reported, and `writes_resumed` not yet."""
+        self._stalled: dict[int, int] = {}
+        """The longest wait so far in each partition for which `writes_stalled` was reported, but not its end."""
         self._reports: list[Report] = []
         self.grow(partitions)
 
@@ -186,24 +184,30 @@ class ScheduledProducer(Producer):
         reports, self._reports = self._reports, []
         return reports
 
-    def _note_stall(self, number: int, now_ns: int) -> None:
-        """Queue a report if a partition's oldest write has now waited for `STALL_NS`, or no longer has."""
-        partition = self._partitions[number]
-        since_ns = partition.waiting_since_ns
-        if since_ns is not None and len(partition.due) >= OVERLOADED_RECORDS:
-            since_ns = max(since_ns, self.histories[number].newest_ns)  # only a lack of progress counts
-        if since_ns is not None and now_ns - since_ns > STALL_NS:
+    def is_probed(self, due_ns: int) -> bool:
+        """Return True if each partition has acknowledged the writes that were due by `due_ns`, or is stalled."""
+        waiting = (p for p in self._partitions if p.waiting_since_ns is not None and p.waiting_since_ns <= due_ns)
+        return all(partition.number in self._stalled for partition in waiting)
+
+    def _note_stall(self, number: int, now_ns: int, *, is_acked: bool = False) -> None:
+        """Queue a report if a partition has begun or ceased to keep writes waiting for more than `STALL_NS`.
+
+        The time that a write spends in our own queue, behind a batch that is then acknowledged, begins no stall. A
+        stall ends with a prompt acknowledgement, or once no old write is left.
+        """
+        due_ns = self._partitions[number].waiting_since_ns
+        due_ns = now_ns if due_ns is None else due_ns
+        since_ns = max(due_ns, self.histories[number].newest_ns)
+        event: WritesStalled | WritesResumed
+        if now_ns - since_ns > STALL_NS:
             if number not in self._stalled:
-                self._stalled.add(number)
-                self._reports.append(
-                    Report(
-                        {"event": "writes_stalled", "topic": self.topic, "partition": number, "since_ns": since_ns},
-                        now_ns,
-                    )
-                )
-        elif number in self._stalled:
-            self._stalled.remove(number)
-            self._reports.append(Report({"event": "writes_resumed", "topic": self.topic, "partition": number}, now_ns))
+                event = {"event": "writes_stalled", "topic": self.topic, "partition": number, "since_ns": since_ns}
+                self._reports.append(Report(event, now_ns))
+            self._stalled[number] = max(self._stalled.get(number, 0), now_ns - since_ns)
+        elif number in self._stalled and (is_acked or now_ns - due_ns <= STALL_NS):
+            longest_ms = round(self._stalled.pop(number) / NS_PER_MS, 3)
+            event = {"event": "writes_resumed", "topic": self.topic, "partition": number, "longest_ms": longest_ms}
+            self._reports.append(Report(event, now_ns))
 
     def _write(self, partition: int, due_ns: int) -> None:
         self._written[partition] += 1
@@ -212,8 +216,8 @@ class ScheduledProducer(Producer):
 
     def produced(self, attempt: Send, response: PartitionProduceResponse | None, now_ns: int) -> None:
         batch, partition = attempt.batch, self._partitions[attempt.batch.partition]
-        self._note_stall(batch.partition, now_ns)  # before this response ends the wait
         if response is not None and response.error_code == ErrorCode.NONE and not batch.acked:
+            self._note_stall(batch.partition, now_ns, is_acked=True)  # before this response ends the wait
             history = self.histories[batch.partition]
             history.acknowledge(response.base_offset, batch.count, batch.checksum, batch.due_ns, now_ns)
             history.forget_before(response.log_start_offset)

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeAlias, TypeVar
 if TYPE_CHECKING:
     from brokerdemo.cluster import replies
     from brokerdemo.observe.event_types import RecordsChecked
-    from brokerdemo.observe.fault_report import FaultReport
+    from brokerdemo.observe.fault_report import FaultReport, Incident
 
 _Arguments = ParamSpec("_Arguments")
 Reply = TypeVar("Reply")
@@ -109,6 +109,8 @@ def down(*, force: bool = False, keep_data: bool = False, within_ms: Ms = None) 
 def events(*, follow: bool = False, since: Since = None) -> replies.EventsReply: ...
 @Verb
 def timeline(*, fault: str = "last") -> FaultReport: ...
+@Verb
+def incident(*, fault: str = "last") -> Incident: ...
 @Verb
 def await_(*, event: Mapping[str, Any], since: Since = None, within_ms: Ms = None) -> replies.AwaitReply: ...
 @Verb

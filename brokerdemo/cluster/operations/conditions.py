@@ -13,8 +13,8 @@ from brokerdemo.cluster.control_socket.verbs import Reply
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, start_failed
 from brokerdemo.cluster.waiting import Obstacle, Timeout, Unmet, wait_until
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.events import some
-from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.events import in_display_order, some
+from brokerdemo.observe.fault_report import LABELS, STAGES, FaultReport
 from brokerdemo.observe.model.fault import Fault
 
 SLOW_READ_S = 5.0
@@ -128,7 +128,7 @@ async def wait_recovered(
     async def check() -> str:
         on_progress()
         if late := [fault for fault in faults if not fault.settled]:
-            return some(dict.fromkeys(step for fault in late for step in fault.missing()), 8)
+            return some(dict.fromkeys(step for fault in late for step in _missing(fault)), 8)
         return "the prober's check" if context.faults.unchecked & {fault.id for fault in faults} else ""
 
     def find_obstacle() -> Obstacle | None:
@@ -139,6 +139,17 @@ async def wait_recovered(
 
     unmet = await wait_until(context.log, check, timeout, find_obstacle)
     return None if all(fault.settled for fault in faults) else unmet
+
+
+def _missing(fault: Fault) -> list[str]:
+    """Describe the steps of a failover that have not been observed yet."""
+    reached, partitions = fault.failover.reached, fault.failover.partitions
+    needed = ("detected", "serving") if isinstance(fault.target, str) else STAGES if partitions.probed else STAGES[:-1]
+    missing = [LABELS.get(stage, stage).upper() for stage in needed if getattr(reached, stage) is None]
+    if reached.controller is not None and (awaited := partitions.unserved or partitions.unacked):
+        what = "a leader for" if partitions.unserved else "an acknowledged write to"
+        missing.append(f"{what} {some(in_display_order(map(str, awaited)))}")
+    return missing
 
 
 def not_recovered(unmet: Unmet, reports: list[FaultReport]) -> ClusterError:

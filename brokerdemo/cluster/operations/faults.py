@@ -151,7 +151,7 @@ async def _report(context: ClusterContext, request: Request, faults: list[Fault]
     def stream_stages() -> None:
         """Stream each newly reached stage to the client. `brokerdemo kill` ignores these and uses the final report."""
         for fault in faults:
-            for stage, t_ns in fault.stages_ns().items():
+            for stage, t_ns in fault.failover.stages._asdict().items():
                 if t_ns is not None and (fault.id, stage) not in streamed:
                     streamed.add((fault.id, stage))
                     fields = {"fault": fault.id, "target": fault.target, "stage": stage, "ms": fault.ms(t_ns)}

@@ -31,8 +31,8 @@ from brokerdemo.observe.event_types import FaultInjected
 from brokerdemo.observe.fault_kinds import details_of
 from brokerdemo.observe.fault_report import Degraded
 from brokerdemo.observe.model.entities import NO_LEADER, Broker
-from brokerdemo.observe.model.outage_ends import healed_ns
 from brokerdemo.observe.model.outages import has_leader
+from brokerdemo.observe.model.remedies import timers
 from brokerdemo.observe.model.state import State
 from brokerdemo.topic_partition import TopicPartition
 from coordination.connect_string import host_and_port
@@ -141,9 +141,13 @@ def _explained(topics: list[TopicStatus], known: State) -> list[TopicStatus]:
 def _active(fault: FaultInjected) -> ActiveFault:
     active = ActiveFault(fault=fault["fault"], kind=fault["kind"], target=fault["target"])
     active = {**active, **details_of(fault)}
-    if (until_ns := healed_ns([fault])) is not None:
-        active["left_ms"] = _ms_until(until_ns)
+    if "for_ms" in fault:
+        active["left_ms"] = _ms_left(fault)
     return active
+
+
+def _ms_left(fault: FaultInjected) -> int:
+    return _ms_until(fault["t_ns"] + fault["for_ms"] * NS_PER_MS)
 
 
 def _ms_until(t_ns: int) -> int:
@@ -158,7 +162,7 @@ def _replica_moves_due(context: ClusterContext, state: ClusterState) -> list[Sch
     unbalanced = {b for b in state.racks if state.balanced.broker_epochs.get(b) != state.workers[b].epoch}
     return [
         {"broker": broker, "in_ms": _ms_until(due_ns), "reason": reason}
-        for broker, (due_ns, reason) in context.model.state.moves_due().items()
+        for broker, (due_ns, reason) in timers(context.model.state, time.monotonic_ns()).items()
         if reason != "broker_joined" or broker in unbalanced
     ]
 
@@ -212,8 +216,8 @@ def _brokers(context: ClusterContext, state: ClusterState) -> list[BrokerStatus]
         if child is not None:
             entry["uptime_ms"] = round((time.monotonic_ns() - child.started_ns) / 1e6, 1)
             entry["rss_mib"] = _mib(child.pid)
-            if (pause := context.faults.pause_of(broker_id)) and (until_ns := healed_ns([pause])) is not None:
-                entry["resumes_in_ms"] = _ms_until(until_ns)
+            if (pause := context.faults.pause_of(broker_id)) and "for_ms" in pause:
+                entry["resumes_in_ms"] = _ms_left(pause)
         entries.append(entry)
     return entries
 

@@ -7,7 +7,6 @@ things outside the cluster. Every wait has a timeout, whose error describes the 
 import inspect
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
-from itertools import takewhile
 from typing import Any, TypeVar, TypeVarTuple
 
 import trio
@@ -19,6 +18,7 @@ from brokerdemo.durations import format_ms
 from brokerdemo.harness.observation.view import View
 from brokerdemo.observe import event_line, waterfall
 from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.timeline import timeline_of
 
 Event = Mapping[str, Any]
 """An event as tests see it. It is loosely typed, because tests select events by name and may emit their own."""
@@ -79,9 +79,8 @@ class NotRecovered(AssertionError):
 
 
 def drawn(fault: FaultReport) -> list[str]:
-    """Render a fault's waterfall chart without the suggested commands, which need a cluster that is still running."""
-    lines = waterfall.render(fault, width=100)
-    return list(takewhile(lambda line: not line.startswith("  next: "), lines))
+    """Render a fault's chart and measurements."""
+    return waterfall.render(timeline_of([fault]), width=100)
 
 
 def wants_view(holds: Condition) -> bool:

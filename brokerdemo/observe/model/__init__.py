@@ -1,14 +1,17 @@
 """The model of a cluster, from which every display and every measurement is derived. It does no I/O.
 
-    cluster_model.py   `ClusterModel`, which takes the events and holds all other parts; read this first
-    entities.py        the named states of brokers, coordination servers and partitions, and their changes
-    state.py           the present state, and how each event changes it
-    outages.py         the intervals in which partitions took no writes, or lacked an in-sync replica
-    outage_ends.py     what will end an outage, where that is certain
-    fault.py           one fault: its moments and its report
-    recoveries.py      the stages of the recovery from each kind of fault
-    client_impact.py   what the prober and the consumer groups experienced
-    producers.py       the rates, errors and gaps of users' producers, from the brokers' samples
+    cluster_model.py       `ClusterModel`, which takes the events and holds all other parts; read this first
+    entities.py            the named states of brokers, coordination servers and partitions, and their changes
+    state.py               the present state, and how each event changes it
+    outages.py             the intervals in which partitions took no writes, or lacked an in-sync replica
+    history.py             the changes and outages in their order, which `timeline` lists
+    remedies.py            the repairs and the announced replica moves that concern an outage
+    fault.py               one fault; `injections.py` says what each kind can do
+    failover.py            collects a fault's milestones, with `target_partitions.py`
+    stages.py              derives the stages from the milestones
+    recovery.py            dates the moment at which clients could write again
+    reports.py             the JSON objects for a fault and for outages
+    producers.py           the rates, errors and gaps of users' producers, from the brokers' samples
 
 ARCHITECTURE.md states the invariants.
 """

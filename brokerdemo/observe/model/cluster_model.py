@@ -19,15 +19,17 @@ from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.event_types import Event, FaultInjected, Outage, PartitionsChecked, TargetRoles
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.model import recovery
 from brokerdemo.observe.model.entities import Change
+from brokerdemo.observe.model.failover import Phase
 from brokerdemo.observe.model.fault import Fault
-from brokerdemo.observe.model.outage_ends import describe
+from brokerdemo.observe.model.history import Entry, entries_of
 from brokerdemo.observe.model.outages import Outages
-from brokerdemo.observe.model.recoveries import fault_of
+from brokerdemo.observe.model.reports import outages_json, report_of
 from brokerdemo.observe.model.state import State, is_evidence
 
 FAULTS_MAX: Final = 1_000
-HISTORY_MAX: Final = 20_000
+HISTORY_MAX: Final = 40_000
 
 
 @dataclass(slots=True)
@@ -49,8 +51,8 @@ class ClusterModel:
 
     def __init__(self, events: Iterable[JSON] = ()) -> None:
         self.state = State()
-        self.history: deque[Change] = deque(maxlen=HISTORY_MAX)
-        """The latest changes of the state, in the order in which their evidence arrived."""
+        self.history: deque[Entry] = deque(maxlen=HISTORY_MAX)
+        """The latest changes, in the order in which their evidence arrived."""
         self.outages = Outages(self.state)
         self.faults: dict[str, Fault] = {}
         """The latest faults by id, oldest first."""
@@ -77,13 +79,12 @@ class ClusterModel:
         if event["event"] == "cluster_stopping" and self._at_shutdown is None:
             self._at_shutdown = self.ongoing_outages(event["t_ns"])
         update = Update(self.state.apply(event))
-        self.history.extend(update.changes)
         if self._at_shutdown is not None:
             return update  # the shutdown is no part of any recovery
         self.now_ns = max(self.now_ns, event["t_ns"])
         if event["event"] == "fault_injected":
             self._end_command(event, update)  # before its own outages begin
-        self.outages.apply(event, update.changes)
+        self.history.extend(entries_of(event, update.changes, self.outages.apply(event, update.changes)))
         self._feed_faults(event, update)
         if event["event"] == "fault_injected":
             self._add_fault(event, update)
@@ -97,33 +98,39 @@ class ClusterModel:
         was_settled = {name for name, fault in faults.items() if fault.settled}
         match event["event"]:
             case "records_checked" if named is not None:
-                named.clients.checked(event, is_shared=bool(named.next_faults))
+                named.impact.latest_check = event
+                if not (named.next_faults and recovery.is_complete(named.impact.check)):
+                    named.impact.check = event
                 update.touched[named.id] = named
+            case "process_exited" if event.get("process") == "prober":
+                for fault in faults.values():
+                    if fault.failover.phase is not Phase.DONE and not recovery.is_complete(fault.impact.check):
+                        fault.impact.check = None
             case "fault_healed" if named is not None:
-                named.heal(event)
+                named.failover.seen.healed = event["t_ns"]
                 update.touched[named.id] = named
                 update.to_check.append(named)
             case "records_given_up":
                 for fault in self.latest:
-                    if fault.has_moments and fault.replicated_ns is None:
-                        fault.given_up += event["records"]
+                    if fault.has_moments and fault.moments.replicated_ns is None:
+                        fault.impact.given_up += event["records"]
                         update.advanced = update.advanced or fault
                         update.touched[fault.id] = fault
             case "group_resumed" | "group_stood_still":
                 for fault in self.latest:
-                    fault.clients.group_event(event)
+                    recovery.note_group(fault, event, self.state)
         for fault in faults.values():
             if fault.feed(event, update.changes):
                 update.advanced = update.advanced or fault
                 update.touched[fault.id] = fault
-            is_recovered = fault.settled and fault.id in self._unannounced and fault.recovered
+            is_recovered = fault.failover.phase is Phase.DONE and fault.id in self._unannounced
             if is_recovered:
                 self._unannounced.remove(fault.id)
                 update.recovered.append(fault)
             if is_recovered or (fault.settled and fault.id not in was_settled):
                 update.touched[fault.id] = fault
                 update.to_check += [] if fault in update.to_check else [fault]
-            if fault.settled and fault.is_over:
+            if fault.is_over:
                 self._recovering.pop(fault.id, None)
 
     def _end_command(self, injected: FaultInjected, update: Update) -> None:
@@ -131,18 +138,19 @@ class ClusterModel:
         if self.latest and self.latest[0].id in injected.get("injected_with", ()):
             return
         if self.outages.is_writable:
-            self._reach([f for f in self._awaiting_writable if f.settled and f.recovered and not f.needs_load], update)
+            done = (fault for fault in self._awaiting_writable if fault.failover.phase is Phase.DONE)
+            self._reach([fault for fault in done if not recovery.needs_load(fault)], update)
 
     def _add_fault(self, injected: FaultInjected, update: Update) -> None:
-        fault = fault_of(injected, self.state, self.outages)
-        if not self.latest or self.latest[0].id not in injected.get("injected_with", ()):
+        is_same_command = bool(self.latest) and self.latest[0].id in injected.get("injected_with", ())
+        overlaps = is_same_command or self._awaiting_writable or self.state.faults.keys() - {injected["fault"]}
+        fault = Fault(injected, self.state, self.latest[0].incident if overlaps else [])
+        fault.incident.append(fault)
+        if not is_same_command:
             preceding, self.latest = self.latest, []
             for earlier in preceding:
                 earlier.next_faults = self.latest
                 update.touched[earlier.id] = earlier
-        for earlier in self._recovering.values():
-            if earlier not in self.latest:
-                earlier.precede(fault)
         self.latest.append(fault)
         self.faults[fault.id] = self._recovering[fault.id] = update.touched[fault.id] = fault
         self.fault_count += 1
@@ -158,26 +166,37 @@ class ClusterModel:
     def _decide(self, check: PartitionsChecked, update: Update) -> None:
         for fault in self.latest:
             update.touched[fault.id] = fault
-            if fault.is_lasting and fault.revise(check["t_ns"]):
-                self._awaiting_replicated = [other for other in self._awaiting_replicated if other is not fault]
-                (self._awaiting_writable if fault.writable_ns is None else self._awaiting_replicated).append(fault)
+            if fault.is_lasting:
+                self._revise(fault, check["t_ns"])
         if self.outages.is_writable and not check["outages"]:
             self._reach(self._due(check["t_ns"], check["after_seq"]), update, is_probed=check.get("probed", False))
 
+    def _revise(self, fault: Fault, now_ns: int) -> None:
+        """Withdraw a moment of 0, which only means "so far", if a lasting fault has had an effect after all."""
+        moments = fault.moments
+        if moments.writable_ns == fault.t0_ns and recovery.later_outages(fault, self.outages, now_ns):
+            moments.writable_ns = moments.replicated_ns = None
+            self._awaiting_replicated = [other for other in self._awaiting_replicated if other is not fault]
+            self._awaiting_writable.append(fault)
+        elif moments.replicated_ns == fault.t0_ns and not self.outages.is_replicated:
+            moments.replicated_ns = None
+            self._awaiting_replicated.append(fault)
+
     def _due(self, now_ns: int, after_seq: int) -> list[Fault]:
         """Return the faults that await the moment when clients can write, and have had the time to act."""
-        return [f for f in self._awaiting_writable if f.acts_by_ns <= now_ns and f.injected.get("seq", 0) <= after_seq]
+        checked = (fault for fault in self._awaiting_writable if fault.injected.get("seq", 0) <= after_seq)
+        return [fault for fault in checked if recovery.acts_by_ns(fault) <= now_ns]
 
     def _reach(self, writable: list[Fault], update: Update, *, is_probed: bool = False) -> None:
         """Fix the moments that have come. `writable` are the faults after which clients can write again."""
         for fault in writable:
-            fault.become_writable(is_probed=is_probed)
+            fault.moments = recovery.when_writable(fault, self.state, self.outages, is_probed=is_probed)
             update.touched[fault.id] = fault
-        self._awaiting_writable = [fault for fault in self._awaiting_writable if fault.writable_ns is None]
+        self._awaiting_writable = [fault for fault in self._awaiting_writable if fault.moments.writable_ns is None]
         self._awaiting_replicated += writable
         while self.outages.is_replicated and self._awaiting_replicated:
             fault = self._awaiting_replicated.pop()
-            fault.become_replicated()
+            fault.moments.replicated_ns = max(self.outages.caught_up_ns, fault.moments.writable_ns or 0)
             update.touched[fault.id] = fault
 
     # --- checks
@@ -193,7 +212,7 @@ class ClusterModel:
     @property
     def next_decision_ns(self) -> int | None:
         """When a check will next find that clients can write after a fault, unless an outage begins first."""
-        due = (fault.acts_by_ns for fault in self._awaiting_writable)
+        due = map(recovery.acts_by_ns, self._awaiting_writable)
         return min(due, default=None) if self.outages.is_writable and self._at_shutdown is None else None
 
     def check(self, now_ns: int, after_seq: int) -> PartitionsChecked:
@@ -213,7 +232,9 @@ class ClusterModel:
 
     def ongoing_outages(self, now_ns: int) -> list[Outage]:
         """Return the outages that keep clients from writing, or that did when the cluster was stopped."""
-        return describe(self.state, self.outages.causes(), now_ns) if self._at_shutdown is None else self._at_shutdown
+        if self._at_shutdown is not None:
+            return self._at_shutdown
+        return outages_json(self.state, self.outages.causes(), now_ns)
 
     def fault(self, name: str) -> Fault:
         """Return the fault with this id, or the latest for `last`. Raise ClusterError (NOT_FOUND) if there is none."""
@@ -230,13 +251,17 @@ class ClusterModel:
     def report(self, fault: Fault, now_ns: int | None = None) -> FaultReport:
         """Return a fault's report. Ongoing waits are measured up to `now_ns`, by default the latest event's time."""
         now_ns = self.now_ns if now_ns is None else now_ns
-        return fault.report(now_ns, partial(self.ongoing_outages, now_ns))
+        return report_of(fault, self.state, self.outages, partial(self.ongoing_outages, now_ns), now_ns)
+
+    def history_since(self, t_ns: int) -> list[Entry]:
+        """Return what happened at or after `t_ns`, in the order in which the evidence arrived."""
+        return [entry for entry in self.history if entry.evidence["t_ns"] >= t_ns]
 
     def changes_since(self, t_ns: int) -> list[Change]:
-        """Return the changes that happened at or after `t_ns`, in the order in which their evidence arrived."""
+        """Return the recent changes of the state that happened at or after `t_ns`, in the order of their arrival."""
         late_ns = 1_000 * NS_PER_MS  # how much later than other events an event may arrive
-        recent = takewhile(lambda change: change.evidence["t_ns"] >= t_ns - late_ns, reversed(self.history))
-        return [change for change in recent if change.evidence["t_ns"] >= t_ns][::-1]
+        recent = takewhile(lambda entry: entry.evidence["t_ns"] >= t_ns - late_ns, reversed(self.history))
+        return [entry for entry in recent if isinstance(entry, Change) and entry.evidence["t_ns"] >= t_ns][::-1]
 
     def state_before(self, t_ns: int) -> State:
         """Return a copy of the state, with the brokers, partitions and controller as they were just before `t_ns`."""

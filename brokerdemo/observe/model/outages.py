@@ -3,7 +3,7 @@
 An outage is an interval of one partition, whatever has caused it. There are two witnesses, and either is enough:
 
 * The state: the partition's leader, its ISR, and the processes, fences and links of their brokers (`cause_of`).
-* The prober: one of its writes has waited for more than a second. That outage begins when the write was due.
+* The prober: the partition has left one of its writes unacknowledged for more than a second.
 
 Only the prober can show the effect of a slow link or a slow disk.
 """
@@ -11,9 +11,10 @@ Only the prober can show the effect of a slow link or a slow disk.
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
-from enum import Enum
-from typing import TYPE_CHECKING, Final
+from enum import Enum, auto
+from typing import TYPE_CHECKING, Final, NamedTuple
 
+from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe.model.entities import (
     NO_LEADER,
     BrokerChange,
@@ -24,31 +25,35 @@ from brokerdemo.observe.model.entities import (
     Process,
 )
 from brokerdemo.observe.model.state import State
+from brokerdemo.observe.moments import STALL_NS
 from brokerdemo.topic_partition import TopicPartition
 
 if TYPE_CHECKING:
-    from brokerdemo.observe.event_types import Event, OutageEffect
+    from brokerdemo.observe.event_types import Event, OutageEffect, WritesResumed
 
 SPANS_MAX: Final = 1_000
 INTERVALS_MAX: Final = 20_000
 
 
 class Cause(Enum):
-    """Why a partition acknowledges no write: what clients experience, and the reason in words."""
+    """Why a partition acknowledges no write. Only the prober can show `STALLED`."""
 
-    NO_LEADER = "offline", "there is no leader"
-    LEADER_GONE = "offline", "the leader does not serve"
-    LEADER_PAUSED = "waiting", "the leader does not respond"
-    TAKING_OVER = "waiting", "the leader epoch has just changed"
-    CUT_FROM_CLIENTS = "waiting", "the leader is cut from its clients"
-    TOO_FEW_IN_SYNC = "rejecting", "fewer replicas than min.insync.replicas={min_isr} are in sync"
-    FOLLOWER_CUT = "waiting", "the leader waits for an in-sync replica from which it is cut"
-    FOLLOWER_SILENT = "waiting", "the leader waits for an in-sync replica that is silent"
-    STALLED = "waiting", "a write of the prober has waited for more than 1 s"
+    NO_LEADER = auto()
+    LEADER_GONE = auto()
+    LEADER_PAUSED = auto()
+    TAKING_OVER = auto()
+    CUT_FROM_CLIENTS = auto()
+    TOO_FEW_IN_SYNC = auto()
+    FOLLOWER_CUT = auto()
+    FOLLOWER_SILENT = auto()
+    STALLED = auto()
 
-    def __init__(self, effect: "OutageEffect", why: str) -> None:
-        self.effect = effect
-        self.why = why
+    @property
+    def effect(self) -> "OutageEffect":
+        """What clients experience."""
+        if self in (Cause.NO_LEADER, Cause.LEADER_GONE):
+            return "offline"
+        return "rejecting" if self is Cause.TOO_FEW_IN_SYNC else "waiting"
 
 
 def has_leader(state: State, partition: Partition) -> bool:
@@ -92,14 +97,40 @@ class Interval:
 
     began_ns: int
     ended_ns: int
+    cause: Cause
+    """Its latest cause."""
 
 
 @dataclass(slots=True)
-class Span(Interval):
+class Span:
     """A period in which some partition was in an outage at every moment."""
 
+    began_ns: int
+    ended_ns: int
     longest_ns: int = 0
-    """The length of its longest interval that has ended."""
+    """The longest time for which one partition acknowledged nothing, among the intervals that have ended."""
+    was_only_slow: bool = False
+    """True if it has ended with a stall of the prober for which the state showed no reason."""
+
+
+class OutageChange(NamedTuple):
+    """The state shows that a partition's outage has begun, has another cause, or has ended (`after` is None)."""
+
+    key: TopicPartition
+    before: Cause | None
+    after: Cause | None
+    was_last: bool
+    """True if the state shows no other outage."""
+    evidence: "Event"
+
+
+class Stall(NamedTuple):
+    """A period of slow writes of the prober has ended, for which the state showed no reason."""
+
+    key: TopicPartition
+    began_ns: int
+    longest_ns: int
+    evidence: "Event"
 
 
 class Outages:
@@ -118,6 +149,14 @@ class Outages:
         """The latest outages of single partitions that are over."""
         self.caught_up_ns = 0
         """When a partition last had all its replicas in sync again."""
+        self._last_shown: dict[TopicPartition, Interval] = {}
+        for key, partition in state.partitions.items():  # a replay begins with a copy of the state
+            if cause := cause_of(state, key, partition):
+                self._begin(self._shown, key, 0, cause)
+
+    @property
+    def ongoing_span(self) -> Span | None:
+        return None if self.is_writable else self.spans[-1]
 
     @property
     def is_writable(self) -> bool:
@@ -138,9 +177,7 @@ class Outages:
 
     def causes(self) -> dict[TopicPartition, Cause]:
         """Return the cause of each ongoing outage."""
-        partitions = self._state.partitions
-        shown = {key: cause for key in self._shown if (cause := cause_of(self._state, key, partitions[key]))}
-        return dict.fromkeys(self._stalled, Cause.STALLED) | shown
+        return {key: interval.cause for key, interval in (self._stalled | self._shown).items()}
 
     def since(self, t_ns: int) -> list[Span]:
         """Return the spans that had not ended by `t_ns`, oldest first."""
@@ -151,14 +188,14 @@ class Outages:
             spans.append(span)
         return spans[::-1]
 
-    def apply(self, event: "Event", changes: Iterable[Change]) -> None:
-        """Begin and end the outages that an event and its changes show."""
+    def apply(self, event: "Event", changes: Iterable[Change]) -> list[OutageChange | Stall]:
+        """Begin and end the outages that an event and its changes show, and return what has changed."""
         t_ns, partitions = event["t_ns"], self._state.partitions
         match event["event"]:
             case "writes_stalled" if (key := TopicPartition(event["topic"], event["partition"])) in partitions:
-                self._begin(self._stalled, key, event["since_ns"])
-            case "writes_resumed":
-                self._end(self._stalled, TopicPartition(event["topic"], event["partition"]), t_ns)
+                self._begin(self._stalled, key, event["since_ns"], Cause.STALLED)
+            case "writes_resumed" if (key := TopicPartition(event["topic"], event["partition"])) in self._stalled:
+                return [*self._end_stall(key, event)]
             case "process_exited" if event.get("process") == "prober":
                 for key in list(self._stalled):
                     self._end(self._stalled, key, t_ns)
@@ -171,35 +208,54 @@ class Outages:
                     affected |= {key: None for key, partition in partitions.items() if broker in partition.replicas}
                 case ConditionChange():
                     affected |= dict.fromkeys(self._state.affected_by(change))
-        for key in affected:
-            self._judge(key, partitions.get(key), t_ns)
+        return [judged for key in affected if (judged := self._judge(key, partitions.get(key), event))]
 
-    def _judge(self, key: TopicPartition, partition: Partition | None, t_ns: int) -> None:
+    def _end_stall(self, key: TopicPartition, event: "WritesResumed") -> list[Stall]:
+        """End a stall of the prober, and return it unless it coincides with an outage that the state has shown."""
+        began_ns, t_ns, shown = self._stalled[key].began_ns, event["t_ns"], self._last_shown.get(key)
+        longest_ns = round(event["longest_ms"] * NS_PER_MS) if "longest_ms" in event else t_ns - began_ns
+        self._end(self._stalled, key, t_ns, longest_ns)
+        ends_with_outage = key in self._shown or (shown is not None and t_ns - shown.ended_ns < STALL_NS)
+        self.spans[-1].was_only_slow = not ends_with_outage
+        begins_with_outage = shown is not None and shown.began_ns - began_ns < STALL_NS
+        return [] if begins_with_outage and ends_with_outage else [Stall(key, began_ns, longest_ns, event)]
+
+    def _judge(self, key: TopicPartition, partition: Partition | None, event: "Event") -> OutageChange | None:
+        t_ns, before = event["t_ns"], self._shown[key].cause if key in self._shown else None
         cause = None if partition is None else cause_of(self._state, key, partition)
-        # A takeover prolongs an outage, but begins none: a planned change of leader makes no write fail.
-        if cause is None or (cause is Cause.TAKING_OVER and key not in self._shown):
+        if cause is Cause.TAKING_OVER and before is None:
+            cause = None  # a takeover prolongs an outage, but a planned change of leader makes no write fail
+        if cause is None:
             self._end(self._shown, key, t_ns)
         else:
-            self._begin(self._shown, key, t_ns)
+            self._last_shown[key] = self._begin(self._shown, key, t_ns, cause)
         if partition is None:
             self._end(self._stalled, key, t_ns)
+            self._last_shown.pop(key, None)
         if partition is not None and not is_replicated(self._state, partition):
             self._behind.add(key)
         elif key in self._behind:
             self._behind.remove(key)
             self.caught_up_ns = max(self.caught_up_ns, t_ns)
+        if cause is before or partition is None:
+            return None
+        return OutageChange(key, before, cause, not self._shown, event)
 
-    def _begin(self, ongoing: dict[TopicPartition, Interval], key: TopicPartition, t_ns: int) -> None:
+    def _begin(self, ongoing: dict[TopicPartition, Interval], key: TopicPartition, t_ns: int, cause: Cause) -> Interval:
         if self.is_writable:
             self.spans.append(Span(t_ns, self.spans[-1].ended_ns if self.spans else t_ns))
-        interval, span = ongoing.setdefault(key, Interval(t_ns, t_ns)), self.spans[-1]
-        interval.ended_ns = max(interval.ended_ns, t_ns)
+        interval, span = ongoing.setdefault(key, Interval(t_ns, t_ns, cause)), self.spans[-1]
+        interval.ended_ns, interval.cause = max(interval.ended_ns, t_ns), cause
         span.began_ns = min(span.began_ns, t_ns)
+        return interval
 
-    def _end(self, ongoing: dict[TopicPartition, Interval], key: TopicPartition, t_ns: int) -> None:
+    def _end(
+        self, ongoing: dict[TopicPartition, Interval], key: TopicPartition, t_ns: int, longest_ns: int = 0
+    ) -> None:
+        """End an outage. Pass `longest_ns` if writes were acknowledged in between."""
         if (interval := ongoing.pop(key, None)) is not None:
             # The event that arrives last need not be the latest, because events come from several processes.
-            span, ended_ns = self.spans[-1], max(interval.ended_ns, t_ns)
-            span.ended_ns = max(span.ended_ns, ended_ns)
-            span.longest_ns = max(span.longest_ns, ended_ns - interval.began_ns)
-            self.ended.append((key, Interval(interval.began_ns, ended_ns)))
+            span, interval.ended_ns = self.spans[-1], max(interval.ended_ns, t_ns)
+            span.ended_ns, span.was_only_slow = max(span.ended_ns, interval.ended_ns), False
+            span.longest_ns = max(span.longest_ns, longest_ns or interval.ended_ns - interval.began_ns)
+            self.ended.append((key, interval))

@@ -83,7 +83,8 @@ class Producers:
         fault = self._fault
         if fault is None or to_ns <= max(fault.t0_ns, from_ns) or from_ns < fault.t0_ns - ACTIVE_WITHIN_NS:
             return
-        if not fault.is_lasting and fault.writable_ns is not None and from_ns > max(fault.writable_ns, fault.t0_ns):
+        writable_ns = fault.moments.writable_ns
+        if not fault.is_lasting and writable_ns is not None and from_ns > max(writable_ns, fault.t0_ns):
             return  # the producer has paused for a reason of its own
         ms = round((to_ns - max(from_ns, fault.t0_ns)) / NS_PER_MS, 1)
         if producer.longest_gap is None or ms > producer.longest_gap["ms"]:

@@ -74,6 +74,8 @@ class State:
     def __init__(self) -> None:
         self.started: ClusterStarting | None = None
         self.phase: Literal["starting", "up", "stopping"] | None = None
+        self.is_external = False
+        """True for a cluster that is observed only through Kafka's API, which shows no znodes."""
         self.brokers: dict[int, Broker] = {}
         self.removed: frozenset[int] = frozenset()
         """The ids of the brokers that were removed. Partitions keep their replicas on them until those are moved."""
@@ -130,10 +132,27 @@ class State:
         topic = event["znode"].removeprefix(TOPIC_CONFIGS)
         return self.partitions if topic == event["znode"] else [key for key in self.partitions if key.topic == topic]
 
+    @property
+    def has_live_controller(self) -> bool:
+        return self.controller is not None and self.broker(self.controller.broker).state == "live"
+
+    def spare_brokers(self, partition: Partition) -> int:
+        """Count the registered brokers to which a replica of this partition could move."""
+        return sum(one.is_registered and broker not in partition.replicas for broker, one in self.brokers.items())
+
     def moves_due(self) -> dict[int, ScheduledMoves]:
-        """Return the announced replica moves by broker, except those away from a broker that has returned."""
-        scheduled = sorted(self.scheduled_moves.items())
-        return {b: moves for b, moves in scheduled if moves.reason != "broker_lost" or not self.broker(b).is_registered}
+        """Return the announced replica moves by broker, except those that have become needless or impossible."""
+        due: dict[int, ScheduledMoves] = {}
+        moving_first: set[int] = set()  # their replicas take the spare brokers
+        for broker, moves in sorted(self.scheduled_moves.items(), key=lambda item: item[1].due_ns):
+            if moves.reason != "broker_lost":
+                due[broker] = moves
+            elif not self.broker(broker).is_registered:
+                held = (one for one in self.partitions.values() if broker in one.target and one.leader != NO_LEADER)
+                if any(self.spare_brokers(one) > len(moving_first.intersection(one.target)) for one in held):
+                    due[broker] = moves
+                    moving_first.add(broker)
+        return dict(sorted(due.items()))
 
     def are_cut(self, one: int | str, other: int | str) -> bool:
         """Return True if the link between two processes is cut, in any direction."""
@@ -192,6 +211,7 @@ class State:
         self._event, self._changes = event, []
         if not is_evidence(event):
             return []
+        self.is_external |= event.get("source") == "metadata"
         for apply in (
             self._apply_to_partitions,
             self._apply_to_brokers,

@@ -6,6 +6,7 @@ from xml.etree import ElementTree
 
 from brokerdemo.cluster import state_dir
 from tests.brokerdemo.cli.conftest import FAULT, Cli, Fake
+from tests.brokerdemo.observe.recorded import Log
 
 
 def test_events(fake: Fake, cli: Cli) -> None:
@@ -59,11 +60,22 @@ def test_events_and_timeline_work_after_down(home: Path, cli: Cli) -> None:
     assert 'cluster "gone" is not running' in shown.err
     assert "recovered in 25.9 ms" in shown.out
     assert cli("timeline --json").json["fault"] == "f9"
-    assert "Every partition has a leader again." in cli("timeline --html -").out
+    assert "/workers/1 is deleted." in cli("timeline --html -").out
     assert len(cli("events --json").lines) == len(golden.read_text().splitlines())
     assert json.loads(cli("events --since last-fault --json").lines[0])["event"] == "fault_injected"
     assert cli("timeline f1").code == 3
     assert cli("status").code == 3
+
+
+def test_timeline_lists_the_changes_of_a_cluster_without_a_fault(home: Path, cli: Cli) -> None:
+    log, place = Log(), state_dir.layout("gone")
+    log.lose(0, 1, "session_timeout")
+    log.elect(20, 2, [2, 3])
+    place.prepare()
+    place.events.write_text("\n".join(map(json.dumps, log.events)))
+    ran = cli("timeline")
+    assert (ran.code, "no fault" in ran.err) == (3, True)
+    assert ran.lines[:2] == ["    0.0 ms    /workers/1 is deleted", "  +20.0 ms    t/0: leader 1 -> 2, epoch 1"]
 
 
 def test_logs_of_one_member_of_an_ensemble(home: Path, cli: Cli) -> None:

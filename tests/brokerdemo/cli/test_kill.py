@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from brokerdemo.cli.kill import still_down_text
-from brokerdemo.observe import waterfall
+from brokerdemo.observe.timeline import timeline_of
 from tests.brokerdemo.cli.conftest import FAULT, Cli, Fake, Rejection
 
 
@@ -51,15 +51,24 @@ def test_kill_draws_the_waterfall(fake: Fake, cli: Cli) -> None:
 
 
 def test_timeline_explains_what_kill_leaves_out(fake: Fake, cli: Cli) -> None:
-    assert "session timeout (1500 ms)" in cli("timeline", COLUMNS="100").out
+    assert "the kernel proves the death" in cli("timeline", COLUMNS="100").out
 
 
-def test_kill_of_several_draws_one_chart_that_ends_with_the_slowest_recovery(fake: Fake, cli: Cli) -> None:
-    slow = {**FAULT, "fault": "f8", "target": 3, "stages_ms": {**FAULT["stages_ms"], "first_ack": 90.0}}
+def test_kill_of_several_lists_the_changes_and_ends_with_the_slowest_recovery(fake: Fake, cli: Cli) -> None:
+    slow = {
+        **FAULT,
+        "fault": "f8",
+        "target": 3,
+        "led": [],
+        "injected_with": ["f8", "f7"],
+        "stages_ms": {**FAULT["stages_ms"], "first_ack": 90.0},
+    }
     fake.answers["kill"] = lambda request: {"faults": [slow, FAULT]}
+    changes = [{"t_ns": FAULT["t_ns"] + 9_000_000, "fault": "", "text": "/workers/3 is deleted"}]
+    fake.answers["incident"] = lambda request: {"reports": [slow, FAULT], "changes": changes, "is_complete": True}
     ran = cli("kill 3 2", COLUMNS="100")
     assert ran.lines[0].startswith("SIGKILL -> brokers 2,3 (controller, leaders of demo/1 and 1 more)")
-    assert ran.out.count("DETECTED") == 1
+    assert ran.lines[2] == "   +9.0 ms    /workers/3 is deleted"
     assert "recovered in 90.0 ms" in ran.lines
 
 
@@ -105,7 +114,7 @@ def test_ctrl_c_says_that_the_fault_remains_and_how_to_undo_it(
 def test_a_pause_that_ends_by_itself_needs_no_command() -> None:
     assert "brokerdemo" not in still_down_text("pause", ["2"], None, 3_000)
     for_itself = {**FAULT, "kind": "pause", "signal": "STOP", "healed_ms": None, "for_ms": 3_000}
-    assert "resume" not in "\n".join(waterfall.render(for_itself, width=100, unicode=False))
+    assert timeline_of([for_itself]).repair == []
 
 
 def test_a_hint_comes_from_the_supervisor_and_names_the_selected_cluster(

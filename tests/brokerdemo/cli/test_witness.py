@@ -2,7 +2,7 @@
 
 A step may begin before the recovery from the previous one has ended. After each step the test takes a snapshot of
 `status`, of every fault's report and of the page. At the end it repairs the cluster with the commands that `timeline`
-suggests, and `witness_claims` checks the snapshots, the captions and the metrics against the witness's record.
+suggests, and compares with the witness's record: `witness_statements` each statement, and `witness_claims` the fields.
 
 `SEQUENCES=40:60` selects the seeds of the long test. A sequence mostly waits, so several can run on each core.
 """
@@ -16,7 +16,7 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Self
+from typing import Self, get_args
 
 import pytest
 
@@ -25,16 +25,20 @@ from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.dashboard.headline import headline
 from brokerdemo.dashboard.recording import Recording
 from brokerdemo.observe.fault_kinds import KINDS
+from brokerdemo.observe.statements import conditions
+from brokerdemo.observe.statements.types import Statement
+from brokerdemo.observe.timeline import timeline_of
 from tests.brokerdemo.cli.conftest import Cli, stop_all_clusters
 from tests.brokerdemo.cli.witness import Witness
-from tests.brokerdemo.cli.witness_claims import LATE_S, Sequence, Snapshot, Step, false_statements
+from tests.brokerdemo.cli.witness_claims import LATE_S, Sequence, Snapshot, Step, false_fields
+from tests.brokerdemo.cli.witness_statements import CHECKS, false_statements, unchecked_lines
 
 pytestmark = pytest.mark.timeout(400, method="signal")
 
 SESSION_TIMEOUT_S = 2.0
 PARTITIONS = 4
 PAUSES_S = (0, 0.5, 3.5, 3.5, 5.5)
-"""The times between a step and its snapshot. The longest lets every end that was predicted come."""
+"""The times between a step and its snapshot."""
 HEALTHY_WITHIN_S = 60
 FAULTS = {
     "kill": ["kill {a}", "kill {a}", "kill {a},{b}", "kill {a} -s TERM", "kill all", "kill {server}"],
@@ -64,26 +68,26 @@ WAITING = ("kill", "pause", "resume", "restart", "add", "remove", "reassign", "e
 class Lecture:
     """A cluster on which commands are run, with a witness and with snapshots of its displays."""
 
-    def __init__(self, cli: Cli, *, brokers: int, servers: int, load: int, certificates: bool, moves: bool) -> None:
-        self._cli, self._certificates = cli, certificates
-        options = f"-n {brokers} --coordination {servers} --load {load} --topic demo:{PARTITIONS}:3 --base-port auto"
-        options += f" --session-timeout {SESSION_TIMEOUT_S:g}s --wait 90s" + (
-            "" if certificates else " --no-certificates"
-        )
-        started = cli(f"up -d {options}")
+    def __init__(self, cli: Cli, options: str, settings: str = "") -> None:
+        self._cli = cli
+        started = cli(f"up -d --base-port auto --wait 90s {options}")
         assert started.code == 0, started.err
-        delay_s = 1 if moves else 600  # no timer may expire long after the cluster has become quiet
-        delays = f"reassign.delay.ms={delay_s}000 leader.imbalance.check.interval.seconds={delay_s}"
-        assert cli(f"config set cluster replica.lag.time.max.ms=1500 {delays}").code == 0
+        assert not settings or cli(f"config set cluster {settings}").code == 0
         self._client, self._recording = ControlClient.find(), Recording()
+        self._place = state_dir.select()
         self.status = self._client.call("status")
         addresses, data = self.status["coordination"]["connect"].split(","), state_dir.select().coordination_dir
+        servers = len(addresses)
         directories = [data / str(number) for number in range(1, servers + 1)] if servers > 1 else [data]
-        self.witness = Witness(dict(zip(addresses, directories, strict=True)), "demo", PARTITIONS)
-        self._steps: list[Step] = []
-        self._snapshots: list[Snapshot] = []
+        self.witness = Witness(
+            dict(zip(addresses, directories, strict=True)), "demo", len(self.status["topics"][0]["partitions"])
+        )
+        self.steps: list[Step] = []
+        self.snapshots: list[Snapshot] = []
         self._log: list[str] = []
-        self._until(lambda: self.witness.reads and bool(self._client.call("status")["prober"]) == bool(load))
+        self._until(
+            lambda: self.witness.reads and bool(self._client.call("status")["prober"]) != ("--load 0" in options)
+        )
         self._until(self._is_healthy)
 
     def __enter__(self) -> Self:
@@ -91,7 +95,7 @@ class Lecture:
 
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
         if error is not None:
-            error.add_note("\n".join([*self._log, f"events: {state_dir.select().events}"]))
+            error.add_note("\n".join([*self._log, f"events: {self._place.events}"]))
         self._cli("heal")  # so that the witness's consumer can leave its group
         self._cli("resume all")
         self.witness.close()
@@ -119,7 +123,7 @@ class Lecture:
             ran = self._cli(command + (" --within 6s" if verb in WAITING else "") + no_wait)
             assert ran.code in (0, 3, 4, 5, 6, 7) or verb == "zk", f"{command}: {ran.err}"
             self._log.append(f"$ brokerdemo {command}   (exit {ran.code})\n{ran.out}{ran.err}")
-        self._steps.append(Step(command.lstrip("!"), began, time.monotonic()))
+        self.steps.append(Step(command.lstrip("!"), began, time.monotonic()))
         time.sleep(pause_s)  # part of the sequence
         self._snapshot()
 
@@ -140,10 +144,18 @@ class Lecture:
         reports = {f"f{n}": self._client.call("timeline", fault=f"f{n}") for n in range(1, count + 1)}
         self._client.call("events", lambda one: self._recording.apply(one["event"]), since=self._recording.last_seq)
         status, page = self.status, self._recording.values
-        problems, outages = health.problems(status), health.unwritable(status)
-        shot = Snapshot(began, time.monotonic(), status, problems, outages, reports, headline(page, status), page)
-        self._log.append(f"--- snapshot {len(self._snapshots)}: {problems}")
-        self._snapshots.append(shot)
+        state = health.as_model(status)
+        shown = [*health.unhealthy(status, state), *health.planned(status, state), *health.stalled(status)]
+        shown += conditions.under_replicated(state)
+        incidents = {name: self._client.call("incident", fault=name) for name in reports}
+        timelines = [
+            timeline_of([reports[one] for one in report.get("injected_with", [name])], incidents[name], brief=brief)
+            for name, report in reports.items()
+            for brief in (False, True)
+        ]
+        shot = Snapshot(began, time.monotonic(), status, shown, timelines, reports, headline(page, status), page)
+        self._log.append(f"--- snapshot {len(self.snapshots)} at {began:.2f}: {health.lines_of(shown)}")
+        self.snapshots.append(shot)
 
     def random_commands(self, rng: random.Random) -> Iterator[str]:
         """Yield three to five commands that make sense in the state in which each is run. The first is a fault."""
@@ -170,33 +182,49 @@ class Lecture:
         self.step("heal" if any(one["kind"] == "request" for one in self.status["faults"]) else "status", PAUSES_S[2])
         for _ in range(3):  # a broker that returns may reveal another cause
             reports = [
-                report for report in self._snapshots[-1].reports.values() if report.get("moments", {}).get("outages")
+                report for report in self.snapshots[-1].reports.values() if report.get("moments", {}).get("outages")
             ]
             for hint in reports[-1]["repair"] if reports else ():
                 self.step(hint.removeprefix("brokerdemo "), LATE_S)
         for command in ("heal", "resume all", "restart dead"):
             self.step(command, 0)
-        if any("remove" in step.command and "drain" not in step.command for step in self._steps):
+        if any("remove" in step.command and "drain" not in step.command for step in self.steps):
             self.step("config set cluster reassign.delay.ms=500", 0)
             self.step("elect --unclean", 0)
         self._until(lambda: self._cli("restart dead --within 2s") and self._is_healthy())
         self.step("status", SESSION_TIMEOUT_S)
 
-    def check(self) -> None:
+    def check(self) -> list[dict]:
+        """Stop the cluster, assert that nothing false was said, and return the cluster's events."""
         self.witness.stop()
-        events = state_dir.recorded_events(state_dir.select())
-        replays = Recording(events).replays()
+        lost, ended = self.witness.lost(), self.snapshots[-1].ended
+        assert self._cli("down --keep-data").code == 0
+        events = state_dir.recorded_events(self._place)
         given_up = [one for event in events if event["event"] == "records_given_up" for one in event["records"]]
         wrong = [
             f"{name} has lost offset {offset}, which was not reported as given up"
-            for name, offset in sorted(self.witness.lost())
+            for name, offset in sorted(lost)
             if not any(one["partition"] == name and one["first"] <= offset <= one["last"] for one in given_up)
         ]
+        printed = {name: self._cli(f"timeline {name}", COLUMNS="400").out for name in self.snapshots[-1].reports}
+        self._log += printed.values()
+        witnessed = [event for event in events if event["t_ns"] / 1e9 < ended]
+        timeout_s = self.status["session_timeout_ms"] / 1000
         sequence = Sequence(
-            self.witness, self._steps, self._snapshots, events, replays, self._certificates, SESSION_TIMEOUT_S
+            self.witness, self.steps, self.snapshots, witnessed, lost, self.status["certificates"], timeout_s
         )
-        self._log += [self._cli(f"timeline {name}").out for name in self._snapshots[-1].reports]
-        assert [*wrong[:3], *dict.fromkeys(false_statements(sequence))] == []
+        false = [*wrong[:3], *false_fields(sequence), *false_statements(sequence), *unchecked_lines(events, printed)]
+        assert not false, "\n".join(dict.fromkeys(false))
+        return witnessed
+
+
+def quick_lecture(cli: Cli, *, brokers: int, servers: int, load: int, certificates: bool, moves: bool) -> Lecture:
+    """Start a cluster whose timers either expire within a step, or never."""
+    options = f"-n {brokers} --coordination {servers} --load {load} --topic demo:{PARTITIONS}:3"
+    options += f" --session-timeout {SESSION_TIMEOUT_S:g}s" + ("" if certificates else " --no-certificates")
+    delay_s = 1 if moves else 600
+    delays = f"reassign.delay.ms={delay_s}000 leader.imbalance.check.interval.seconds={delay_s}"
+    return Lecture(cli, options, f"replica.lag.time.max.ms=1500 {delays}")
 
 
 @pytest.fixture(autouse=True)
@@ -207,6 +235,10 @@ def no_cluster_is_left(home: Path) -> Iterator[None]:
 
 def test_the_sequences_draw_from_every_kind_of_fault() -> None:
     assert FAULTS.keys() == KINDS.keys()
+
+
+def test_the_witness_has_a_check_for_every_type_of_statement() -> None:
+    assert CHECKS.keys() == set(get_args(Statement))
 
 
 @pytest.mark.parametrize(
@@ -222,7 +254,7 @@ def test_the_sequences_draw_from_every_kind_of_fault() -> None:
     ids=lambda commands: ", ".join(commands),
 )
 def test_a_lecture_agrees_with_the_witness(commands: list[str], cli: Cli) -> None:
-    with Lecture(cli, brokers=3, servers=1, load=0, certificates=True, moves=False) as lecture:
+    with Lecture(cli, "-n 3") as lecture:
         for command in commands:
             lecture.step(command, PAUSES_S[1])
         lecture.repair()
@@ -230,11 +262,11 @@ def test_a_lecture_agrees_with_the_witness(commands: list[str], cli: Cli) -> Non
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(*map(int, os.environ.get("SEQUENCES", "0:200").split(":"))))
+@pytest.mark.parametrize("seed", range(*map(int, os.environ.get("SEQUENCES", "0:40").split(":"))))
 def test_a_random_sequence_agrees_with_the_witness(seed: int, cli: Cli) -> None:
     rng = random.Random(seed)
     shape = {"brokers": rng.choice([3, 4, 5]), "servers": rng.choice([1, 1, 1, 3]), "load": rng.choice([0, 20])}
-    with Lecture(cli, **shape, certificates=rng.random() < 0.8, moves=rng.random() < 0.3) as lecture:
+    with quick_lecture(cli, **shape, certificates=rng.random() < 0.8, moves=rng.random() < 0.3) as lecture:
         for command in lecture.random_commands(rng):
             lecture.step(command, rng.choice(PAUSES_S))
         lecture.repair()

@@ -34,6 +34,7 @@ class Write(NamedTuple):
     sent: float
     acked: float
     offset: int
+    leader: int
 
 
 class Witness:
@@ -43,8 +44,8 @@ class Witness:
         self.writes: dict[str, dict[bytes, Write]] = {name: {} for name in self.partitions}
         """The acknowledged writes to each partition, by their values."""
         self.reads: dict[str, list[float]] = defaultdict(list)
-        workers = [f"/workers/{broker}" for broker in range(1, BROKERS_MAX + 1)]
-        self.znodes = Znodes(servers, ["/master", f"/topics/{topic}", *workers, *map(state_path, self.partitions)])
+        self.servers = list(servers)
+        self.znodes = Znodes(servers)
         self._stalls: list[tuple[float, float]] = []
         """The periods in which the witness itself did not run, and so tried no write."""
         self._stopped = threading.Event()
@@ -81,7 +82,7 @@ class Witness:
                 attempt.cancel()
                 with suppress(asyncio.CancelledError, OSError, EOFError):
                     if (offset := await attempt) is not None:
-                        self.writes[name][value] = Write(sent, time.monotonic(), offset)
+                        self.writes[name][value] = Write(sent, time.monotonic(), offset, leader)
                 await asyncio.sleep(WRITE_EVERY_S)
 
         async def record_stalls() -> None:

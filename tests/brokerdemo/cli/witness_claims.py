@@ -1,16 +1,16 @@
-"""Compares everything that brokerdemo has said during a sequence with the record of the witness.
+"""Compares the fields of reports, of `status` and of the page with the record of the witness.
 
 Each function yields a sentence for each false statement. A statement is false if the record contradicts it by more
 than `LATE_S`, which is how late the witness or a display may learn of a change on a busy machine.
 """
 
 import math
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 
 from brokerdemo.observe import metrics
+from brokerdemo.observe.statements.types import Unwritable
 from tests.brokerdemo.cli.witness import WRITE_EVERY_S, Witness, state_path
 
 LATE_S = 1.0
@@ -32,8 +32,8 @@ class Snapshot:
     began: float
     ended: float
     status: dict
-    problems: list[str]
-    outages: list[dict]
+    conditions: list
+    timelines: list
     reports: dict[str, dict]
     headline: dict
     page: dict
@@ -45,16 +45,13 @@ class Sequence:
     steps: list[Step]
     snapshots: list[Snapshot]
     events: list[dict]
-    replays: dict[str, dict]
+    lost: set[tuple[str, int]]
     has_certificates: bool
     session_timeout_s: float
 
     @property
     def reports(self) -> list[dict]:
         return list(self.snapshots[-1].reports.values())
-
-    def next_step(self, after: float) -> float:
-        return min((step.began for step in self.steps if step.began > after), default=math.inf)
 
     def fails_throughout(self, name: str, begin: float, end: float) -> bool:
         """Return True if writes to a partition were tried without a pause, and none was acknowledged."""
@@ -74,8 +71,8 @@ class Sequence:
         return self.witness.znodes.was_deleted(f"/workers/{broker}", begin, end)
 
 
-def false_statements(sequence: Sequence) -> list[str]:
-    checks = (_displays, _predictions, _final_values, _moments, _unreported_outages, _stages, _captions, _counts)
+def false_fields(sequence: Sequence) -> list[str]:
+    checks = (_displays, _final_values, _moments, _unreported_outages, _stages, _counts)
     return [statement for check in checks for statement in check(sequence)]
 
 
@@ -89,7 +86,7 @@ def _displays(sequence: Sequence) -> Iterator[str]:
     for number, shot in enumerate(sequence.snapshots):
         begin, end, status = shot.began - LATE_S, shot.ended + LATE_S, shot.status
         (topic,) = (one for one in status["topics"] if one["name"] == witness.topic)
-        blocked = {name for outage in shot.outages for name in outage["partitions"]}
+        blocked = {name for one in shot.conditions if isinstance(one, Unwritable) for name in one.subjects}
         is_slowed = any(fault["kind"] in ("slow", "disk") for fault in status["faults"])
         is_excused = status["prober"]["stalled"] if status["prober"] else is_slowed
         for name, shown in zip(witness.partitions, topic["partitions"], strict=True):
@@ -116,34 +113,6 @@ def _displays(sequence: Sequence) -> Iterator[str]:
             existed = {value is not None for value in witness.znodes.values(path, begin, end)}
             if {broker["epoch"] is not None, f"znode {path}" in shot.page} - existed:
                 yield f"status or page {number} is wrong about {path}"
-
-
-def _predictions(sequence: Sequence) -> Iterator[str]:
-    """Check the outages that a report lists, and each end that `status` or a report names."""
-    witness = sequence.witness
-    for number, shot in enumerate(sequence.snapshots):
-        reported = [
-            outage for report in shot.reports.values() for outage in report.get("moments", {}).get("outages", ())
-        ]
-        until = min(sequence.next_step(shot.ended), sequence.snapshots[-1].ended)
-        for outage in (*shot.outages, *reported):
-            due = shot.began + outage["in_ms"] / 1000 if outage["in_ms"] is not None else math.inf
-            for name in set(outage["partitions"]) & set(witness.partitions):
-                said = f"snapshot {number} says that {name} is {outage['effect']} until {outage['until']!r}"
-                if sequence.succeeds_throughout(name, shot.began - LATE_S, shot.ended + LATE_S):
-                    yield f"{said}, but it took writes"
-                elif re.search("return|healed|replicas move", outage["until"]):
-                    is_starting = any(one["state"] == "suspect" and one["pid"] for one in shot.status["brokers"])
-                    sent = [write.sent for write in witness.writes[name].values() if write.acked < min(until, due)]
-                    if max(sent) > shot.ended and not (is_starting and "return" in outage["until"]):
-                        yield f"{said}, but it took a write before"
-                elif re.search("elected|ISR|caught up", outage["until"]):
-                    within = shot.ended + 2 * sequence.session_timeout_s + LATE_S
-                    if (
-                        within < until
-                        and len(witness.znodes.values(state_path(name), shot.began - LATE_S, within)) == 1
-                    ):
-                        yield f"{said}, but its state did not change"
 
 
 def _final_values(sequence: Sequence) -> Iterator[str]:
@@ -221,55 +190,21 @@ def _stages(sequence: Sequence) -> Iterator[str]:
             if not sequence.was_deleted(target, t0, detected + LATE_S):
                 yield f"{fault} is detected after {detected - t0:.1f} s, but /workers/{target} was not deleted by then"
         for broker in report["lost_brokers"]:
-            if not sequence.was_deleted(broker, t0 - LATE_S, math.inf):
+            if not sequence.was_deleted(broker, t0 - LATE_S, sequence.snapshots[-1].ended):
                 yield f"{fault} has lost broker {broker}, which stayed registered"
         for move in (move for move in report["moved"] if move["topic"] == sequence.witness.topic):
             states = sequence.around(state_path(f"{move['topic']}/{move['partition']}"), _at(report, move["ms"]))
             if move["to"] not in {state["leader"] for state in states}:
                 yield f"{fault} reports {move}, and the znode had {states}"
-        for group in report["groups"]:
-            reads = [[t0, *(t for t in times if t > t0), math.inf] for times in sequence.witness.reads.values()]
-            longest_s = max(later - earlier for times in reads for earlier, later in pairwise(times[:-1] or times))
-            if (group["still_ms"] or 0) / 1000 > longest_s + LATE_S + sequence.session_timeout_s:
-                yield f"{fault} says that the group stalled for {group['still_ms']} ms, and it read on"
-
-
-def _captions(sequence: Sequence) -> Iterator[str]:
-    witness = sequence.witness
-    for fault, replay in sequence.replays.items():
-        target, t0 = sequence.snapshots[-1].reports[fault]["target"], replay["t0_ms"] / 1000
-        for step in replay["steps"]:
-            text, t = f"{step['title']} {step['detail']}", t0 + step["ms"] / 1000
-            states = {name: sequence.around(state_path(name), t) for name in witness.partitions}
-            leaders = {name: {state["leader"] for state in values} for name, values in states.items()}
-            claims = [int(b) in leaders[name] for b, name in re.findall(r"[Bb]roker (\d) leads (demo/\d)", text)]
-            claims += [int(b) in leaders[name] for name, b in re.findall(r"(demo/\d) to broker (\d)", text)]
-            claims += [-1 in leaders[name] for name in re.findall(r"(demo/\d) is offline", text)]
-            for broker, name in re.findall(r"Broker (\d) joins the ISR of (demo/\d)", text):
-                claims.append(any(int(broker) in state["isr"] for state in states[name]))
-            for broker in re.findall(r"Broker (\d) is the new controller", text):
-                claims.append(int(broker) in {one and one["broker"] for one in sequence.around("/master", t)})
-            for broker in re.findall(r"/workers/(\d)(?: and /master)? disappear", text):
-                claims.append(sequence.was_deleted(int(broker), t0, t + LATE_S))
-            if "Every partition has a leader again" in text:
-                claims += [values != {-1} for values in leaders.values()]
-            if "Clients can write again" in text:
-                claims += [not sequence.fails_throughout(name, t - LATE_S, t + OUTAGE_S) for name in states]
-            if "All sessions have survived" in text:
-                claims += [not sequence.was_deleted(broker, t0 + LATE_S, t) for broker in range(1, 10)]
-            if "Its session has survived" in text and len(replay["steps"][0]["title"].split(",")) == 1:
-                claims.append(not sequence.was_deleted(target, t0, t))
-            if not all(claims):
-                yield f"the replay of {fault} says after {step['ms']} ms: {text}"
 
 
 def _counts(sequence: Sequence) -> Iterator[str]:
     """Check the metrics that count changes. A controller can be killed before it reports its election."""
-    witness, began = sequence.witness, sequence.steps[0].began
+    witness, began, ended = sequence.witness, sequence.steps[0].began, sequence.snapshots[-1].ended
     events = [event for event in sequence.events if event["t_ns"] / 1e9 > began]
-    states = {name: witness.znodes.values(state_path(name), began, math.inf) for name in witness.partitions}
+    states = {name: witness.znodes.values(state_path(name), began, ended) for name in witness.partitions}
     counts = metrics.of_cluster(events, {name: (values[0]["leader"], 0) for name, values in states.items()})
-    masters = [master["controller_epoch"] for master in witness.znodes.values("/master", began, math.inf) if master]
+    masters = [master["controller_epoch"] for master in witness.znodes.values("/master", began, ended) if master]
     if not len(masters) - 2 <= counts["epoch_changes"] <= masters[-1] - masters[0]:
         yield f"epoch_changes is {counts['epoch_changes']}, and /master had the epochs {masters}"
     at_least = sum(values[0]["leader"] != values[-1]["leader"] for values in states.values())

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 READ_EVERY_S = 0.03
+RECORDED = re.compile(r"/master$|/(workers|topics|config|admin)/")
 FILE_HEADER_BYTES = 16
 CREATE, DELETE, SET_DATA, MULTI, CREATE2, CLOSE_SESSION = 1, 2, 5, 14, 15, -11
 
@@ -35,10 +36,12 @@ class Version(NamedTuple):
 
 
 class Znodes:
-    """Records every version of some znodes. `servers` has the data directory of each server, by `host:port`."""
+    """Records every version of the cluster's znodes. `servers` has each server's data directory, by `host:port`."""
 
-    def __init__(self, servers: dict[str, Path], paths: list[str]) -> None:
-        self.versions = {path: [Version(0, 0.0, 0.0, None)] for path in paths}
+    def __init__(self, servers: dict[str, Path]) -> None:
+        self.versions = defaultdict(lambda: [Version(0, 0.0, 0.0, None)])
+        self.leaders: dict[int, str] = {}
+        """The address of the server that has reported to lead the ensemble, by epoch."""
         self._recorded: set[int] = set()
         self._offsets: dict[Path, int] = defaultdict(lambda: FILE_HEADER_BYTES)
         """For each log file, the end of its last recorded transaction."""
@@ -76,7 +79,9 @@ class Znodes:
                     self._catch_up(address, directory)
 
     def _catch_up(self, address: str, directory: Path) -> None:
-        committed = _last_zxid(address)
+        committed, is_leader = _srvr(address)
+        if is_leader:
+            self.leaders[committed >> 32] = address
         for file, end, payload in self._unrecorded(directory):
             txn = io.BytesIO(payload)
             _session, _cxid, zxid, time_ms, opcode = struct.unpack(">qiqqi", txn.read(32))
@@ -86,7 +91,7 @@ class Znodes:
             proposed = seen - (time.time() - time_ms / 1000)
             with self._lock:
                 for path, data in _changes(opcode, txn) if zxid not in self._recorded else ():
-                    if path in self.versions:
+                    if RECORDED.match(path):
                         version = Version(zxid, proposed, seen, json.loads(data) if data else None)
                         insort(self.versions[path], version, key=lambda one: one.zxid)
                 self._recorded.add(zxid)
@@ -104,13 +109,14 @@ class Znodes:
                     yield file, log.seek(1, io.SEEK_CUR), payload
 
 
-def _last_zxid(address: str) -> int:
-    """Return the last zxid that a server has applied, or 0 if it is not serving."""
+def _srvr(address: str) -> tuple[int, bool]:
+    """Return the last zxid that a server has applied, which is 0 if it is not serving, and whether it leads."""
     host, _, port = address.rpartition(":")
     with socket.create_connection((host, int(port)), timeout=1) as connection, connection.makefile() as reply:
         connection.sendall(b"srvr")
-        found = re.search(r"^Zxid: (\w+)", reply.read(), re.MULTILINE)
-    return int(found[1], 16) if found else 0
+        text = reply.read()
+    found = re.search(r"^Zxid: (\w+)", text, re.MULTILINE)
+    return int(found[1], 16) if found else 0, "Mode: leader" in text
 
 
 def _changes(opcode: int, body: io.BytesIO) -> Iterator[tuple[str, bytes | None]]:

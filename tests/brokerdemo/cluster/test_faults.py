@@ -88,7 +88,7 @@ def test_an_ensemble_survives_the_loss_of_a_member(up: Up) -> None:
         cluster.call("await", event={"event": "coordination_following", "process": leader}, since=since)
     # A paused member may never return, so the others must take over its clients.
     (fault,) = cluster.call("pause", targets="coordination-follower", wait=True)["faults"]
-    assert fault["notes"][0] == "the other coordination servers serve its clients"
+    assert fault["recovered"]
 
 
 def test_a_timeout_returns_the_partial_report(up: Up) -> None:

@@ -171,7 +171,7 @@ def test_sessions_survive_a_kill_of_the_coordination_server(cluster: Cluster) ->
     assert fault["target"] == "coordination"
     assert fault["detected_by"] == "exit"
     assert fault["stages_ms"]["serving"] > fault["stages_ms"]["detected"] > 0
-    assert fault["notes"] == ["sessions survived: no controller and no leader of a partition changed"]
+    assert (fault["lost_brokers"], fault["new_controller"]) == ([], fault["controller_before"])
     after = cluster.call("status")
     assert after["topics"] == before["topics"]
     assert after["controller"] == before["controller"]

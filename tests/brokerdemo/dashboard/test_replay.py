@@ -22,37 +22,15 @@ def recording(name: str) -> Recording:
 
 
 def sentences(replay: Any) -> list[str]:
-    return [f"{step['title']} {step['detail']}" for step in replay["steps"] if step["title"]]
+    return [f"{step['title']} {step['detail']}".strip() for step in replay["steps"] if step["title"]]
 
 
-STORIES = {
-    ("kill_controller", "f1"): """
-        Broker 1 is killed. It was the controller and led demo/0 and demo/5.
-        The kernel proves its death. A missing heartbeat would only be a guess.
-        Its session is closed. /workers/1 and /master disappear.
-        Broker 3 is the new controller. It created /master first. The epoch rises to 2.
-        New leaders are written. demo/0 to broker 2 and demo/5 to broker 3.
-        Broker 3 leads demo/5. Not served yet: demo/0.
-        Broker 2 leads demo/0. Every partition has a leader again.""",
-    ("pause_controller", "f5"): """
-        Broker 5 hangs. Its session lasts 1500 ms without a heartbeat.
-        Broker 4 is the new controller. The session of the old one has ended. The epoch rises to 8.
-        New leaders are written. demo/3 to broker 1.
-        Broker 1 leads demo/3. Every partition has a leader again.""",
-    ("pause_unnoticed", "f8"): """
-        Broker 1 hangs. Its session lasts 1500 ms without a heartbeat.
-        Broker 1 continues. Its session has survived.""",
-    ("kill_coordination", "f6"): """
-        The coordination server is killed. It holds the sessions and the znodes.
-        Its parent sees it end. The supervisor starts it again.
-        It answers again. All sessions have survived.""",
-}
-
-
-@pytest.mark.parametrize(("name", "fault"), STORIES)
-def test_the_captions_of_a_replay(name: str, fault: str) -> None:
-    replay = recording(name).replay(fault)
-    assert sentences(replay) == [line.strip() for line in STORIES[name, fault].strip().splitlines()]
+RECORDED = [
+    ("kill_controller", "f1"),
+    ("pause_controller", "f5"),
+    ("pause_unnoticed", "f8"),
+    ("kill_coordination", "f6"),
+]
 
 
 def test_each_vote_of_an_ensemble_election_has_a_caption() -> None:
@@ -75,22 +53,22 @@ def test_each_vote_of_an_ensemble_election_has_a_caption() -> None:
     ]
     replay = Recording({**event, "t_ns": seq, "seq": seq} for seq, event in enumerate(events, 1)).replay("f1")
     assert sentences(replay) == [
-        "Coordination server 3 is killed. It led the others, in epoch 1.",
-        "Server 2 has no leader any more. It votes for itself, and tells the others.",
-        "Server 2 votes for 1. Its history is longer: 2 of 3 votes, a quorum.",
-        "Server 1 leads. A quorum follows it. Epoch 2 begins.",
+        "coordination:3 is killed. Roles: leader of the ensemble, epoch 1.",
+        "coordination:1 and coordination:2 look for a leader. Each first votes for itself, and tells the others.",
+        "coordination:2 votes for coordination:1: 2 of 3. The candidate's history is longer.",
+        "coordination:1 leads the ensemble, epoch 2. A leader needs a quorum of followers.",
     ]
     assert replay["steps"][-1]["changes"]["server coordination:1"]["role"] == "leader"
 
 
-def test_the_caption_of_the_first_ack_splits_the_wait() -> None:
+def test_the_caption_of_the_first_ack_has_its_time() -> None:
     injected, *events = golden("pause_controller")
     acked = {"event": "first_ack", "t_ns": injected["t_ns"] + 1_690_000_000, "topic": "demo", "partition": 3}
     before = [event for event in events if event["event"] != "fault_recovered"]  # it waits for the acknowledgement, too
     recorded = Recording([{**injected, "probed": {"demo/3": 0}}, *before, {**acked, "broker": 1, "leader_epoch": 99}])
     replay = recorded.replay("f5")
-    (told,) = (step["detail"] for step in replay["steps"] if step["event"] == "first_ack")
-    assert told == "That took 1.69 s: 1.37 s to notice, 318 ms to take over."
+    (told,) = (step["title"] for step in replay["steps"] if step["event"] == "first_ack")
+    assert told == "The prober's write is acknowledged after 1.69 s."
 
 
 def test_a_wait_without_a_failover_is_not_called_unnoticed() -> None:
@@ -98,10 +76,10 @@ def test_a_wait_without_a_failover_is_not_called_unnoticed() -> None:
     checked = {"event": "records_checked", "t_ns": 9, "fault": "f1", "acked": 5, "lost": 0, "unavailable_ms": 3700}
     healed = {"event": "fault_healed", "t_ns": 5, "fault": "f1", "target": "coordination"}
     values = Recording([{**paused, "signal": "STOP"}, healed, checked]).values
-    assert values["fault f1"]["verdict"]["title"] == "Clients waited up to 3.70 s."
+    assert values["fault f1"]["verdict"]["detail"].startswith("Longest wait of the prober: 3.70 s")
 
 
-@pytest.mark.parametrize(("name", "fault"), STORIES)
+@pytest.mark.parametrize(("name", "fault"), RECORDED)
 def test_replay_steps_are_ordered_and_long_waits_are_shortened(name: str, fault: str) -> None:
     replay = recording(name).replay(fault)
     steps = replay["steps"]
@@ -163,11 +141,11 @@ def test_a_resumed_broker_that_was_replaced_is_rejected() -> None:
     assert seen == ["stale", "fenced", "fenced", "live"]
     assert recorded.values["fault f5"]["acts"] == 2
     replay = recorded.replay("f5")
-    assert sentences(replay)[-4:] == [
-        "Broker 5 wakes up. It believes that it still leads demo/3 and is the controller.",
-        "It fences itself. Its clock shows that it was paused, so it rejects requests.",
-        "It is rejected. Its session has ended. Nothing that it wants to write counts any more.",
-        "It is back, as an ordinary broker. It follows the current leaders.",
+    assert [step["title"] for step in replay["steps"] if step["title"]][-4:] == [
+        "Broker 5 resumes.",
+        "Broker 5 fences itself.",
+        "Broker 5 learns that its session has ended.",
+        "/workers/5 is created.",
     ]
 
 
@@ -225,11 +203,11 @@ def test_a_removed_broker_leaves_the_page() -> None:
 
 
 def test_a_death_without_a_certificate_is_not_called_proven() -> None:
-    registered = {"event": "broker_registered", "t_ns": 0, "broker": 1, "zxid": 9}
-    events = [event for event in golden("kill_controller") if event["event"] != "session_closed"]
-    events = [event | {"by": "session_timeout"} if "by" in event else event for event in events]
-    second = sentences(Recording([registered, *events]).replay("f1"))[1]
-    assert second.startswith("Nobody tells the other brokers. They see only silence.")
+    log = Log()
+    log.inject(0, "kill", 1)
+    log.add(5, "process_exited", process="broker 1", broker=1, pid=2, certainty="proven")
+    log.lose(1_400, 1, "session_timeout")
+    assert "Broker 1 exits. A session expires one session timeout after its last heartbeat." in log.captions()
 
 
 def test_a_loss_that_a_later_check_finds_reaches_the_summary_and_the_replay() -> None:
@@ -242,10 +220,8 @@ def test_a_loss_that_a_later_check_finds_reaches_the_summary_and_the_replay() ->
         "power cut of broker 1",
         "4 of 9 acknowledged records lost (the prober's)",
     )
-    assert sentences(recorded.replay("f1"))[-2:] == [
-        "The prober has lost no record. 9 records were read back (acks=all). Clients waited up to 70.0 ms.",
-        "4 of 9 acknowledged records are lost. Clients waited up to 70.0 ms.",
-    ]
+    titles = [step["title"] for step in recorded.replay("f1")["steps"] if step["event"] == "records_checked"]
+    assert titles == [f"{lost} of 9 acknowledged records lost (the prober's)." for lost in (0, 4)]
 
 
 def test_a_pause_that_was_healed_in_time_is_not_listed_as_unrecovered() -> None:

@@ -7,8 +7,9 @@ from typing import Any
 from brokerdemo.dashboard.recording import Recording
 from brokerdemo.observe import waterfall
 from brokerdemo.observe.events import problems
-from brokerdemo.observe.joint_report import joint_report
+from brokerdemo.observe.incident import incident_of
 from brokerdemo.observe.model.cluster_model import ClusterModel, roles_of
+from brokerdemo.observe.timeline import timeline_of
 
 GOLDEN = Path(__file__).parent / "golden"
 MS = 1_000_000
@@ -23,6 +24,13 @@ def load(name: str) -> list[dict[str, Any]]:
     return [json.loads(line) for line in (GOLDEN / f"{name}.ndjson").read_text().splitlines()]
 
 
+def text_of(model: ClusterModel, name: str, *, brief: bool = False) -> str:
+    """Return what `timeline` prints for a fault, or with `brief`, what its command prints."""
+    fault = model.fault(name)
+    command = [model.report(model.fault(one)) for one in fault.injected.get("injected_with", [fault.id])]
+    return "\n".join(waterfall.render(timeline_of(command, incident_of(model, fault), brief=brief), width=80))
+
+
 class Followed:
     """A model that follows one fault from its `fault_injected` event. Other attributes are those of that fault."""
 
@@ -35,6 +43,9 @@ class Followed:
 
     def report(self) -> Any:
         return self.model.report(self._fault)
+
+    def text(self) -> str:
+        return text_of(self.model, self._fault.id)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._fault, name)
@@ -126,17 +137,16 @@ class Log:
         self.add(ms, fields.pop("event"), probed=self._load, **fields)
 
     def report(self, fault: str = "last") -> Any:
-        """Return the report of a command's faults, from a model that has only the recording."""
+        """Return the report of a fault, from a model that has only the recording."""
         model = ClusterModel(json.loads(json.dumps(self.events)))
-        injected = model.fault(fault).injected
-        return joint_report([model.report(model.fault(one)) for one in injected.get("injected_with", [fault])])
+        return model.report(model.fault(fault))
 
     def moments(self, fault: str = "last") -> tuple[float | None, float | None]:
         moments = self.report(fault)["moments"]
         return moments["writable_ms"], moments["replicated_ms"]
 
     def text(self, fault: str = "last", *, brief: bool = False) -> str:
-        return "\n".join(waterfall.render(self.report(fault), width=80, brief=brief))
+        return text_of(self.model, fault, brief=brief)
 
     def summary(self, fault: str = "f1") -> Any:
         return Recording(self.events).values[f"fault {fault}"]

@@ -9,6 +9,8 @@ from brokerdemo.cluster.processes.zygote import FAULTS
 from brokerdemo.observe import event_line, event_types
 from brokerdemo.observe.events import CATALOGUE, matches, problems, text
 from brokerdemo.observe.fault_kinds import DETAILS, KINDS, fill, kind_of, lasting_fault
+from brokerdemo.observe.statements.types import FaultBegan
+from brokerdemo.observe.statements.wording import say
 
 LOST = {"event": "broker_lost", "t_ns": 1, "source": "broker 2", "broker": 3, "by": "certificate"}
 
@@ -60,7 +62,7 @@ def test_a_kind_of_fault_is_complete(name: str) -> None:
     fault |= {kind: {"kind": variant, "delay_ms": 50}} if variant else {}
     known = kind_of(fault)
     assert known is KINDS[name]
-    assert "{" not in fill(" ".join(known.caption), fault, label="gone")
+    assert set("{[").isdisjoint(say(FaultBegan((2,), fault)) + say(FaultBegan((2, 3), fault)))
     if known.request:
         assert set(known.request.arguments) <= set(VERBS[known.request.verb])
     if known.part:

@@ -5,7 +5,10 @@ from typing import Any
 
 import pytest
 
-from brokerdemo.observe.waterfall import bar, draw, render
+from brokerdemo.observe import waterfall
+from brokerdemo.observe.timeline import ROWS_MAX, lines_of, timeline_of
+from brokerdemo.observe.waterfall import bar
+from tests.brokerdemo.observe.test_measurements import CHECK
 
 KILL: dict[str, Any] = {
     "fault": "f1", "kind": "kill", "signal": "KILL", "target": 2, "pid": 7, "roles": ["controller", "leader"],
@@ -14,6 +17,14 @@ KILL: dict[str, Any] = {
     "controller_before": {"id": 2, "epoch": 1}, "new_controller": {"id": 3, "epoch": 2},
     "moved": [{"topic": "demo", "partition": 10, "to": 3}, {"topic": "demo", "partition": 2, "to": 1}],
 }  # fmt: skip
+
+
+def render(fault, *, brief=False, **options):
+    return waterfall.render(timeline_of([fault], brief=brief), **options)
+
+
+def draw(fault, incident=None):
+    return waterfall.draw(timeline_of([fault], incident))
 
 
 @pytest.mark.parametrize(
@@ -66,7 +77,7 @@ def test_the_session_timeout_is_shown_next_to_figures_that_depend_on_it() -> Non
         "detected": 1450.0, "controller": 1460.0, "reassigned": 1470.0, "serving": 1480.0}}  # fmt: skip
     text = "\n".join(render(fault))
     assert "by the session timeout (1500 ms)" in text
-    assert "98% of this was waiting for the session to expire (session timeout 1500 ms" in text
+    assert "one session timeout after its last heartbeat" in text
 
 
 def test_unobserved_stages_are_marked() -> None:
@@ -88,55 +99,56 @@ def test_a_broker_that_led_nothing() -> None:
 
 
 def test_a_pause_without_a_failover_has_no_chart() -> None:
-    fault = {**KILL, "kind": "pause", "signal": "STOP", "detected_by": None, "notes": ["it went unnoticed"],
+    fault = {**KILL, "kind": "pause", "signal": "STOP", "detected_by": None,
              "healed_ms": 300.0,
              "stages_ms": dict.fromkeys(("detected", "controller", "reassigned", "serving"))}  # fmt: skip
-    assert render(fault)[1:] == ["it has caused no failover", "  it went unnoticed"]
+    assert render(fault)[1:] == ["", "no failover was seen"]
 
 
 def test_a_cut_that_isolates_nobody_is_not_called_a_failed_recovery() -> None:
     cut = {**KILL, "kind": "cut", "signal": None, "peers": [1], "direction": "both", "detected_by": None,
            "recovered": False,
            "stages_ms": dict.fromkeys(("detected", "controller", "reassigned", "serving"))}  # fmt: skip
-    assert render(cut)[1] == "it has caused no failover so far"
-    assert "next: brokerdemo heal f1" in render(cut)[2]
-    assert "it has caused no failover so far" in draw(cut)
+    assert render(cut)[-1] == "no failover was seen"
+    assert timeline_of([cut]).repair == ["brokerdemo heal f1"]
+    assert "no failover was seen" in draw(cut)
     noticed = {**cut, "stages_ms": {**cut["stages_ms"], "detected": 1500.0}}
     assert any(line.startswith("not recovered yet") for line in render(noticed))
 
 
-def test_a_fault_of_the_coordination_server_has_no_controller_stage() -> None:
-    fault = {**KILL, "target": "coordination", "roles": ["coordination"], "detected_by": "exit", "stages_ms": {
-        "detected": 10.0, "controller": None, "reassigned": None, "serving": 60.0}}  # fmt: skip
-    text = "\n".join(render(fault))
-    assert "it answers again, on the same port" in text
-    assert "?" not in text
-    assert "its clients are served again" in "\n".join(render({**fault, "target": "coordination:3"}))
+def test_a_fault_of_the_coordination_server_is_drawn_as_a_list() -> None:
+    fault = {**KILL, "target": "coordination", "t_ns": 0}
+    changes = [{"t_ns": 60_000_000, "fault": "", "text": "coordination accepts clients"}]
+    svg = draw(fault, {"reports": [fault], "changes": changes, "is_complete": False})
+    assert all(text in svg for text in ("+60.0 ms", "accepts clients", "earlier changes are only in events.ndjson"))
+    assert "DETECTED" not in svg
+
+
+def test_a_very_long_list_keeps_its_beginning_and_its_end() -> None:
+    lines = lines_of([{"t_ns": number, "fault": "", "text": str(number)} for number in range(ROWS_MAX + 20)], 0)
+    assert (len(lines), lines[0].text, lines[-1].text) == (ROWS_MAX + 1, "0", str(ROWS_MAX + 19))
+    assert lines[ROWS_MAX // 2].text.startswith("(20 more changes")
 
 
 def test_the_chart_ends_with_the_impact_on_clients() -> None:
-    fault = {**KILL, "probed": ["__prober/1"], "stages_ms": {**KILL["stages_ms"], "first_ack": 55.0},
-             "acked": 120, "acked_lost": 0, "duplicates": 0, "unavailable_ms": 57.2}  # fmt: skip
-    lines = render(fault)
+    fault = {**KILL, "probed": ["__prober/1"], "stages_ms": {**KILL["stages_ms"], "first_ack": 55.0}}
+    lines = render({**fault, "last_check": CHECK}, brief=True)
     assert any("FIRST ACK" in line and "a write to __prober/1" in line for line in lines)
-    said = "0 of 120 acknowledged records lost (the prober's)"
-    assert said in lines
-    assert not any("longest wait" in line for line in lines), "it would repeat the time of the recovery"
-    assert "longest wait of a write: 900 ms" in render({**fault, "unavailable_ms": 900.0})
-    assert said in draw(fault)
-    assert "3 of 120 acknowledged records lost, 2 stored twice" in "\n".join(
-        render({**fault, "acked_lost": 3, "duplicates": 2}, width=140)
-    )
+    said = "9 of 130 acknowledged records lost (the prober's)"
+    assert lines[-2:] == ["recovered in 55.0 ms", said], "the longest wait would repeat the time of the recovery"
+    assert said in draw({**fault, "last_check": CHECK})
+    assert render({**fault, "last_check": CHECK | {"ms": 950, "longest_wait_ms": 900, "duplicates": 2}}, brief=True)[
+        -2:
+    ] == [
+        "longest wait of the prober: 900 ms (measured until +950 ms)",
+        "9 of 130 acknowledged records lost, 2 stored twice (the prober's)",
+    ]
 
 
 def test_uncertain_figures_are_not_shown_as_final() -> None:
-    fault = {**KILL, "acked": 120, "acked_lost": None, "unreadable": 20, "duplicates": None, "unavailable_ms": None,
-             "waiting_ms": 900.0}  # fmt: skip
-    said = "\n".join(render(fault, width=200))
-    assert "a write has been waiting for more than 900 ms" in said
-    assert "20 of 120 acknowledged records cannot be read now, and may be lost" in said
-    said = "\n".join(render({**fault, "refused": ["orders/0"]}, width=200))
-    assert "20 of 120 acknowledged records cannot be read before more replicas are in sync" in said
+    lines = render({**KILL, "last_check": CHECK | {"lost": 0, "unreadable": 20, "is_waiting": True}})
+    assert "longest wait of the prober: at least 50.0 ms (measured until +60.0 ms)" in lines
+    assert "20 of 130 acknowledged records unreadable at +60.0 ms (the prober's)" in lines
 
 
 def test_a_report_of_another_version_is_drawn() -> None:

@@ -355,3 +355,16 @@ def test_a_write_that_waits_for_more_than_a_second_is_reported_as_a_stall() -> N
     script.answer(attempt, answer(offset=0), after_ms=1_050)
     script.take()
     assert [report.event["event"] for report in script.reports] == ["writes_resumed", "first_ack"]
+
+
+@pytest.mark.parametrize(("round_trip_ms", "longest_ms"), [(800, []), (1_600, [1_600])])
+def test_the_time_in_our_own_queue_is_no_part_of_a_stall(round_trip_ms: int, longest_ms: list[int]) -> None:
+    script = Script()
+    script.producer.metadata(leaders((1, 0)))
+    for number, after_ms in enumerate([round_trip_ms] * 5 + [5]):
+        attempt = script.sent()
+        script.producer.write_everywhere(attempt.sent_ns)
+        script.answer(attempt, answer(offset=10_000 * number), after_ms=after_ms)
+    script.take()
+    stalls = [report.event for report in script.reports if report.event["event"] != "first_ack"]
+    assert [event.get("longest_ms") for event in stalls] == [None] * len(longest_ms) + longest_ms

@@ -3,11 +3,11 @@
 import pytest
 
 from brokerdemo.dashboard.recording import Recording
-from brokerdemo.observe.fault_chart import chart_of
 from brokerdemo.observe.metrics import of_fault, of_moments
 from brokerdemo.observe.model.cluster_model import ClusterModel
-from brokerdemo.observe.model.fault import NEEDS_LOAD, Fault
+from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.moments import REPLICATED, SERVING, WRITABLE
+from brokerdemo.observe.statements.wording import NEEDS_LOAD
 from tests.brokerdemo.observe.recorded import EVERYBODY, TIMEOUT_MS, Log
 
 SLOW_DISK = {"disk": {"kind": "slow", "delay_ms": 5_000}}
@@ -33,9 +33,10 @@ def test_new_leaders_that_reject_writes_are_no_recovery() -> None:
     log.fail_over(0, 1, leader=2, isr=[2])
     log.add(40, "replica_moves_scheduled", 4, broker=1, reason="broker_lost", in_ms=8_040)
     log.check(80)
-    assert chart_of(log.report()).result == "not recovered yet: 1 partition rejects writes until replicas move, in 8 s"
-    assert log.summary("f2")["verdict"]["title"] == "Clients cannot write yet."
-    assert "rejects writes" in of_moments(log.report())["writable_ms"]
+    assert "t/0 rejects writes: fewer replicas than min.insync.replicas=2 are in sync" in log.text()
+    assert "replicas of broker 1 move to other brokers in 8 s, unless it returns" in log.text()
+    assert log.summary("f2")["verdict"]["title"] == "Not recovered yet (overlapping faults: f1, f2)."
+    assert "t/0" in of_moments(log.report())["writable_ms"]
     assert (log.report()["recovered"], of_fault(log.report())["recovery_ms"]) == (True, 30)  # their released meanings
 
     log.start(8_000, 1)
@@ -44,9 +45,9 @@ def test_new_leaders_that_reject_writes_are_no_recovery() -> None:
     log.start(8_500, 3)
     log.set_isr(31_859.3, [2, 1, 3])
     log.check(32_000)
-    chart = chart_of(log.report())
-    assert chart.result == "recovered in 8.10 s"
-    assert chart.moments == ((SERVING, "after 30.0 ms"), (WRITABLE, "after 8.10 s"), (REPLICATED, "after 31.9 s"))
+    assert "recovered in 8.10 s (overlapping faults: f1, f2)" in log.text(brief=True)
+    moments = [(SERVING, "after 30.0 ms"), (WRITABLE, "after 8.10 s"), (REPLICATED, "after 31.9 s")]
+    assert log.summary("f2")["moments"] == [*moments, ("overlapping faults", "f1, f2")]
     assert of_moments(log.report()) == {"writable_ms": 8_100, "replicated_ms": 31_859.3}
 
 
@@ -69,7 +70,7 @@ def test_a_stalled_write_is_an_outage_from_when_it_was_due() -> None:
     log.stall(5)
     log.check(2_000)
     assert log.moments() == (None, None)
-    assert "1 partition has kept a write waiting for over 1 s" in log.text()
+    assert "the prober's writes to 1 of its partitions wait for more than 1 s" in log.text()
     log.heal(6_000, "f1")
     log.resume_writes(10_000)
     log.check(10_050)
@@ -104,11 +105,11 @@ def test_a_second_outage_of_a_lasting_fault_changes_the_metric_but_not_the_momen
     log.stall(3_000)
     log.check(4_050)
     assert log.moments()[0] == 1_400
-    assert log.text().splitlines()[1].startswith("writes fail again")
+    assert "writes are delayed" in log.text()
     assert isinstance(of_moments(log.report())["writable_ms"], str)
     log.resume_writes(13_000)
     assert (log.moments()[0], of_moments(log.report())["writable_ms"]) == (1_400, 13_000)
-    assert "1 later outage during the fault; the last ended after 13.0 s" in log.text()
+    assert "the prober's last wait of more than 1 s ended at +13.0 s" in log.text()
 
 
 def test_a_cut_of_the_coordination_server_is_not_judged_before_it_can_act() -> None:
@@ -119,7 +120,7 @@ def test_a_cut_of_the_coordination_server_is_not_judged_before_it_can_act() -> N
     assert log.model.next_decision_ns == log.model.fault("f1").t0_ns + TIMEOUT_MS * 1_000_000
     log.add(1_000, "broker_fenced", 1, reason="")
     log.check(1_600)
-    assert "1 partition is offline until the network is healed" in log.text()
+    assert "t/0 is offline: the leader does not serve" in log.text()
     log.heal(2_000, "f1")
     log.add(2_100, "broker_unfenced", 1, zxid=1)
     log.check(2_150)
@@ -133,7 +134,7 @@ def test_a_short_pause_is_an_outage_without_a_failover() -> None:
     log.inject(0, "pause", 2)
     log.heal(300, "f1")
     log.check(350)
-    assert chart_of(log.report()).result == "recovered in 300 ms, without a failover"
+    assert ("recovered in 300 ms" in log.text(), "DETECTED" in log.text()) == (True, False)
 
 
 def test_a_fenced_follower_keeps_copying_unless_it_has_missed_an_election() -> None:
@@ -170,9 +171,9 @@ def test_a_lasting_fault_is_not_credited_with_the_failover_of_a_kill(kind: str, 
     first, second = log.report("f1"), log.report("f2")
     assert (first["detected_by"], set(first["stages_ms"].values()), first["moved"]) == (None, {None}, [])
     assert (first["next_fault"], first["moments"]["shared_with"]["writable"]) == ({"fault": "f2", "ms": 500}, ["f2"])
-    assert "recovered in 530 ms, shared with f2" in log.text("f1")
+    assert "the last outage ended at +530 ms (overlapping faults: f1, f2)" in log.text("f1")
     assert (second["detected_by"], second["stages_ms"]["serving"]) == ("certificate", 30)
-    assert log.captions("f1").splitlines()[-1].startswith("Fault f2 begins.")
+    assert log.captions("f1").splitlines()[-1].startswith("Broker 1 is killed.")
 
 
 def test_a_paused_broker_that_is_killed_shares_only_the_new_leaders() -> None:
@@ -183,11 +184,10 @@ def test_a_paused_broker_that_is_killed_shares_only_the_new_leaders() -> None:
     report = log.report("f1")
     assert (report["recovered"], report["detected_by"]) == (True, None)
     assert list(report["stages_ms"].values()) == [None, None, None, 530, None]
-    assert "fault f2 began after 500 ms; the stages end there" in log.text("f1")
-    assert "new leaders serve: after 530 ms, shared with f2" in log.text("f1")
+    assert "+500 ms  f2  broker 1 is killed" in log.text("f1")
 
 
-def test_the_rows_end_at_the_next_fault_but_a_program_keeps_the_stages_that_are_certain() -> None:
+def test_overlapping_faults_get_no_chart_but_a_program_keeps_the_stages_that_are_certain() -> None:
     log = Log()
     log.inject(0, "pause", 1)
     log.inject(300, "slow", 3, **SLOW_LINK)
@@ -250,9 +250,9 @@ def test_the_work_for_an_event_does_not_grow_while_a_replica_is_missing(monkeypa
             log.check(ms + 110)
         called = []
         with monkeypatch.context() as patch:
-            feed, report = Fault.feed, Fault.report
+            feed, report = Fault.feed, ClusterModel.report
             patch.setattr(Fault, "feed", lambda *args: called.append(0) or feed(*args))
-            patch.setattr(Fault, "report", lambda *args: called.append(0) or report(*args))
+            patch.setattr(ClusterModel, "report", lambda *args: called.append(0) or report(*args))
             recording = Recording()
             for event in log.events:
                 recording.apply(event)
@@ -276,21 +276,59 @@ def test_a_session_timeout_is_not_blamed_before_it_can_have_run_out(cause: str, 
     assert "session" not in log.text()
 
 
-@pytest.mark.parametrize(
-    ("for_ms", "says"), [(3_000, "the fault lasts 3 s"), (60_000, "replicas move 10 s after the fault")]
-)
-def test_a_reassignment_is_announced_only_if_the_fault_lasts_that_long(for_ms: int, says: str) -> None:
+@pytest.mark.parametrize("for_ms", [3_000, 60_000])
+def test_a_reassignment_is_announced_only_if_the_fault_lasts_that_long(for_ms: int) -> None:
     log = Log()
     log.inject(0, "pause", 1, for_ms=for_ms)
     log.lose(10, 1)
     log.add(10, "replica_moves_scheduled", 4, broker=1, reason="broker_lost", in_ms=10_000)
     log.elect(20, 2, [2, 3])
-    assert dict(chart_of(log.report()).moments)[REPLICATED] == f"not yet; {says}"
-    log.add(30, "controller_resigned", 4, controller_epoch=1, reason="")
-    assert dict(chart_of(log.report()).moments)[REPLICATED] == "not yet"
+    assert ("move to other brokers in 10 s" in log.text()) == (for_ms > 10_000)
 
 
-def test_an_offline_partition_names_the_broker_that_it_waited_for_and_not_its_new_leader() -> None:
+@pytest.mark.parametrize(
+    "withdraw",
+    [
+        lambda log: log.add(50, "controller_resigned", 4, controller_epoch=1, reason=""),
+        lambda log: log.inject(50, "pause", "coordination"),
+        lambda log: log.start(50, 1),
+        lambda log: log.add(50, "replica_moves_scheduled", 4, broker=3, reason="broker_lost", in_ms=5_000),
+        lambda log: log.elect(50, -1, [2]),
+        lambda log: log.check(10_100),
+    ],
+    ids=["no controller", "no coordination", "returned", "spare broker taken", "offline", "overdue"],
+)
+def test_the_timer_of_a_reassignment_is_withdrawn(withdraw) -> None:
+    log = Log()
+    log.lose(-100, 3)
+    log.fail_over(0, 1, leader=2, isr=[2])
+    log.add(40, "replica_moves_scheduled", 4, broker=1, reason="broker_lost", in_ms=10_000)
+    assert "replicas of broker 1 move" in log.text("f1")
+    withdraw(log)
+    assert "replicas of broker 1 move" not in log.text("f1")
+    assert not log.report("f1")["replica_moves"]["is_scheduled"]
+
+
+def test_a_group_that_finds_a_new_coordinator_after_the_recovery_is_no_part_of_it() -> None:
+    log = Log()
+    log.fail_over(0, 1, leader=2, isr=[2, 3])
+    log.check(80)
+    log.add(4_000, "group_resumed", 3, group="shop", protocol="classic", members=1)
+    assert log.report()["groups"] == []
+
+
+def test_slow_writes_are_not_one_long_outage() -> None:
+    log = Log(load=True)
+    log.inject(0, "slow", 1, **SLOW_LINK)
+    log.stall(0)
+    log.add(15_000, "writes_resumed", topic="t", partition=0, longest_ms=1_600)
+    log.check(15_050)
+    assert log.report()["moments"]["longest_outage_ms"] == 1_600
+    assert "waits up to 1.60 s for an ack from t/0, during the next 15.0 s" in " ".join(log.text().split())
+    assert "recovered" not in log.text()
+
+
+def test_an_offline_partition_is_listed_with_the_return_of_a_broker_and_its_new_leader() -> None:
     log = Log()
     log.set_isr(-100, [1])
     log.inject(0, "kill", 1, damage="lose-disk")
@@ -301,8 +339,8 @@ def test_an_offline_partition_names_the_broker_that_it_waited_for_and_not_its_ne
     log.elect(12_000, 2, [2, 3])
     log.check(12_100)
     assert log.report()["stages_ms"]["reassigned"] == 12_000
-    assert log.report()["notes"] == ["t/0 was offline until broker 1 returned; led again after 12.0 s"]
-    assert [name for name, _share in chart_of(log.report()).shares] == ["waiting for a broker"]
+    assert log.report()["awaited_broker"] == ["reassigned"]
+    assert "/workers/1 is created +12.0 s t/0: leader none -> 2, epoch 2" in " ".join(log.text().split())
 
 
 def paused_controller_that_succeeds_itself() -> Log:
@@ -320,14 +358,12 @@ def paused_controller_that_succeeds_itself() -> Log:
 
 
 def test_the_time_without_any_broker_is_not_counted_as_an_election() -> None:
-    shares = dict(chart_of(paused_controller_that_succeeds_itself().report()).shares)
-    assert shares.keys() == {"detection", "waiting for a broker"}
+    log = paused_controller_that_succeeds_itself()
+    assert (log.report()["awaited_broker"], "CONTROLLER" in log.text()) == (["controller"], False)
 
 
 def test_the_replay_continues_after_a_return_until_clients_can_write() -> None:
-    captions = paused_controller_that_succeeds_itself().captions()
-    assert "Broker 1 leads t/0." in captions
-    assert "It follows the current leaders" not in captions
+    assert paused_controller_that_succeeds_itself().captions().endswith("All partitions take writes. ")
 
 
 def test_the_pause_of_a_broker_that_was_lost_before_is_not_waited_for() -> None:
@@ -337,7 +373,7 @@ def test_the_pause_of_a_broker_that_was_lost_before_is_not_waited_for() -> None:
     log.lose(1_400, 1, "session_timeout")
     log.elect(1_410, 2, [2])
     assert log.model.fault("f2").settled
-    assert (log.report()["recovered"], log.report()["stages_ms"]["detected"]) == (True, 1_400)
+    assert (log.report("f1")["recovered"], log.report("f1")["stages_ms"]["detected"]) == (True, 1_400)
 
 
 def test_a_healed_cut_is_over_and_its_lines_fit() -> None:
@@ -347,23 +383,23 @@ def test_a_healed_cut_is_over_and_its_lines_fit() -> None:
     assert max(map(len, log.text().splitlines())) <= 80
     log.heal(5_000, "f1")
     log.check(5_100)
-    assert log.summary()["verdict"]["title"] == "Clients could write again after 5.00 s."
+    assert log.summary()["verdict"]["title"] == "Recovered in 5.00 s."
 
 
-def test_a_timeline_fits_24_lines() -> None:
+def test_the_output_of_kill_fits_24_lines() -> None:
     log = Log()
     log.fail_over(0, 1, leader=2, isr=[2, 3])
     for number in range(20):
         log.add(40, "group_stood_still", 2, group=f"g{number}", protocol="classic", ms=5)
     assert len(log.report()["notes"]) == 20
-    assert 20 < len(log.text().splitlines()) < 24
+    assert len(log.text(brief=True).splitlines()) < 24
 
 
 def test_a_later_change_of_leader_has_a_caption() -> None:
     log = Log()
     log.fail_over(0, 1, leader=2, isr=[2, 3])
     log.elect(50, 3, [2, 3])
-    assert "Now broker 3 leads t/0." in log.captions()
+    assert "Broker 3 leads t/0." in log.captions()
 
 
 def test_a_broker_that_is_added_during_a_fault_is_not_lost() -> None:

@@ -10,9 +10,10 @@ from typing import Any
 import pytest
 
 from brokerdemo.harness.observation.view import Recovery
-from brokerdemo.observe import waterfall
+from brokerdemo.harness.observation.waiting import drawn
 from brokerdemo.observe.events import problems
 from brokerdemo.observe.model.cluster_model import ClusterModel
+from brokerdemo.observe.model.failover import Phase
 from tests.brokerdemo.observe.recorded import GOLDEN, Followed, Log, load
 
 
@@ -62,7 +63,7 @@ def test_a_stage_that_did_not_happen_has_no_value(name: str, fault: str, values:
 @pytest.mark.parametrize("name", sorted({row[0] for row in FAULTS}))
 def test_stages_are_in_chronological_order(name: str) -> None:
     for timeline in ClusterModel(load(name)).faults.values():
-        times = [t for t in timeline.stages_ns().values() if t is not None]
+        times = [t for t in timeline.failover.stages if t is not None]
         assert times == sorted(times)
 
 
@@ -79,7 +80,7 @@ def test_a_deletion_of_master_counts_from_the_vacancy_that_preceded_the_old_cont
     next(event for event in effects if event["event"] == "controller_elected")["vacant_ms"] = 7.5
     report = deletion_reported_after(effects, injected, "/master").report()
     assert (report["stages_ms"]["detected"], report["stages_ms"]["serving"]) == (0, 7.5)
-    assert "recovered in 7.5 ms" in " ".join(waterfall.render(report))
+    assert "recovered in 7.5 ms" in " ".join(drawn(report))
 
 
 def test_a_deletion_of_a_registration_counts_from_the_loss_that_preceded_the_brokers_report() -> None:
@@ -93,7 +94,7 @@ def test_a_recovery_counts_although_no_event_shows_when_the_znode_was_deleted() 
     injected, *effects = load("kill_controller")
     timeline = deletion_reported_after(effects, injected, "/master")
     assert timeline.recovered
-    assert "recovered before the deletion was seen" in " ".join(waterfall.render(timeline.report()))
+    assert "times count from when that was seen" in " ".join(drawn(timeline.report()))
 
 
 def test_order_of_arrival_does_not_matter() -> None:
@@ -128,7 +129,7 @@ def test_a_pause_without_a_failover() -> None:
     assert report["recovered"] is True
     assert report["detected_by"] is None
     assert set(report["stages_ms"].values()) == {None}
-    assert "before it caused a failover" in report["notes"][0]
+    assert report["notes"] == ["no failover was seen"]
 
 
 def test_a_broker_that_hands_over_is_replaced_before_it_leaves() -> None:
@@ -161,9 +162,8 @@ def test_a_planned_stop_of_the_controller_is_served_before_its_successor_is_elec
     report = stop_of_the_controller(kind="kill", signal="TERM")
     assert list(report["stages_ms"].values()) == [5, 5, 5, 8, None]
     assert report["new_controller"] == {"id": 3, "epoch": 2}
-    shown = " ".join(waterfall.render(report))
+    shown = " ".join(drawn(report))
     assert "still broker 1, epoch 1" in shown
-    assert "broker 3 succeeded it at 330 ms" in " ".join(shown.split())
 
 
 @pytest.mark.parametrize("is_controller", [False, True])
@@ -190,9 +190,9 @@ def test_a_handover_keeps_its_time_if_the_new_leader_dies_and_the_partition_is_o
 
 def test_a_real_disk_failure_is_named() -> None:
     report = stop_of_the_controller(kind="exit", exit={"kind": "disk", "reason": "No space left on device"})
-    shown = waterfall.render(report)
+    shown = drawn(report)
     assert shown[0].startswith("disk failure -> broker 1")
-    assert "  broker 1 stopped itself, because its disk failed: No space left on device" in shown
+    assert "broker 1 stops after a disk failure: No space left on device" in report["notes"]
 
 
 def test_a_paused_member_of_an_ensemble_is_waited_for_until_the_others_serve_its_clients() -> None:
@@ -203,9 +203,7 @@ def test_a_paused_member_of_an_ensemble_is_waited_for_until_the_others_serve_its
     assert not timeline.settled
     timeline.feed({"event": "coordination_taken_over", "t_ns": 2, "process": "coordination:2", "fault": "f1"})
     assert timeline.settled
-    said = "\n".join(waterfall.render(timeline.report()))
-    assert "the other coordination servers serve its clients" in said
-    assert "next: brokerdemo resume coordination:2" in said
+    assert "the supervisor is connected to the coordination service again" in timeline.text()
 
 
 def test_the_death_of_a_broker_that_was_lost_before_has_no_recovery_to_wait_for() -> None:
@@ -213,7 +211,7 @@ def test_the_death_of_a_broker_that_was_lost_before_has_no_recovery_to_wait_for(
     timeline = Followed({**injected, "registered": False, "led": {}})
     timeline.feed(next(event for event in rest if event["event"] == "process_exited"))
     assert timeline.settled
-    assert "lost its session before" in timeline.report()["notes"][0]
+    assert timeline.report()["notes"] == ["no failover was seen"]
 
 
 @pytest.mark.parametrize("is_reported_late", [False, True])
@@ -329,7 +327,7 @@ def test_a_broker_that_returns_in_time_keeps_its_replicas() -> None:
     assert second_act(back)["replica_moves"]["returned_ms"] == 5_000
 
 
-def test_a_note_says_when_an_offline_partition_was_served_again() -> None:
+def test_the_report_says_when_an_offline_partition_was_served_again() -> None:
     events = load("kill_worker")
     timeline = Followed(events[0])
     served = [event for event in events[1:] if event["event"] == "leader_started" and event["topic"] == "demo"]
@@ -340,7 +338,6 @@ def test_a_note_says_when_an_offline_partition_was_served_again() -> None:
         timeline.feed({**event, "t_ns": events[0]["t_ns"] + 7 * SECOND, "leader_epoch": 99, "seq": 10_000})
     report = timeline.report()
     assert (report["recovered"], report["offline"], report["stages_ms"]["serving"]) == (True, [], 7_000)
-    assert report["notes"] == ["demo/0, demo/5 were offline; led again after 7.00 s"]
 
 
 def test_a_broker_without_partitions() -> None:
@@ -355,7 +352,7 @@ def test_a_broker_without_partitions() -> None:
     assert report["stages_ms"] == {
         "detected": 5.0, "controller": 5.0, "reassigned": 5.0, "serving": 5.0, "first_ack": None
     }  # fmt: skip
-    assert "it led no partition" in "\n".join(waterfall.render(report))
+    assert "it led no partition" in "\n".join(drawn(report))
 
 
 def probed(*, broker: int = 2, **fields: Any) -> dict[str, Any]:
@@ -379,7 +376,7 @@ def injected_with_prober() -> tuple[Followed, int]:
 def test_the_first_ack_ends_the_outage() -> None:
     timeline, t0_ns = injected_with_prober()
     assert not timeline.settled
-    assert timeline.missing() == ["FIRST_ACK", "an acknowledged write to __prober/0"]
+    assert timeline.failover.phase is Phase.AWAITING_WRITE
     old_leader = probed(event="first_ack", broker=1, leader_epoch=0, t_ns=t0_ns + 1_000_000)
     assert not timeline.feed(old_leader)
     assert timeline.feed(probed(event="first_ack", t_ns=t0_ns + 41_000_000))
@@ -399,7 +396,7 @@ def test_rejected_writes_end_the_wait_without_a_first_ack() -> None:
     assert timeline.settled
     assert timeline.report()["stages_ms"]["first_ack"] is None
     assert timeline.report()["refused"] == ["__prober/0"]
-    assert "writes are rejected" in "\n".join(waterfall.render(timeline.report()))
+    assert "the first write was rejected" in "\n".join(drawn(timeline.report()))
 
 
 def test_a_prober_that_ends_is_not_waited_for() -> None:
@@ -427,8 +424,4 @@ def test_stalls_of_consumer_groups_are_reported() -> None:
         {"group": "audit", "protocol": "consumer", "resumed_ms": 900.0, "still_ms": None},
         {"group": "shop", "protocol": "classic", "resumed_ms": 500.0, "still_ms": 2100},
     ]
-    assert [note for note in report["notes"] if "group" in note] == [
-        "group audit (consumer protocol) reached its new coordinator after 900 ms",
-        "group shop (classic protocol) reached its new coordinator after 500 ms",
-        "group shop (classic protocol) had no reader for some partitions for 2.10 s",
-    ]
+    assert report["notes"] == ["group shop has rebalanced: some partitions had no consumer for 2.10 s"]

@@ -208,4 +208,4 @@ def test_a_removed_broker_is_not_expected_to_catch_up_or_to_return() -> None:
     log.set_isr(1_020, [1])
     log.check(1_030)
     (outage,) = log.report()["moments"]["outages"]
-    assert (outage["until"], outage["waits_for"]) == ("broker 2 returns", [2])
+    assert (outage["until"], outage["waits_for"]) == ("", [2])

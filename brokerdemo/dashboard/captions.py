@@ -1,0 +1,172 @@
+"""Selects the captions of a replay. The title is a statement, and the detail explains its term."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.events import is_internal
+from brokerdemo.observe.fault_chart import roles_of
+from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.model.history import Entry
+from brokerdemo.observe.model.injections import ends_process
+from brokerdemo.observe.model.state import State
+from brokerdemo.observe.statements import measurements
+from brokerdemo.observe.statements import types as t
+from brokerdemo.observe.statements.changes import Observed, observed_in
+from brokerdemo.observe.statements.types import Method, ProcessStep, ReplicaStep, WritesStep
+from brokerdemo.observe.statements.wording import explain, say, sentence
+
+READING_S: Final = 1.6
+"""How long the replay pauses at a caption."""
+GLANCE_S: Final = 0.5
+"""How long it pauses at a caption that is similar to an earlier one."""
+TITLE_MAX: Final = 56
+"""The number of characters that fit into one line of the projector view."""
+
+_LABELS: Final[Mapping[object, str]] = {
+    t.FaultBegan: "fault", t.FaultHealed: "healed", t.ZnodeChanged: "znode", t.ControllerElected: "controller",
+    t.RoleChanged: "election", t.LeaderChanged: "leaders", t.Truncated: "truncated", t.MovesDue: "delay",
+    t.FirstAck: "first record", t.RecordsChecked: "check", t.Rebalanced: "rebalance",
+    ProcessStep.EXITED: "exit", ProcessStep.FENCED: "fenced", ProcessStep.RESUMED: "resumed",
+    ReplicaStep.LEADS: "serving", ReplicaStep.ADDED: "copy", ReplicaStep.LEFT_ISR: "ISR",
+    ReplicaStep.JOINED_ISR: "in sync", ReplicaStep.REMOVED: "moved", WritesStep.ALL_RESUMED: "writes",
+}  # fmt: skip
+"""The labels on the replay's time axis."""
+
+
+class Caption(NamedTuple):
+    """The text that a replay shows at an event, and how long the replay pauses there."""
+
+    statement: t.Statement
+    title: str
+    detail: str
+    label: str
+    stands_s: float
+
+
+def title_of(statement: t.Statement) -> str:
+    """Word a statement as a title, with as many names of partitions as fit."""
+    titles = [sentence(say(statement, most)) for most in (3, 2, 1)]
+    return next((title for title in titles if len(title) <= TITLE_MAX), titles[-1])
+
+
+def opening(reports: Sequence[FaultReport]) -> t.FaultBegan:
+    """Return the first statement of a replay, which is about all faults of the command."""
+    return t.FaultBegan(tuple(report["target"] for report in reports), reports[0])
+
+
+def captions_of(
+    reports: Sequence[FaultReport], events: Sequence[Event], history: Sequence[Entry], state: State
+) -> dict[int, list[Caption]]:
+    """Return the captions for the events of a replay, by the `id` of the event. `history` has their changes."""
+    changes = [one for one in observed_in(history, state) if one.evidence["t_ns"] >= reports[0]["t_ns"]]
+    selected = [(events[0], opening(reports)), *_of_changes(reports, changes, state), *_of_events(reports, events)]
+    position = {id(event): number for number, event in enumerate(events)}
+    captions: dict[int, list[Caption]] = {}
+    shown: set[object] = set()
+    for event, statement in sorted(selected, key=lambda pair: position[id(pair[0])]):
+        kind = getattr(statement, "step", type(statement))
+        is_repeated = kind in shown and isinstance(
+            statement, t.ProcessChanged | t.ReplicaChanged | t.LeaderChanged | t.Truncated
+        )
+        shown.add(kind)
+        label, stands_s = ("", GLANCE_S) if is_repeated else (_LABELS.get(kind, ""), READING_S)
+        title, detail = title_of(statement), _detail(statement, reports)
+        if isinstance(statement, t.RecordsGivenUp):
+            title, detail = "Records are lost.", title
+        captions.setdefault(id(event), []).append(Caption(statement, title, detail, label, stands_s))
+    return captions
+
+
+def _of_changes(
+    reports: Sequence[FaultReport], changes: Sequence[Observed], state: State
+) -> Iterator[tuple[Event, t.Statement]]:
+    """Select the changes that a class needs in order to follow the picture."""
+    own, is_unsafe = {report["fault"] for report in reports}, bool(state.started and state.started.get("unsafe"))
+    cut_off = {report["target"] for report in reports if report["kind"] == "cut"}
+    replaced: dict[str, int] = {}  # the partitions whose new leader does not serve yet, with their old leader
+    shows_outage = False
+    for _, statement, event in changes:
+        match statement:
+            case t.FaultBegan(_, injected) if injected["fault"] in own:
+                continue
+            case (
+                t.SlowWrites()
+                | t.GroupResumed()
+                | t.ProcessChanged(step=ProcessStep.STARTED | ProcessStep.DISCONNECTED)
+            ):
+                continue
+            case t.WritesChanged(step=WritesStep.ALL_RESUMED):
+                if not shows_outage:
+                    continue
+                shows_outage = False
+            case t.WritesChanged(step=WritesStep.STOPPED) if event["event"] == "fault_injected" and (
+                event["fault"] not in own or ends_process(event)
+            ):
+                continue
+            case t.WritesChanged(step=WritesStep.RESUMED):
+                continue
+            case t.WritesChanged():
+                shows_outage = True
+            case t.LeaderChanged() | t.ReplicaChanged() | t.Truncated() if is_internal(statement.subjects[0]):
+                continue
+            case t.ReplicaChanged(_, broker, ReplicaStep.LEFT_ISR) if broker in replaced.values():
+                continue
+            case t.LeaderChanged(names, old):
+                replaced |= dict.fromkeys(names, old)
+            case t.ReplicaChanged(names, broker, ReplicaStep.LEADS):
+                if not (old_leaders := {name: replaced.pop(name) for name in names if name in replaced}):
+                    continue
+                statement = statement._replace(subjects=tuple(old_leaders))
+                name, old = min(old_leaders.items())
+                if is_unsafe and old in cut_off:
+                    yield event, t.TwoLeaders((name,), broker, old)
+                    continue
+            case t.FaultHealed():
+                cut_off.clear()
+        yield event, statement
+
+
+def _of_events(reports: Sequence[FaultReport], events: Sequence[Event]) -> Iterator[tuple[Event, t.Statement]]:
+    """Yield the clients' measurements, and the controller's timer if the replay shows the moves."""
+    own = {report["fault"] for report in reports}
+    moved = {
+        broker for e in events if e["event"] == "assignment_planned" and e["moves"] for broker in e.get("brokers", ())
+    }
+    outcome: object = None
+    for event in events:
+        ms = (event["t_ns"] - reports[0]["t_ns"]) / NS_PER_MS
+        match event["event"]:
+            case "replica_moves_scheduled" if event["broker"] in moved and event["reason"] == "broker_lost":
+                yield event, t.MovesDue(event["broker"], event["in_ms"], is_lost=True)
+            case "client_checked" if event["fault"] in own:
+                yield event, t.RecordsChecked(ms, event["acked"], event["lost"], acks=event["acks"])
+            case "records_checked" if event.get("fault") in own and outcome != (
+                event["lost"],
+                bool(event["unreadable"]),
+            ):
+                outcome = event["lost"], bool(event["unreadable"])
+                yield event, t.RecordsChecked(ms, event["acked"], event["lost"], event["unreadable"])
+    if (acked_ms := measurements.stage_ms(reports, "first_ack")) is not None:
+        by_ns = reports[0]["t_ns"] + (acked_ms + 0.01) * NS_PER_MS
+        is_shown = any(event["event"] != "records_checked" and event["t_ns"] > by_ns - NS_PER_MS for event in events)
+        if is_shown and (acks := [e for e in events if e["event"] == "first_ack" and e["t_ns"] <= by_ns]):
+            yield acks[-1], t.FirstAck(acked_ms)
+
+
+def _detail(statement: t.Statement, reports: Sequence[FaultReport]) -> str:
+    related: t.Statement | None = None
+    match statement:
+        case t.FaultBegan(_, injected) if injected is reports[0] and (roles := roles_of(reports)):
+            return f"Roles: {roles}. {explain(statement)}".strip()
+        case t.ProcessChanged(processes, ProcessStep.EXITED):
+            methods = (
+                m for report in reports if report["target"] in processes for m in measurements.circumstances(report)
+            )
+            related = next(
+                (m for m in methods if m in (Method.CERTIFICATE, Method.SIMULATED_POWER_CUT, Method.TIMEOUT)), None
+            )
+        case t.RecordsChecked(acks=None):
+            related = measurements.longest_wait(reports)
+    return explain(statement) if related is None else sentence(say(related))

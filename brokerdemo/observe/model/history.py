@@ -1,0 +1,29 @@
+"""The entries of a cluster's history: the changes of its state and its outages, and some other events."""
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple, TypeAlias
+
+from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.model.entities import Change
+from brokerdemo.observe.model.outages import OutageChange, Stall
+
+_OCCURRENCES: Final = {
+    "broker_lost", "controller_resigned", "disk_failed", "group_resumed", "group_stood_still", "log_discarded",
+    "log_truncated", "process_exited", "records_given_up", "registration_ended", "session_expired", "session_given_up",
+    "unclean_election",
+}  # fmt: skip
+
+
+class Occurrence(NamedTuple):
+    """An event that belongs into the history even if it changes no state, such as a truncation or a rebalance."""
+
+    evidence: Event
+
+
+Entry: TypeAlias = Change | OutageChange | Stall | Occurrence
+
+
+def entries_of(event: Event, changes: Sequence[Change], outages: Sequence[OutageChange | Stall]) -> list[Entry]:
+    """Return what an event adds to the history, given what it has changed in the state and in the outages."""
+    occurrences = [Occurrence(event)] if event["event"] in _OCCURRENCES else []
+    return [*occurrences, *changes, *outages]

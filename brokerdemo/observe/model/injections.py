@@ -1,0 +1,55 @@
+"""What a fault can do, as far as its `fault_injected` event alone tells."""
+
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.observe.event_types import FaultInjected
+from brokerdemo.observe.fault_kinds import GRACEFUL, kind_of
+from brokerdemo.observe.moments import STALL_NS
+
+
+def is_signal(injected: FaultInjected) -> bool:
+    """Return True unless the fault is one of a link or a disk."""
+    return not kind_of(injected).part
+
+
+def shuts_down(injected: FaultInjected) -> bool:
+    """Return True if the target performs a controlled shutdown, handing over its leaderships before it exits."""
+    return injected.get("signal") in GRACEFUL or kind_of(injected).ends_process
+
+
+def ends_process(injected: FaultInjected) -> bool:
+    return injected.get("signal") == "KILL" or injected["kind"] == "exit" or shuts_down(injected)
+
+
+def stops_at_once(injected: FaultInjected) -> bool:
+    """Return True if the target stops serving at the time of the fault, without a controlled shutdown."""
+    return injected.get("signal") == "STOP" or (ends_process(injected) and not shuts_down(injected))
+
+
+def concerns_heartbeats(injected: FaultInjected) -> bool:
+    """Return False for a fault of a broker's links that spares its links to the coordination service."""
+    if injected["kind"] not in ("cut", "slow") or isinstance(injected["target"], str):
+        return True
+    return any(isinstance(peer, str) and peer != "clients" for peer in injected["peers"])
+
+
+def may_end_sessions(injected: FaultInjected) -> bool:
+    """Return True if the fault stops heartbeats, or delays a round trip by more than the time between two."""
+    is_delay = injected["kind"] in ("slow", "disk") and not shuts_down(injected)
+    is_slight = is_delay and _round_trip_ms(injected) < injected.get("session_timeout_ms", 0) / 3
+    return concerns_heartbeats(injected) and not is_slight
+
+
+def slows_records(injected: FaultInjected) -> bool:
+    """Return True for a fault of a broker's disk, and for its slow link to clients or to another broker."""
+    peers = injected["peers"] if injected["kind"] == "slow" else ()
+    is_on_path = "disk" in injected or any(isinstance(peer, int) or peer == "clients" for peer in peers)
+    return "broker" in injected and is_on_path
+
+
+def may_stall_writes(injected: FaultInjected) -> bool:
+    return slows_records(injected) and _round_trip_ms(injected) * NS_PER_MS >= STALL_NS
+
+
+def _round_trip_ms(injected: FaultInjected) -> int:
+    delay_ms = injected["disk"]["delay_ms"] if "disk" in injected else injected.get("delay_ms", 0)
+    return 2 * (delay_ms + injected.get("jitter_ms", 0))

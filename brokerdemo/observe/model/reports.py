@@ -1,0 +1,215 @@
+"""Builds the JSON objects that describe a fault and the ongoing outages. These functions change nothing."""
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.observe.event_types import Controller, Outage
+from brokerdemo.observe.fault_kinds import details_of
+from brokerdemo.observe.fault_report import ClientReport, FaultReport, MomentsReport, ReplicaMovesReport
+from brokerdemo.observe.model import remedies
+from brokerdemo.observe.model.fault import Fault
+from brokerdemo.observe.model.injections import shuts_down
+from brokerdemo.observe.model.outages import Cause, Outages
+from brokerdemo.observe.model.recovery import later_outages
+from brokerdemo.observe.model.stages import has_handed_over
+from brokerdemo.observe.model.state import State
+from brokerdemo.observe.statements import wording
+from brokerdemo.observe.statements.measurements import notes_of
+from brokerdemo.topic_partition import TopicPartition
+
+SCHEMA: Final = "brokerdemo.fault/1"
+SHARED_MAX: Final = 10
+
+
+def outages_json(state: State, causes: Mapping[TopicPartition, Cause], now_ns: int) -> list[Outage]:
+    """Return the outages of these partitions, one for each combination of a cause and its remedies."""
+    scheduled = remedies.timers(state, now_ns) if causes else {}
+    alike: dict[object, list[TopicPartition]] = {}  # a large cluster has thousands of partitions, but few states
+    for key, cause in sorted(causes.items()):
+        one = state.partitions[key]
+        alike.setdefault((key.topic, cause, one.leader, one.replicas, one.isr, one.waiting_for), []).append(key)
+    grouped: dict[tuple[Cause, int, tuple[int | str, ...], int | None], list[TopicPartition]] = {}
+    for keys in alike.values():
+        key, cause, min_isr, due_ns = keys[0], causes[keys[0]], 0, None
+        if cause is Cause.TOO_FEW_IN_SYNC:
+            min_isr, due_ns = state.min_isr(key, state.partitions[key]), remedies.refilled_ns(state, key, scheduled)
+        grouped.setdefault((cause, min_isr, remedies.to_repair(state, key, cause), due_ns), []).extend(keys)
+    return [
+        {
+            "partitions": [str(key) for key in sorted(keys)],
+            "effect": cause.effect,
+            "why": wording.why(cause, min_isr),
+            "cause": cause.name.lower(),
+            "until": "" if due_ns is None else wording.REPLICAS_MOVE,
+            "waits_for": list(to_repair),
+            "in_ms": None if due_ns is None else (due_ns - now_ns) // NS_PER_MS,
+        }
+        for (cause, min_isr, to_repair, due_ns), keys in grouped.items()
+    ]
+
+
+def report_of(
+    fault: Fault, state: State, outages: Outages, ongoing: Callable[[], list[Outage]], now_ns: int
+) -> FaultReport:
+    """Return a fault's report as of `now_ns`. `ongoing` returns the cluster's ongoing outages."""
+    injected, failover = fault.injected, fault.failover
+    seen, partitions, is_own = failover.seen, failover.partitions, failover.is_own
+    has_failover = any(failover.stages) or (is_own and shuts_down(injected))
+    controller_before = controller = injected.get("controller") or None
+    if is_own and (elected := failover.new_controller):
+        controller = Controller(id=elected["broker"], epoch=elected["controller_epoch"])
+    report: FaultReport = {
+        "schema": SCHEMA,
+        "fault": fault.id,
+        "kind": injected["kind"],
+        "signal": injected.get("signal"),
+        "target": fault.target,
+        "roles": list(injected.get("roles") or ()),
+        "pid": injected.get("pid"),
+        "t_ns": fault.t0_ns,
+        "detected_by": fault.detected_by,
+        "stages_ms": {stage: _ms(fault, t_ns) for stage, t_ns in failover.stages._asdict().items()},
+        "recovered": fault.recovered,
+        "settled": fault.settled,
+        "exited_ms": _ms(fault, seen.exited) if is_own else None,
+        "certificate_ms": _ms(fault, seen.certificate) if is_own else None,
+        "healed_ms": _ms(fault, seen.healed),
+        "led": sorted(map(str, partitions.led)),
+        "follows": sorted(injected.get("follows") or ()),
+        "moved": [
+            {
+                "topic": key.topic, "partition": key.partition, "from": fault.target, "to": takeover.leader,
+                "leader_epoch": takeover.leader_epoch, "ms": fault.ms(takeover.t_ns),
+            }
+            for key, takeover in sorted(partitions.takeovers.items(), key=lambda item: str(item[0]))
+            if has_failover
+        ],
+        "offline": sorted(map(str, partitions.offline)) if has_failover else [],
+        "refused": sorted(map(str, partitions.rejecting)),
+        "probed": sorted(map(str, partitions.probed)),
+        **_clients(fault, now_ns),  # type: ignore[typeddict-item]  # mypy misses the optional keys, which follow
+        "handed_over": has_handed_over(injected, seen, partitions.progress),
+        "controller_before": controller_before,
+        "new_controller": controller,
+        "coordination_leader_before": injected.get("coordination_leader"),
+        "new_coordination_leader": None,
+        "replica_moves": _replica_moves(fault, state, now_ns),
+        "session_timeout_ms": injected.get("session_timeout_ms"),
+        "conditions": injected.get("conditions"),
+        "notes": [],
+        "lost_brokers": sorted(fault.impact.lost_brokers),
+    }  # fmt: skip
+    report = {**report, **details_of(injected)}
+    if leader := failover.new_ensemble_leader:
+        elected_ms = fault.ms(leader["t_ns"])
+        report["new_coordination_leader"] = {"process": leader["process"], "epoch": leader["epoch"], "ms": elected_ms}
+    awaited = {"controller": failover.controller_has_returned, "reassigned": partitions.progress.back_online}
+    if is_own and any(awaited.values()):
+        report["awaited_broker"] = [stage for stage in awaited if awaited[stage]]
+    if check := fault.impact.latest_check:
+        report["last_check"] = {
+            "ms": fault.ms(check["t_ns"]),
+            "longest_wait_ms": check["unavailable_ms"],
+            "is_waiting": check.get("waiting_ms") is not None,
+            "acked": check["acked"],
+            "lost": check["lost"],
+            "unreadable": check.get("unreadable", 0),
+            "duplicates": check.get("duplicates", 0),
+        }
+    if fault.impact.given_up:
+        report["given_up"] = list(fault.impact.given_up)
+    if fault.has_moments:
+        report["moments"] = _moments(fault, outages, ongoing, now_ns)
+    if fault.next_faults:
+        report["next_fault"] = {"fault": fault.next_faults[0].id, "ms": fault.ms(fault.next_faults[0].t0_ns)}
+    if "for_ms" in injected:
+        report["for_ms"] = injected["for_ms"]
+    if "injected_with" in injected:
+        report["injected_with"] = injected["injected_with"]
+    problems = fault.impact.check.get("problems", ()) if fault.impact.check else ()
+    report["notes"] = [*map(wording.say, notes_of(report)), *problems]
+    return report
+
+
+def _ms(fault: Fault, t_ns: int | None) -> float | None:
+    return None if t_ns is None else fault.ms(t_ns)
+
+
+def _clients(fault: Fault, now_ns: int) -> ClientReport:
+    """Return the figures about clients. Each is None until it is certain, and without a prober.
+
+    A client of a partition that the target led waits until it is served again, even if the prober was served sooner.
+    """
+    check, partitions = fault.impact.check, fault.failover.partitions
+    waited_ms = waiting_ms = None
+    if check:
+        since_ns = list(partitions.waiting_since_ns.values())
+        if (pending_ms := check.get("waiting_ms")) is not None:
+            since_ns.append(check["t_ns"] - round(pending_ms * NS_PER_MS))
+        if since_ns:
+            waiting_ms = round(max(now_ns - min(since_ns), 0) / NS_PER_MS, 3)
+        else:
+            waited_ms = max(check["unavailable_ms"], round(partitions.longest_wait_ns / NS_PER_MS, 3))
+    readable = check if check and not check.get("unreadable") else None
+    return {
+        "unavailable_ms": waited_ms,
+        "waiting_ms": waiting_ms,
+        "acked": check.get("acked") if check else None,
+        "acked_lost": readable.get("lost") if readable else None,
+        "unreadable": check.get("unreadable") if check else None,
+        "duplicates": readable.get("duplicates") if readable else None,
+        "groups": [group.copy() for _name, group in sorted(fault.impact.groups.items())],
+    }
+
+
+def _moments(fault: Fault, outages: Outages, ongoing: Callable[[], list[Outage]], now_ns: int) -> MomentsReport:
+    moments, serving_ns = fault.moments, fault.failover.stages.serving
+    later = later_outages(fault, outages, now_ns)
+    periods = [
+        (max(0.0, fault.ms(s.began_ns)), None if s is outages.ongoing_span else fault.ms(s.ended_ns)) for s in later
+    ]
+    is_ongoing = moments.writable_ns is None or any(span is outages.ongoing_span for span in later)
+    report: MomentsReport = {
+        "writable_ms": _ms(fault, moments.writable_ns) if moments.is_measured else None,
+        "replicated_ms": _ms(fault, moments.replicated_ns),
+        "outages": ongoing() if is_ongoing else [],
+        "longest_outage_ms": None if moments.writable_ns is None else round(moments.longest_outage_ns / NS_PER_MS, 3),
+        "later_outages": periods,
+        "was_only_slow": later[-1].was_only_slow if later else moments.was_only_slow,
+        "shared_with": {
+            "serving": [] if serving_ns is None else _later_faults(fault, serving_ns),
+            "writable": _later_faults(fault, moments.writable_ns),
+            "replicated": _later_faults(fault, moments.replicated_ns),
+        },
+    }
+    if not moments.is_measured and moments.writable_ns is not None:
+        report["not_measured"] = wording.NEEDS_LOAD
+    return report
+
+
+def _later_faults(fault: Fault, until_ns: int | None) -> list[str]:
+    """Return the ids of the first later faults that began before `until_ns`, or at all if that is None."""
+    ids: list[str] = []
+    faults = fault.next_faults
+    while faults and len(ids) < SHARED_MAX and (until_ns is None or faults[0].t0_ns < until_ns):
+        ids += [later.id for later in faults]
+        faults = faults[0].next_faults
+    return ids
+
+
+def _replica_moves(fault: Fault, state: State, now_ns: int) -> ReplicaMovesReport | None:
+    moves = fault.replica_moves
+    if moves.due_ns is None and moves.started_ns is None:
+        return None
+    is_ahead = moves.started_ns is None and moves.returned_ns is None
+    timer = remedies.timers(state, now_ns).get(int(fault.target)) if is_ahead else None
+    return {
+        "moves": moves.count,
+        "due_ms": _ms(fault, moves.due_ns),
+        "returned_ms": _ms(fault, moves.returned_ns),
+        "started_ms": _ms(fault, moves.started_ns),
+        "finished_ms": _ms(fault, moves.finished_ns),
+        "is_scheduled": timer is not None,
+        "in_ms": None if timer is None else (timer.due_ns - now_ns) // NS_PER_MS,
+    }

@@ -1,0 +1,166 @@
+"""Follows the partitions of a fault's target: their new leaders, and later the reassignment of its replicas."""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.internal_topics import PROBER_TOPIC
+from brokerdemo.observe.event_types import Event, FaultInjected
+from brokerdemo.observe.model.entities import PartitionChange
+from brokerdemo.observe.model.injections import stops_at_once
+from brokerdemo.observe.model.stages import Progress
+from brokerdemo.topic_partition import TopicPartition
+
+
+class Takeover(NamedTuple):
+    leader: int
+    leader_epoch: int
+    t_ns: int
+
+
+class TargetPartitions:
+    """The partitions that a fault's target led, until others lead them."""
+
+    def __init__(self, injected: FaultInjected) -> None:
+        self.led = _parse(injected.get("led") or {})
+        """The partitions that the target led, with their leader epochs. `probed` has those of the prober's topic."""
+        self.probed = _parse(injected.get("probed") or {})
+        self.unserved = set(self.led)
+        self.unacked = set(self.probed)
+        self.offline: set[TopicPartition] = set()
+        self.rejecting: set[TopicPartition] = set()
+        self.takeovers: dict[TopicPartition, Takeover] = {}
+        self.waiting_since_ns = dict.fromkeys(self.led if stops_at_once(injected) else (), injected["t_ns"])
+        """Since when the clients of each partition have been waiting for a leader."""
+        self.longest_wait_ns = 0
+        self._injected = injected
+        self._unwritten = set(injected.get("led") or injected.get("follows") or ())
+        self._written_ns = self._back_online_ns = self._served_ns = self._acked_ns = 0
+
+    @property
+    def progress(self) -> Progress:
+        return Progress(
+            written=None if self._unwritten else self._written_ns,
+            back_online=self._back_online_ns,
+            served=None if self.unserved else self._served_ns,
+            acknowledged=None if self.unacked or not self.probed else self._acked_ns,
+        )
+
+    @property
+    def awaits_write(self) -> bool:
+        return bool(self.unacked - self.rejecting - self.offline)
+
+    @property
+    def is_rest_offline(self) -> bool:
+        return bool(self.unserved) and self.unserved <= self.offline
+
+    def note_own_takeovers(self, changes: Iterable[PartitionChange]) -> None:
+        """Note the partitions that the target itself began to lead just before it was lost. Such events arrive late.
+
+        An unknown partition counts only if it was taken over before the fault, or the target was killed: a broker that
+        is cut off or slow may really have become its leader since.
+        """
+        injected = self._injected
+        for change in changes:
+            key, after, t_ns = change.key, change.after, change.evidence["t_ns"]
+            if not after or after.leader != injected["target"] or not change.is_takeover or key in self.takeovers:
+                continue
+            known = self.probed if key.topic == PROBER_TOPIC else self.led
+            if key in known:
+                known[key] = after.leader_epoch
+            elif t_ns <= injected["t_ns"] or injected.get("signal") == "KILL":
+                known[key] = after.leader_epoch
+                if known is self.led:
+                    self.unserved.add(key)
+                    self.waiting_since_ns[key] = max(t_ns, injected["t_ns"])
+                elif "probed" in injected:
+                    self.unacked.add(key)
+
+    def apply(self, event: Event, changes: Iterable[PartitionChange], *, is_failing_over: bool) -> None:
+        """Note what an event shows. A write of the controller counts only while the target `is_failing_over`."""
+        t_ns = event["t_ns"]
+        for change in changes:
+            if change.key in self.unserved or change.key in self.unacked:
+                self._on_change(change, t_ns)
+        match event["event"]:
+            case "assignment_written" if is_failing_over and not self._unwritten.isdisjoint(event["partitions"]):
+                self._unwritten.difference_update(event["partitions"])
+                self._written_ns = max(self._written_ns, t_ns)
+            case "first_ack" | "writes_refused":
+                key = TopicPartition(event["topic"], event["partition"])
+                if key not in self.unacked or event["leader_epoch"] <= self.probed[key]:
+                    return  # only a new leader counts
+                if event["event"] == "writes_refused":
+                    self.rejecting.add(key)
+                else:
+                    self.unacked.discard(key)
+                    self.rejecting.discard(key)
+                    self._acked_ns = max(self._acked_ns, t_ns)
+            case "process_exited" if event.get("process") == "prober":
+                self.probed.clear()
+                self.unacked.clear()
+
+    def _on_change(self, change: PartitionChange, t_ns: int) -> None:
+        key, after = change.key, change.after
+        if after is None:  # its topic was deleted
+            self.unacked.discard(key)
+            self._unwritten.discard(str(key))
+            self._stop_waiting_for(key, t_ns)
+        elif change.is_going_offline:
+            self.offline.add(key)
+            if key in self.unserved:
+                self.waiting_since_ns.setdefault(key, t_ns)
+        elif key in self.unserved:
+            if key in self.offline and change.elected is not None:
+                self._back_online_ns = max(self._back_online_ns, t_ns)
+            if change.is_takeover and after.leader_epoch > self.led[key]:
+                self.takeovers[key] = Takeover(after.leader, after.leader_epoch, t_ns)
+                self._served_ns = max(self._served_ns, t_ns)
+                self._stop_waiting_for(key, t_ns)
+
+    def _stop_waiting_for(self, key: TopicPartition, t_ns: int) -> None:
+        self.unserved.discard(key)
+        self.offline.discard(key)
+        self.longest_wait_ns = max(self.longest_wait_ns, t_ns - self.waiting_since_ns.pop(key, t_ns))
+
+    def end_waits(self, t_ns: int) -> None:
+        """End the waits of all clients, because the target serves its partitions again."""
+        self.longest_wait_ns = max(self.longest_wait_ns, t_ns - min(self.waiting_since_ns.values(), default=t_ns))
+        self.waiting_since_ns.clear()
+
+
+@dataclass(slots=True)
+class ReplicaMoves:
+    """The reassignment of a lost broker's replicas, which starts after `reassign.delay.ms`."""
+
+    broker: int | str
+    due_ns: int | None = None
+    returned_ns: int | None = None
+    started_ns: int | None = None
+    finished_ns: int | None = None
+    count: int = 0
+    moving: set[str] = field(default_factory=set)
+
+    def apply(self, event: Event) -> bool:
+        """Process an event, and return True if it concerns this reassignment."""
+        t_ns, is_for_loss = event["t_ns"], event.get("reason") == "broker_lost"
+        match event["event"]:
+            case "replica_moves_scheduled" if is_for_loss and event["broker"] == self.broker and not self.started_ns:
+                self.due_ns = t_ns + event["in_ms"] * NS_PER_MS
+            case "broker_registered" if event["broker"] == self.broker and not self.started_ns:
+                self.returned_ns = t_ns
+            case "assignment_planned" if is_for_loss and event["moves"] and self.broker in event.get("brokers", ()):
+                self.started_ns = self.started_ns or t_ns
+                self.count += event["moves"]
+                self.moving.update(event.get("moving", ()))
+            case "replica_moves_finished" if not self.moving.isdisjoint(event["partitions"]):
+                self.moving.difference_update(event["partitions"])
+                self.finished_ns = None if self.moving else t_ns
+            case _:
+                return False
+        return True
+
+
+def _parse(epochs: Mapping[str, int]) -> dict[TopicPartition, int]:
+    return {TopicPartition.parse(name): epoch for name, epoch in epochs.items()}

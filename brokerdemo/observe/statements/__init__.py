@@ -1,0 +1,10 @@
+"""Everything that brokerdemo says about a cluster's faults. Displays only select statements and lay them out.
+
+    types.py          the closed set of statements: observed changes, measurements and present conditions
+    wording.py        the sentence for each statement, and the explanations of terms
+    changes.py        derives the changes from the model's history
+    measurements.py   derives the measurements from the reports of faults
+    conditions.py     derives the conditions from the model's state
+
+No statement assigns a cause, and only `MovesDue` is about the future.
+"""

@@ -1,0 +1,107 @@
+"""Derives the present conditions of a cluster from the model's state."""
+
+from collections.abc import Hashable, Iterable, Iterator
+from typing import TYPE_CHECKING, TypeVar
+
+from brokerdemo.internal_topics import OWN_TOPICS, PROBER_TOPIC
+from brokerdemo.observe.events import is_internal
+from brokerdemo.observe.model.entities import NO_LEADER, Broker, Partition, Process
+from brokerdemo.observe.model.outages import Cause, cause_of
+from brokerdemo.observe.model.state import State
+from brokerdemo.observe.statements import types as t
+from brokerdemo.observe.statements.wording import why
+from brokerdemo.topic_partition import TopicPartition
+
+if TYPE_CHECKING:
+    from brokerdemo.observe.event_types import Outage
+
+_K = TypeVar("_K", bound=Hashable)
+_V = TypeVar("_V")
+
+
+def grouped(pairs: Iterable[tuple[_K | None, _V]]) -> list[tuple[_K, tuple[_V, ...]]]:
+    """Group values by their keys, in the order of their first appearance. Values with an empty key are left out."""
+    groups: dict[_K, list[_V]] = {}
+    for key, value in pairs:
+        if key:
+            groups.setdefault(key, []).append(value)
+    return [(key, tuple(values)) for key, values in groups.items()]
+
+
+def of_processes(state: State) -> Iterator[t.Condition]:
+    """Yield the brokers and coordination servers that are not live, and the roles that are vacant."""
+    for word, brokers in grouped((_trouble(broker), number) for number, broker in sorted(state.brokers.items())):
+        yield t.ProcessesAre(brokers, word)
+    for name, server in sorted(state.servers.items()):
+        if server.process in (Process.DEAD, Process.PAUSED):
+            yield t.ProcessesAre((name,), "dead" if server.process is Process.DEAD else "paused")
+    roles = {server.role for server in state.servers.values()}
+    if any(roles) and "leader" not in roles:
+        yield t.Missing.ENSEMBLE_LEADER
+    if not state.is_connected:
+        yield t.Missing.COORDINATION
+    if state.controller is None:
+        yield t.Missing.CONTROLLER
+
+
+def _trouble(broker: Broker) -> str | None:
+    if broker.state != "suspect":
+        return None if broker.state == "live" else broker.state
+    if broker.is_fenced:
+        return "fenced"
+    return "suspect" if broker.is_registered else "unregistered"
+
+
+def offline(state: State) -> list[t.Offline]:
+    """Return the partitions for which the controller waits for a broker that is not live, except the prober's."""
+    awaited = (
+        (_awaited(state, one), key) for key, one in sorted(state.partitions.items()) if key.topic != PROBER_TOPIC
+    )
+    conditions = []
+    for brokers, keys in grouped(awaited):
+        electable = (k for k in keys if any(state.broker(b).state == "live" for b in state.partitions[k].replicas))
+        conditions.append(t.Offline(tuple(map(str, keys)), brokers, tuple(map(str, electable))))
+    return conditions
+
+
+def _awaited(state: State, partition: Partition) -> tuple[int, ...]:
+    return tuple(sorted(broker for broker in partition.waiting_for if state.broker(broker).state != "live"))
+
+
+def unwritable(state: State) -> list[t.Unwritable]:
+    """Return the user partitions that take no writes with `acks=all`, except those that `offline` returns."""
+    reasons = (
+        ((cause.effect, why(cause, state.min_isr(key, one))), str(key))
+        for key, one in _users(state)
+        if (cause := cause_of(state, key, one)) and not _awaited(state, one)
+    )
+    return [t.Unwritable(names, effect, reason) for (effect, reason), names in grouped(reasons)]
+
+
+def of_outages(outages: Iterable["Outage"]) -> list[t.Unwritable | t.ProberWaits]:
+    """Return the conditions for the outages of a report or a check. Those of users' partitions come first."""
+    reasons = (
+        ((one.get("cause") == Cause.STALLED.name.lower(), one["effect"], one["why"]), name)
+        for one in outages
+        for name in one["partitions"]
+    )
+    conditions = [
+        t.ProberWaits(names) if is_stall else t.Unwritable(names, effect, reason)
+        for (is_stall, effect, reason), names in grouped(reasons)
+    ]
+    return sorted(conditions, key=lambda condition: all(map(is_internal, condition.subjects)))
+
+
+def under_replicated(state: State) -> list[t.UnderReplicated]:
+    """Return the user partitions that have a leader, but lack an in-sync replica."""
+    led = ((key, one) for key, one in _users(state) if one.leader != NO_LEADER)
+    missing = ((tuple(sorted(set(one.replicas) - set(one.isr))), str(key)) for key, one in led)
+    return [t.UnderReplicated(names, brokers) for brokers, names in grouped(missing)]
+
+
+def moving(state: State) -> list[t.Moving]:
+    return [t.Moving(names, to) for to, names in grouped((one.adding, str(key)) for key, one in _users(state))]
+
+
+def _users(state: State) -> list[tuple[TopicPartition, Partition]]:
+    return sorted((key, one) for key, one in state.partitions.items() if key.topic not in OWN_TOPICS)

@@ -1,0 +1,165 @@
+"""Derives the measurements from the reports of one command's faults, or of an incident's.
+
+These faults share their recovery: a moment has come when it has come for all of them, and counts from the first. A
+field that a supervisor of an earlier release omits is left out, never guessed.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.observe.event_types import Outage
+from brokerdemo.observe.fault_kinds import POWER_CUT, kind_of
+from brokerdemo.observe.fault_report import FaultReport, MomentsReport
+from brokerdemo.observe.statements import types as t
+from brokerdemo.observe.statements.conditions import of_outages
+from brokerdemo.observe.statements.types import Method, Verdict
+
+BUSY: Final = 2
+"""The load average per CPU above which the measured times say more about the machine than about the cluster."""
+
+Reports = Sequence[FaultReport]
+
+
+def recovery(reports: Reports, incident: Sequence[str] = ()) -> t.Recovery:
+    """Judge whether and when clients could write again. `incident` has the ids of all faults that overlap."""
+    verdict, ms = _verdict(reports)
+    has_others = len(incident) > len(reports[0].get("injected_with", [reports[0]]))
+    return t.Recovery(verdict, ms, tuple(incident) if has_others else ())
+
+
+def _verdict(reports: Reports) -> tuple[Verdict, float | None]:
+    checked = [(report, report["moments"]) for report in reports if "moments" in report]
+    if not checked:
+        return _verdict_from_stages(reports)
+    if outages := _outages(reports):
+        is_slow = all(isinstance(condition, t.ProberWaits) for condition in of_outages(outages))
+        return Verdict.IS_SLOW if is_slow else Verdict.NOT_RECOVERED, None
+    if any("not_measured" in moments for _, moments in checked):
+        return Verdict.NEEDS_LOAD, None
+    if any(moments["writable_ms"] is None for _, moments in checked):
+        return Verdict.NOT_CHECKED, None
+    ends = [(_since_first(reports, report, ms), moments) for report, moments in checked if (ms := _end_ms(moments))]
+    if not ends:
+        lasts = any(r["healed_ms"] is None and (kind_of(r).part or r["kind"] == "pause") for r in reports)
+        return Verdict.NO_OUTAGE_SO_FAR if lasts else Verdict.NO_OUTAGE, 0.0
+    ms, last = max(ends, key=lambda end: end[0])
+    if last.get("was_only_slow"):
+        return Verdict.WAS_SLOW, ms
+    is_one_command = len(reports) <= len(reports[0].get("injected_with", [reports[0]]))
+    return Verdict.RECOVERED if is_one_command and not last.get("later_outages") else Verdict.RECOVERED_AT_LAST, ms
+
+
+def _verdict_from_stages(reports: Reports) -> tuple[Verdict, float | None]:
+    """Judge faults after which the partitions are not checked."""
+    ms = max((_since_first(reports, r, ms) for r in reports for ms in r["stages_ms"].values() if ms), default=None)
+    if ms is None and all(r.get("recovered") or r.get("healed_ms") is not None or kind_of(r).part for r in reports):
+        return Verdict.NO_FAILOVER, None
+    if all(r.get("recovered") and not (r.get("refused") and r.get("unavailable_ms") is None) for r in reports):
+        return Verdict.RECOVERED, ms
+    return Verdict.NOT_RECOVERED, None
+
+
+def _end_ms(moments: MomentsReport) -> float | None:
+    later = moments.get("later_outages")
+    return later[-1][1] if later else moments["writable_ms"]
+
+
+def _outages(reports: Reports) -> list[Outage]:
+    return next((r["moments"]["outages"] for r in reports if "moments" in r and r["moments"]["outages"]), [])
+
+
+def _since_first(reports: Reports, report: FaultReport, ms: float) -> float:
+    return round(ms + (report.get("t_ns", 0) - reports[0].get("t_ns", 0)) / NS_PER_MS, 3)
+
+
+def _latest_ms(reports: Reports, times_ms: Iterable[tuple[FaultReport, float | None]]) -> float | None:
+    """Return the latest of these times, or None if one is missing. A time of 0 means that nothing had to happen."""
+    times = [ms and _since_first(reports, report, ms) for report, ms in times_ms]
+    return None if None in times or not times else max(filter(None, times), default=0.0)
+
+
+def stage_ms(reports: Reports, stage: str) -> float | None:
+    """Return when all faults that have a failover had reached a stage."""
+    failovers = [report for report in reports if any(ms is not None for ms in report["stages_ms"].values())]
+    concerned = [report for report in failovers if isinstance(report["target"], int)] or failovers
+    if stage == "first_ack":
+        concerned = [report for report in concerned if report.get("probed")]
+    return _latest_ms(reports, ((report, report["stages_ms"].get(stage)) for report in concerned))
+
+
+def replicated(reports: Reports) -> t.Replicated | None:
+    """Return when all replicas were in sync again. Return None if none has fallen behind, or that is not known yet."""
+    checked = [report for report in reports if "moments" in report]
+    ms = _latest_ms(reports, ((report, report["moments"]["replicated_ms"]) for report in checked))
+    is_known = any(r.get("lost_brokers") or r["moments"].get("longest_outage_ms") is not None for r in checked)
+    if ms == 0 or (ms is None and not is_known):
+        return None
+    return t.Replicated(ms, tuple(checked[-1]["moments"].get("shared_with", {}).get("replicated", ())))
+
+
+def longest_wait(reports: Reports) -> t.LongestWait | None:
+    checks = [(_since_first(reports, r, r["last_check"]["ms"]), r["last_check"]) for r in reports if "last_check" in r]
+    if not checks:
+        return None
+    until_ms, last = max(checks, key=lambda check: check[0])
+    return t.LongestWait(max(check["longest_wait_ms"] for _, check in checks), until_ms, last["is_waiting"])
+
+
+def records(reports: Reports) -> t.RecordsChecked | None:
+    """Return the prober's latest check. A check counts the losses since its own fault, so the highest count wins."""
+    checks = []
+    for report in reports:
+        if check := report.get("last_check"):
+            at_ms = _since_first(reports, report, check["ms"])
+            checks.append(
+                t.RecordsChecked(at_ms, check["acked"], check["lost"], check["unreadable"], check["duplicates"])
+            )
+        elif (acked := report.get("acked")) is not None and (lost := report["acked_lost"]) is not None:
+            checks.append(t.RecordsChecked(0.0, acked, lost, 0, report["duplicates"] or 0))
+    return max(checks, key=lambda check: (check.lost, check.duplicates, check.at_ms), default=None)
+
+
+def given_up(reports: Reports) -> t.RecordsGivenUp | None:
+    lost = {(one["partition"], one["first"]): one for report in reports for one in report.get("given_up", ())}
+    return t.RecordsGivenUp(tuple(lost.values())) if lost else None
+
+
+def pending(reports: Reports) -> Iterator[t.Statement]:
+    """Yield the ongoing outages, the third moment, and the controller's timers for the targets' replicas."""
+    yield from of_outages(_outages(reports))
+    if in_sync := replicated(reports):
+        yield in_sync
+    for report in reports:
+        moves = report.get("replica_moves")
+        if moves and (in_ms := moves.get("in_ms")) is not None:
+            ends_sooner = report["healed_ms"] is None and report.get("for_ms", moves["due_ms"] or 0) < (
+                moves["due_ms"] or 0
+            )
+            if not ends_sooner:
+                yield t.MovesDue(int(report["target"]), in_ms, is_lost=True)
+
+
+def circumstances(report: FaultReport) -> Iterator[t.Statement]:
+    """Yield what a reader must know in order to compare a fault's times with others."""
+    if "znode" in report:
+        yield Method.DELETION_SEEN
+    elif report.get("kind") == "exit":
+        yield Method.EXIT_SEEN
+    if report.get("detected_by") == "certificate":
+        yield Method.SIMULATED_POWER_CUT if report.get("damage") == POWER_CUT else Method.CERTIFICATE
+    elif report.get("detected_by") == "session_timeout":
+        yield Method.TIMEOUT
+    conditions = report.get("conditions")
+    if conditions and conditions["cpus"] and conditions["machine_load"] > BUSY * conditions["cpus"]:
+        yield t.MachineBusy(conditions["machine_load"], conditions["cpus"])
+
+
+def notes_of(report: FaultReport) -> Iterator[t.Statement]:
+    """Yield the statements for the report's field `notes`."""
+    if report["recovered"] and all(ms is None for ms in report["stages_ms"].values()) and not report["lost_brokers"]:
+        yield t.Recovery(Verdict.NO_FAILOVER)
+    if "exit" in report:
+        yield t.FaultBegan((report["target"],), report)
+    yield from (one for one in circumstances(report) if one in (Method.DELETION_SEEN, Method.EXIT_SEEN))
+    yield from (t.Rebalanced((one["group"],), one["still_ms"]) for one in report["groups"] if one["still_ms"])

@@ -1,0 +1,286 @@
+"""The closed set of statements. The witness (`tests/brokerdemo/cli/witness_statements.py`) checks each type.
+
+The first field of most statements, `subjects`, names what they are about. Changes that differ only there are merged.
+"""
+
+from enum import Enum, auto
+from typing import TYPE_CHECKING, Literal, NamedTuple, TypeAlias
+
+from brokerdemo.observe.events import JSON
+from brokerdemo.observe.model.entities import ServerRole
+
+if TYPE_CHECKING:
+    from brokerdemo.observe.event_types import GivenUp, OutageEffect
+
+Names: TypeAlias = tuple[str, ...]
+Processes: TypeAlias = tuple[int | str, ...]
+
+# --- changes that were observed
+
+ProcessStep = Enum(
+    "ProcessStep",
+    "STARTED STOPPING EXITED RESUMED REMOVED FENCED UNFENCED RESIGNED DISK_FAILED GAVE_UP_SESSION FOUND_SESSION_ENDED"
+    " LISTED UNLISTED ACCEPTS_CLIENTS DISCONNECTED CONNECTED",
+)
+ReplicaStep = Enum("ReplicaStep", "LEADS LEFT_ISR JOINED_ISR ADDED REMOVED DISCARDED ELECTED_UNCLEANLY")
+WritesStep = Enum("WritesStep", "STOPPED TOO_FEW_IN_SYNC RESUMED ALL_RESUMED")
+
+
+class FaultBegan(NamedTuple):
+    subjects: Processes
+    injected: JSON
+
+
+class FaultHealed(NamedTuple):
+    subjects: Names
+
+
+class ProcessChanged(NamedTuple):
+    subjects: Processes
+    step: ProcessStep
+
+
+class ZnodeChanged(NamedTuple):
+    subjects: Names
+    exists: bool
+
+
+class ControllerElected(NamedTuple):
+    """`epoch` is None in an external cluster, whose API shows neither the epoch nor `/master`."""
+
+    subjects: Processes
+    epoch: int | None
+
+
+class ConfigChanged(NamedTuple):
+    subjects: Names
+    settings: JSON
+
+
+class TopicChanged(NamedTuple):
+    subjects: Names
+    exists: bool
+
+
+class RoleChanged(NamedTuple):
+    subjects: Processes
+    role: ServerRole
+    leader: str | None
+    epoch: int | None
+
+
+class Voted(NamedTuple):
+    """A member has changed its vote. `by` is the first field in which the candidate beats its previous one."""
+
+    subjects: Processes
+    candidate: str
+    by: Literal["epoch", "zxid", "id"]
+    votes: int
+    voters: int
+
+
+class LeaderChanged(NamedTuple):
+    """Either leader may be `NO_LEADER`. `epoch` is None if the partitions have different leader epochs."""
+
+    subjects: Names
+    old: int
+    new: int
+    epoch: int | None
+
+
+class ReplicaChanged(NamedTuple):
+    subjects: Names
+    broker: int
+    step: ReplicaStep
+
+
+class Truncated(NamedTuple):
+    subjects: Names
+    broker: int
+    records: int
+
+
+class RecordsGivenUp(NamedTuple):
+    subjects: tuple["GivenUp", ...]
+
+
+class WritesChanged(NamedTuple):
+    subjects: Names
+    step: WritesStep
+
+
+class GroupResumed(NamedTuple):
+    subjects: Names
+    coordinator: int
+
+
+# --- measurements. A time counts from the first fault that is displayed.
+
+
+class Rebalanced(NamedTuple):
+    """By the group's coordinator: for how long some partitions had no consumer."""
+
+    subjects: Names
+    ms: float
+
+
+class SlowWrites(NamedTuple):
+    """By the prober: for `lasted_ms`, acknowledgements took more than a second."""
+
+    subjects: Names
+    longest_ms: float
+    lasted_ms: float
+
+
+class Verdict(Enum):
+    RECOVERED = auto()
+    RECOVERED_AT_LAST = auto()
+    """There may have been several outages, with writes in between."""
+    WAS_SLOW = auto()
+    NO_OUTAGE = auto()
+    NO_OUTAGE_SO_FAR = auto()
+    NO_FAILOVER = auto()
+    """For a fault after which the partitions are not checked."""
+    NOT_RECOVERED = auto()
+    IS_SLOW = auto()
+    NOT_CHECKED = auto()
+    NEEDS_LOAD = auto()
+
+
+class Recovery(NamedTuple):
+    """By the supervisor: when clients could write again. `overlapping` has the incident's faults, if it has others."""
+
+    verdict: Verdict
+    ms: float | None = None
+    overlapping: Names = ()
+
+
+class Replicated(NamedTuple):
+    """By the supervisor: when all replicas were in sync again, and the later faults that began before that."""
+
+    ms: float | None
+    later_faults: Names = ()
+
+
+class FirstAck(NamedTuple):
+    """By the prober: when the last new leader acknowledged a write."""
+
+    ms: float
+
+
+class LongestWait(NamedTuple):
+    """By the prober, up to its check at `until_ms`."""
+
+    ms: float
+    until_ms: float
+    is_waiting: bool
+
+
+class RecordsChecked(NamedTuple):
+    """By the prober, or by another client whose setting is `acks`."""
+
+    at_ms: float
+    acked: int
+    lost: int
+    unreadable: int = 0
+    duplicates: int = 0
+    acks: str | None = None
+
+
+class MachineBusy(NamedTuple):
+    load: float
+    cpus: int
+
+
+class Method(Enum):
+    """How a fault was simulated or dated, if that matters for its times."""
+
+    CERTIFICATE = auto()
+    TIMEOUT = auto()
+    SIMULATED_POWER_CUT = auto()
+    EXIT_SEEN = auto()
+    DELETION_SEEN = auto()
+
+
+# --- present conditions
+
+
+class FaultActive(NamedTuple):
+    fault: JSON
+
+
+class ProcessesAre(NamedTuple):
+    subjects: Processes
+    state: str
+    """`dead`, `paused`, `fenced`, `suspect`, `unregistered` or `draining`."""
+
+
+class Missing(Enum):
+    CONTROLLER = auto()
+    ENSEMBLE_LEADER = auto()
+    COORDINATION = auto()
+
+
+class Offline(NamedTuple):
+    """The controller has elected no leader. `electable` are the partitions with another live replica."""
+
+    subjects: Names
+    waiting_for: Processes
+    electable: Names
+
+
+class Unwritable(NamedTuple):
+    """`why` is the field of an `Outage`, which a supervisor of another version may have worded."""
+
+    subjects: Names
+    effect: "OutageEffect"
+    why: str
+
+
+class ProberWaits(NamedTuple):
+    subjects: Names
+
+
+class TwoLeaders(NamedTuple):
+    """Fencing is disabled, and the `stale` broker has not learned that it was replaced."""
+
+    subjects: Names
+    leader: int
+    stale: int
+
+
+class UnderReplicated(NamedTuple):
+    subjects: Names
+    brokers: Processes
+
+
+class Moving(NamedTuple):
+    subjects: Names
+    to: Processes
+
+
+class MovesDue(NamedTuple):
+    """The controller's timer for moving replicas away from a lost broker, or to a new one."""
+
+    broker: int
+    in_ms: float
+    is_lost: bool
+
+
+class SettingRejected(NamedTuple):
+    subjects: Processes
+    rejection: JSON
+
+
+Change: TypeAlias = (
+    FaultBegan | FaultHealed | ProcessChanged | ZnodeChanged | ControllerElected | ConfigChanged | TopicChanged
+    | RoleChanged | Voted | LeaderChanged | ReplicaChanged | Truncated | RecordsGivenUp | WritesChanged | GroupResumed
+)  # fmt: skip
+Measurement: TypeAlias = (
+    Rebalanced | SlowWrites | Recovery | Replicated | FirstAck | LongestWait | RecordsChecked | MachineBusy | Method
+)
+Condition: TypeAlias = (
+    FaultActive | ProcessesAre | Missing | Offline | Unwritable | ProberWaits | TwoLeaders | UnderReplicated | Moving
+    | MovesDue | SettingRejected
+)  # fmt: skip
+Statement: TypeAlias = Change | Measurement | Condition

@@ -1,0 +1,275 @@
+"""The sentence for each statement, and the fixed sentences with which a caption explains a term."""
+
+import re
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from brokerdemo.durations import readable_ms
+from brokerdemo.observe.events import describe_given_up, in_display_order, is_internal, some
+from brokerdemo.observe.fault_kinds import GRACEFUL, kind_of, lasting_fault, listed, processes_name
+from brokerdemo.observe.model.entities import NO_LEADER
+from brokerdemo.observe.model.outages import Cause
+from brokerdemo.observe.moments import REPLICATED
+from brokerdemo.observe.statements import types as t
+from brokerdemo.observe.statements.types import Method, Missing, ProcessStep, ReplicaStep, Verdict, WritesStep
+from brokerdemo.plurals import noun_for, plural
+
+NEEDS_LOAD: Final = "only writes can show the effect of a slow link or a disk fault, and there was no load"
+REPLICAS_MOVE: Final = "replicas move"
+
+# In these templates, `[is|are]` stands for the singular and the plural.
+_WORDS: Final[Mapping[object, str]] = {
+    ProcessStep.STARTED: "start[s|]",
+    ProcessStep.STOPPING: "begin[s|] a controlled shutdown",
+    ProcessStep.EXITED: "exit[s|]",
+    ProcessStep.RESUMED: "resume[s|]",
+    ProcessStep.REMOVED: "[is|are] removed",
+    ProcessStep.FENCED: "[fences itself|fence themselves]",
+    ProcessStep.UNFENCED: "[is|are] no longer fenced",
+    ProcessStep.RESIGNED: "resign[s|] as the controller",
+    ProcessStep.DISK_FAILED: "report[s|] a disk failure",
+    ProcessStep.GAVE_UP_SESSION: "[gives up its session|give up their sessions]",
+    ProcessStep.FOUND_SESSION_ENDED: "[learns that its session has|learn that their sessions have] ended",
+    ProcessStep.LISTED: "[is|are] listed in the metadata",
+    ProcessStep.UNLISTED: "[is|are] no longer listed in the metadata",
+    ProcessStep.ACCEPTS_CLIENTS: "accept[s|] clients",
+    ProcessStep.DISCONNECTED: "loses its connection to the coordination service",
+    ProcessStep.CONNECTED: "is connected to the coordination service again",
+    ReplicaStep.LEADS: "broker {broker} leads {partitions}",
+    ReplicaStep.LEFT_ISR: "broker {broker} leaves the ISR of {partitions}",
+    ReplicaStep.JOINED_ISR: "broker {broker} joins the ISR of {partitions}",
+    ReplicaStep.ADDED: "reassignment: broker {broker} gets a replica of {partitions}",
+    ReplicaStep.REMOVED: "reassignment: broker {broker} loses its replica of {partitions}",
+    ReplicaStep.DISCARDED: "broker {broker} discards its log of {partitions}",
+    ReplicaStep.ELECTED_UNCLEANLY: "unclean election of broker {broker} for {partitions}",
+    WritesStep.STOPPED: "{partitions} take[s|] no writes with acks=all",
+    WritesStep.TOO_FEW_IN_SYNC: "{partitions} reject[s|] writes: ISR too small",
+    WritesStep.RESUMED: "{partitions} take[s|] writes again",
+    WritesStep.ALL_RESUMED: "all partitions take writes",
+    Verdict.RECOVERED: "recovered in {time}",
+    Verdict.RECOVERED_AT_LAST: "recovered: the last outage ended at +{time}",
+    Verdict.WAS_SLOW: "the prober's last wait of more than 1 s ended at +{time}",
+    Verdict.NO_OUTAGE: "no outage was seen",
+    Verdict.NO_OUTAGE_SO_FAR: "no outage was seen so far",
+    Verdict.NO_FAILOVER: "no failover was seen",
+    Verdict.NOT_RECOVERED: "not recovered yet",
+    Verdict.IS_SLOW: "writes are delayed",
+    Verdict.NOT_CHECKED: "not judged yet: the final check of the partitions is pending",
+    Verdict.NEEDS_LOAD: f"not judged: {NEEDS_LOAD}",
+    Method.CERTIFICATE: "a death certificate ends a session at once, because the kernel proves the death",
+    Method.TIMEOUT: "a session expires one session timeout after its last heartbeat",
+    Method.SIMULATED_POWER_CUT: "the death certificate is simulated: a real power cut costs the session timeout",
+    Method.EXIT_SEEN: "the process ended without a command: times count from when that was seen",
+    Method.DELETION_SEEN: "a client deleted the znode: times count from when that was seen",
+    Missing.CONTROLLER: "there is no controller",
+    Missing.ENSEMBLE_LEADER: "no coordination server leads the others",
+    Missing.COORDINATION: "the coordination service does not answer, so this is the last known state",
+    Cause.NO_LEADER: "there is no leader",
+    Cause.LEADER_GONE: "the leader does not serve",
+    Cause.LEADER_PAUSED: "the leader does not respond",
+    Cause.TAKING_OVER: "the leader epoch has just changed",
+    Cause.CUT_FROM_CLIENTS: "the leader is cut from its clients",
+    Cause.TOO_FEW_IN_SYNC: "fewer replicas than min.insync.replicas={min_isr} are in sync",
+    Cause.FOLLOWER_CUT: "the leader waits for an in-sync replica that cannot fetch from it",
+    Cause.FOLLOWER_SILENT: "the leader waits for an in-sync replica that is silent",
+    Cause.STALLED: "a write of the prober has waited for more than 1 s",
+}
+_ROLES: Final = {
+    "looking": "{who} look[s|] for a leader",
+    "leader": "{who} leads the ensemble, epoch {epoch}",
+    "follower": "{who} follow[s|] {leader}",
+    "observer": "{who} observe[s|] {leader}",
+}
+_VOTE_ORDER: Final = {
+    "epoch": "The candidate has seen a later epoch.",
+    "zxid": "The candidate's history is longer.",
+    "id": "The candidate's history is as long, and its number is higher.",
+}
+_STATES: Final = {"unregistered": "not registered", "draining": "being drained, and receive[s|] no replicas"}
+_EFFECTS: Final = {"offline": "[is|are] offline", "rejecting": "reject[s|] writes", "waiting": "take[s|] no writes"}
+
+_TERMS: Final[Mapping[object, str]] = {
+    ProcessStep.STOPPING: "In a controlled shutdown, a broker asks for other leaders before it exits.",
+    ProcessStep.RESUMED: "A paused process does not know what has happened meanwhile.",
+    ProcessStep.FENCED: "A broker that cannot be sure of its registration rejects requests.",
+    ProcessStep.FOUND_SESSION_ENDED: "The coordination service rejects every request of a session that has ended.",
+    ProcessStep.GAVE_UP_SESSION: "A broker that cannot act stops its heartbeats, so that others can take over.",
+    ReplicaStep.LEADS: "A new leader serves once it has learned of its election.",
+    ReplicaStep.LEFT_ISR: "The high watermark waits for the in-sync replicas (ISR), and for no others.",
+    ReplicaStep.JOINED_ISR: "A replica joins the ISR once it has every committed record.",
+    ReplicaStep.ADDED: "A new replica first copies the leader's log, and then joins the ISR.",
+    ReplicaStep.ELECTED_UNCLEANLY: "Such a leader may lack acknowledged records.",
+    WritesStep.STOPPED: "Such a write needs the leader and every in-sync replica.",
+    WritesStep.TOO_FEW_IN_SYNC: "A write with acks=all needs at least min.insync.replicas in-sync replicas.",
+    "looking": "Each first votes for itself, and tells the others.",
+    "leader": "A leader needs a quorum of followers.",
+    t.ZnodeChanged: "An ephemeral znode exists at most as long as the session of its broker.",
+    t.ControllerElected: "The controller chooses the leaders of the partitions.",
+    t.ConfigChanged: "Each broker watches its settings under /config.",
+    t.LeaderChanged: "The controller elects the leader, and raises the leader epoch.",
+    t.Truncated: "A follower removes records that the leader lacks. With acks=1, they may have been acknowledged.",
+    t.MovesDue: "The controller waits for reassign.delay.ms, because most brokers come back.",
+    t.FirstAck: "The prober is a built-in client that writes continuously, with acks=all.",
+    t.TwoLeaders: "Without fencing, a broker that believes that it leads keeps taking writes.",
+}
+
+
+def say(statement: t.Statement, most: int = 3) -> str:
+    """Word a statement, without a capital or a full stop. A long list names only `most` partitions."""
+    if isinstance(statement, t.Change):
+        return _change(statement, most)
+    if isinstance(statement, t.Measurement):
+        return _measurement(statement, most)
+    return _condition(statement, most)
+
+
+def explain(statement: t.Statement) -> str:
+    """Return the fixed sentence that explains a statement's term, or an empty string."""
+    if isinstance(statement, t.Voted):
+        return _VOTE_ORDER[statement.by]
+    if isinstance(statement, t.FaultBegan):
+        return kind_of(statement.injected).explanation
+    if isinstance(statement, t.RoleChanged):
+        return _TERMS.get(statement.role, "")
+    return _TERMS.get(getattr(statement, "step", type(statement)), "")
+
+
+def sentence(text: str) -> str:
+    """Add a full stop and a capital. A leading name such as `demo/0` keeps its case."""
+    return f"{text[0].upper() if re.match('[a-z]+:? ', text) else text[0]}{text[1:]}."
+
+
+def why(cause: Cause, min_isr: int) -> str:
+    return _WORDS[cause].format(min_isr=min_isr)
+
+
+def partitions(names: Collection[str], most: int = 3) -> str:
+    """Name some partitions. Internal ones are only counted, unless there are no others."""
+    users = [name for name in in_display_order(names) if not is_internal(name)]
+    if not users:
+        return some(in_display_order(names), 1)
+    internal = len(names) - len(users)
+    return some(users, most + 1 if len(users) == most + 1 else most) + (
+        f" and {plural(internal, 'internal partition')}" if internal else ""
+    )
+
+
+def _inflect(template: str, subjects: Collection[object]) -> str:
+    return re.sub(r"\[(.*?)\|(.*?)]", r"\1" if len(subjects) == 1 else r"\2", template)
+
+
+def _change(change: t.Change, most: int) -> str:
+    match change:
+        case t.FaultBegan():
+            return _fault(change)
+        case t.FaultHealed(faults):
+            return f"{listed(faults)} {_inflect('[is|are]', faults)} healed"
+        case t.ProcessChanged(processes, step):
+            return f"{processes_name(processes)} {_inflect(_WORDS[step], processes)}"
+        case t.ZnodeChanged(paths, exists):
+            return f"{some(sorted(paths), 2 * most)} {_inflect('[is|are]', paths)} {'created' if exists else 'deleted'}"
+        case t.ControllerElected(nodes, None):
+            return f"node {nodes[0]} is the controller"
+        case t.ControllerElected(brokers, epoch):
+            return f"broker {brokers[0]} creates /master, controller epoch {epoch}"
+        case t.ConfigChanged(paths, settings):
+            pairs = (f"{name} is unset" if value is None else f"{name}={value}" for name, value in settings.items())
+            return f"{some(paths, most)}: {', '.join(pairs)}"
+        case t.TopicChanged(topics, exists):
+            verb = _inflect("[is|are] created" if exists else "[is|are] deleted", topics)
+            return f"{noun_for(len(topics), 'topic')} {some(topics, most)} {verb}"
+        case t.RoleChanged(servers, role, leader, epoch):
+            return _inflect(_ROLES[role], servers).format(who=processes_name(servers), leader=leader, epoch=epoch)
+        case t.Voted(servers, candidate, _, votes, voters):
+            return f"{servers[0]} votes for {candidate}: {votes} of {voters}"
+        case t.LeaderChanged(names, old, new, epoch):
+            before, after = ("none" if broker == NO_LEADER else broker for broker in (old, new))
+            suffix = " (offline)" if new == NO_LEADER else "" if epoch is None else f", epoch {epoch}"
+            return f"{partitions(names, most)}: leader {before} -> {after}{suffix}"
+        case t.ReplicaChanged(names, broker, replica_step):
+            return _WORDS[replica_step].format(broker=broker, partitions=partitions(names, most))
+        case t.Truncated(names, broker, records):
+            return f"broker {broker} truncates {plural(records, 'record')} of {partitions(names, most)}"
+        case t.RecordsGivenUp(given_up):
+            return "; ".join(describe_given_up(given_up))
+        case t.WritesChanged(names, writes_step):
+            return _inflect(_WORDS[writes_step], names).format(partitions=partitions(names, most))
+        case t.GroupResumed(groups, coordinator):
+            return f"{noun_for(len(groups), 'group')} {some(groups, most)}: a member reaches coordinator {coordinator}"
+
+
+def _fault(began: t.FaultBegan) -> str:
+    targets, injected = began
+    kind, who = kind_of(injected), processes_name(targets)
+    if "strike" in injected:
+        return f"at {who}, {injected['strike']}"
+    if "znode" in injected:
+        return f"a client deletes {injected['znode']}"
+    if kind.part and len(targets) == 1:
+        return lasting_fault(injected)
+    reason = f": {injected['exit']['reason']}" if "exit" in injected else ""
+    did = "[is|are] asked to stop" if injected.get("signal") in GRACEFUL else kind.happens or f"get[s|] {kind.name}"
+    return f"{who} {_inflect(did, targets)}{reason}"
+
+
+def _measurement(measurement: t.Measurement, most: int) -> str:
+    match measurement:
+        case t.Rebalanced(groups, ms):
+            return f"group {some(groups, most)} has rebalanced: some partitions had no consumer for {readable_ms(ms)}"
+        case t.SlowWrites(names, longest_ms, lasted_ms):
+            period = f", during the next {readable_ms(lasted_ms)}" if lasted_ms > 1.5 * longest_ms else ""
+            return f"the prober waits up to {readable_ms(longest_ms)} for an ack from {partitions(names, most)}{period}"
+        case t.Recovery(verdict, recovered_ms, overlapping):
+            text = _WORDS[verdict].format(time=readable_ms(recovered_ms or 0))
+            return text + (f" (overlapping faults: {some(overlapping, 6)})" if overlapping else "")
+        case t.Replicated(None):
+            return f"{REPLICATED}: not yet"
+        case t.Replicated(replicated_ms, later):
+            meanwhile = f" ({some(later)} began before that)" if later else ""
+            return f"{REPLICATED}: after {readable_ms(replicated_ms or 0)}{meanwhile}"
+        case t.FirstAck(ms):
+            return f"the prober's write is acknowledged after {readable_ms(ms)}"
+        case t.LongestWait(ms, until_ms, is_waiting):
+            wait = f"{'at least ' if is_waiting else ''}{readable_ms(ms)}"
+            return f"longest wait of the prober: {wait} (measured until +{readable_ms(until_ms)})"
+        case t.RecordsChecked(at_ms, acked, lost, unreadable, duplicates, acks):
+            records, whose = plural(acked, "acknowledged record"), f"acks={acks} client" if acks else "the prober's"
+            if unreadable:
+                return f"{unreadable} of {records} unreadable at +{readable_ms(at_ms)} ({whose})"
+            return f"{lost} of {records} lost{f', {duplicates} stored twice' if duplicates else ''} ({whose})"
+        case t.MachineBusy(load, cpus):
+            return f"the machine was busy, with a load of {load:.1f} on {cpus} CPUs"
+        case Method():
+            return _WORDS[measurement]
+
+
+def _condition(condition: t.Condition, most: int) -> str:
+    match condition:
+        case t.FaultActive(fault):
+            return f"{lasting_fault(fault)} ({fault['fault']})"
+        case t.ProcessesAre(processes, state):
+            return f"{processes_name(processes)} {_inflect(f'[is|are] {_STATES.get(state, state)}', processes)}"
+        case Missing():
+            return _WORDS[condition]
+        case t.Offline(names, brokers):
+            offline = f"{partitions(names, most)} {_inflect('[is|are]', names)} offline"
+            return f"{offline}, waiting for {processes_name(brokers)}, which may have records that no live broker has"
+        case t.Unwritable(names, effect, reason):
+            return f"{partitions(names, most)} {_inflect(_EFFECTS[effect], names)}: {reason}"
+        case t.ProberWaits(names):
+            return f"the prober's writes to {len(names)} of its partitions wait for more than 1 s"
+        case t.TwoLeaders(names, leader, stale):
+            return f"{partitions(names, most)} {_inflect('[has|have]', names)} two leaders, {leader} and {stale}"
+        case t.UnderReplicated(names, brokers):
+            behind = f"{processes_name(brokers)} {_inflect('[is|are]', brokers)} not in sync"
+            return f"{partitions(names, most)} {_inflect('[is|are]', names)} under-replicated: {behind}"
+        case t.Moving(names, brokers):
+            return f"moving replicas: {partitions(names, most)} to {processes_name(brokers)}"
+        case t.MovesDue(broker, in_ms, is_lost):
+            when = f"in {max(1, round(in_ms / 1000))} s"
+            if is_lost:
+                return f"replicas of broker {broker} move to other brokers {when}, unless it returns"
+            return f"broker {broker} gets its share of the replicas {when}"
+        case t.SettingRejected(brokers, one):
+            setting = f"{one['key']}={one['value']!r} in {one['znode']}"
+            return f"rejected by {processes_name(brokers)}: {setting}: {one['reason']}"

@@ -1,0 +1,460 @@
+"""One check for each type of statement. Each returns False if the record of the witness contradicts the statement.
+
+The statements are those of `status`, of the fault commands, of `timeline` and of the replays. The witness has the
+commands that were typed, its own writes and reads, and every version of the znodes.
+"""
+
+import math
+import os
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import pairwise
+
+from brokerdemo.dashboard.recording import Recording
+from brokerdemo.observe.incident import incident_of, listed_changes
+from brokerdemo.observe.model.cluster_model import ClusterModel
+from brokerdemo.observe.statements import types as t
+from brokerdemo.observe.statements.types import Method, Missing, ProcessStep, ReplicaStep, Verdict, WritesStep
+from brokerdemo.observe.statements.wording import say
+from brokerdemo.observe.timeline import timeline_of
+from tests.brokerdemo.cli.witness import state_path
+from tests.brokerdemo.cli.witness_claims import LATE_S, OUTAGE_S, Sequence
+
+COMMANDS = {"exit": "signal|break-disk", "delete": "zk delete", "request": "on ", "kill": "kill|on "}
+"""The commands that cause each kind of fault, unless the command is named like the kind."""
+DESTRUCTIVE = "--lose-disk|--power-cut|--unclean|--clean|remove"
+DELAYING = "slow|cut|pause|STOP"
+
+
+@dataclass(frozen=True)
+class Seen:
+    """The witness's record around a statement that was made between `began` and `ended`. Its times count from `t0`."""
+
+    sequence: Sequence
+    began: float
+    ended: float
+    t0: float
+
+    def at(self, ms):
+        return Seen(self.sequence, self.t0 + ms / 1000, self.t0 + ms / 1000, self.t0)
+
+    def values(self, path, before=LATE_S, after=LATE_S):
+        return self.sequence.witness.znodes.values(path, self.began - before, self.ended + after)
+
+    def states(self, name, **period):
+        return [state for state in self.values(state_path(name), **period) if state]
+
+    def replicas(self, name, **period):
+        topic, _, number = name.rpartition("/")
+        assignments = [one.get("partitions", {}) for one in self.values(f"/topics/{topic}", **period) if one]
+        return [one[number]["replicas"] for one in assignments if isinstance(one, dict) and number in one]
+
+    def partitions(self, topic=""):
+        paths = list(self.sequence.witness.znodes.versions)
+        found = (re.fullmatch(rf"/topics/({topic}.*)/partitions/(\d+)/state", path) for path in paths)
+        return [f"{one[1]}/{one[2]}" for one in found if one and self.states(f"{one[1]}/{one[2]}")]
+
+    def was_typed(self, pattern, within=math.inf):
+        steps = (step for step in self.sequence.steps if step.began <= self.ended and self.began - step.ended < within)
+        return any(re.search(pattern, step.command) for step in steps)
+
+    def own(self, names):
+        return set(names) & set(self.sequence.witness.partitions)
+
+    def fails(self, names):
+        return any(
+            self.sequence.fails_throughout(n, self.began - LATE_S, self.ended + OUTAGE_S) for n in self.own(names)
+        )
+
+    def succeeds(self, names):
+        return any(
+            self.sequence.succeeds_throughout(n, self.began - LATE_S, self.ended + LATE_S) for n in self.own(names)
+        )
+
+    def may_be_stalled(self, names):
+        """Return True if a fault can delay writes, or the znodes show that one of these partitions lacked a broker."""
+        isrs = [state["isr"] for name in names for state in self.states(name, after=3 * LATE_S)]
+        is_short = any(len(isr) < 3 or any(None in self.values(f"/workers/{b}") for b in isr) for isr in isrs)
+        return is_short or self.was_typed(f"{DELAYING}|coordination")
+
+
+CHECKS = {}
+
+
+def checks(statement_type):
+    return lambda check: CHECKS.setdefault(statement_type, check)
+
+
+def false_statements(sequence: Sequence) -> Iterator[str]:
+    began = sequence.steps[0].began
+    said = [
+        (one.statement, Seen(sequence, one.t_ns / 1e9, one.t_ns / 1e9, began))
+        for one in listed_changes(ClusterModel(sequence.events), round(began * 1e9))
+    ]
+    recording = Recording(sequence.events)
+    for frames in map(recording.frames, recording.replays()):
+        t0 = frames[0].t_ns / 1e9
+        times = [(frame.caption.statement, frame.event["t_ns"] / 1e9) for frame in frames if frame.caption]
+        said += [(statement, Seen(sequence, at, at, t0)) for statement, at in times]
+    for shot in sequence.snapshots:
+        said += [(condition, Seen(sequence, shot.began, shot.ended, began)) for condition in shot.conditions]
+        for timeline in shot.timelines:
+            said += [
+                (result, Seen(sequence, shot.began, shot.ended, timeline.t0_ns / 1e9)) for result in timeline.results
+            ]
+    for statement, seen in said:
+        if not CHECKS[type(statement)](statement, seen):
+            yield f"at {seen.began:.2f} s, {seen.began - seen.t0:.2f} s after its fault: {say(statement, most=9)}"
+
+
+def unchecked_lines(events: list[dict], printed: dict[str, str]) -> Iterator[str]:
+    """Yield each line below the chart of a printed timeline that is not the wording of a statement."""
+    model = ClusterModel(events)
+    for name, text in printed.items():
+        fault = model.fault(name)
+        first, last = fault.incident[0], fault.incident[-1]
+        command = [model.report(model.fault(one)) for one in fault.injected.get("injected_with", [name])]
+        timeline = timeline_of(command, incident_of(model, fault))
+        changes = listed_changes(model, first.t0_ns, min((one.t0_ns for one in last.next_faults), default=None))
+        absent = t.ProcessesAre(first.absent, "unregistered")
+        sentences = tuple(map(say, [absent, *timeline.results, *(one.statement for one in changes)]))
+        lines = "\n".join(text.split("\n\n")[2 if timeline.stages else 1 :]).splitlines()
+        assert len(lines) > len(timeline.results), text
+        yield from (
+            f"{name} prints: {line}" for line in lines if not line.endswith((*sentences, "`brokerdemo events`)"))
+        )
+
+
+def _came(values, is_new, was_old=None):
+    """Return True if a value that `is_new` follows one that `was_old`, which by default is any other."""
+    was_old = was_old or (lambda value: not is_new(value))
+    return any(was_old(old) and any(map(is_new, values[number + 1 :])) for number, old in enumerate(values))
+
+
+# --- changes
+
+
+@checks(t.FaultBegan)
+def _(began, seen):
+    kind = began.injected["kind"]
+    is_delayed = "strike" in began.injected or kind in ("exit", "delete")
+    return seen.was_typed(COMMANDS.get(kind, kind), math.inf if is_delayed else LATE_S)
+
+
+@checks(t.FaultHealed)
+def _(healed, seen):
+    return seen.was_typed("heal", LATE_S) or seen.was_typed("--for")
+
+
+@checks(t.ProcessChanged)
+def _(change, seen):
+    return all(_has_changed(process, change.step, seen) for process in change.subjects)
+
+
+def _has_changed(process, step, seen):
+    if step is ProcessStep.RESUMED:
+        return seen.was_typed("resume|restart", LATE_S) or seen.was_typed("pause.*--for")
+    if isinstance(process, str):
+        return seen.was_typed("coordination")
+    path = f"/workers/{process}"
+    match step:
+        case ProcessStep.STARTED:
+            return seen.was_typed("restart|add")
+        case ProcessStep.STOPPING | ProcessStep.EXITED | ProcessStep.REMOVED | ProcessStep.GAVE_UP_SESSION:
+            return None in seen.values(path, after=seen.sequence.snapshots[-1].ended - seen.ended)
+        case ProcessStep.FOUND_SESSION_ENDED:
+            return None in seen.values(path, after=2 * seen.sequence.session_timeout_s)
+        case ProcessStep.DISK_FAILED:
+            return seen.was_typed("disk")
+        case ProcessStep.RESIGNED:
+            return any(master and master["broker"] == process for master in seen.values("/master", before=math.inf))
+        case ProcessStep.UNFENCED:
+            return any(seen.values(path))
+        case ProcessStep.FENCED:
+            ends = [e for e in seen.sequence.events if e["event"] in ("broker_unfenced", "broker_registered")]
+            times = (e["t_ns"] / 1e9 for e in ends if e["broker"] == process)
+            until = min((at for at in times if at > seen.began - LATE_S), default=math.inf)
+            writes = (write for of_one in seen.sequence.witness.writes.values() for write in of_one.values())
+            return not any(
+                write.leader == process and seen.ended < write.sent < write.acked < until for write in writes
+            )
+    return False
+
+
+@checks(t.ZnodeChanged)
+def _(change, seen):
+    return all(_came(seen.values(path), lambda value: bool(value) == change.exists) for path in change.subjects)
+
+
+@checks(t.ControllerElected)
+def _(elected, seen):
+    return (*elected.subjects, elected.epoch) in [
+        (m["broker"], m["controller_epoch"]) for m in seen.values("/master") if m
+    ]
+
+
+@checks(t.ConfigChanged)
+def _(change, seen):
+    wanted = {name: str(value).lower() for name, value in change.settings.items()}
+    stored = [(one or {}).get("config", {}) for path in change.subjects for one in seen.values(path)]
+    return any({name: str(one.get(name)).lower() for name in wanted} == wanted for one in stored)
+
+
+@checks(t.TopicChanged)
+def _(change, seen):
+    return all(
+        _came(seen.values(f"/topics/{name}"), lambda value: bool(value) == change.exists) for name in change.subjects
+    )
+
+
+@checks(t.RoleChanged)
+def _(change, seen):
+    if change.leader is None:
+        return seen.was_typed("coordination")
+    address = seen.sequence.witness.servers[int(change.leader.partition(":")[2]) - 1]
+    return seen.sequence.witness.znodes.leaders.get(change.epoch, address) == address
+
+
+@checks(t.Voted)
+def _(vote, seen):
+    return vote.candidate not in vote.subjects and 1 <= vote.votes <= vote.voters == len(seen.sequence.witness.servers)
+
+
+@checks(t.LeaderChanged)
+def _(change, seen):
+    def is_new(state):
+        return state["leader"] == change.new and change.epoch in (None, state["leader_epoch"])
+
+    return all(
+        _came(seen.states(name), is_new, lambda state: state["leader"] == change.old) for name in change.subjects
+    )
+
+
+@checks(t.ReplicaChanged)
+def _(change, seen):
+    def holds(name):
+        match change.step:
+            case ReplicaStep.LEADS | ReplicaStep.ELECTED_UNCLEANLY:
+                return any(state["leader"] == change.broker for state in seen.states(name))
+            case ReplicaStep.JOINED_ISR | ReplicaStep.LEFT_ISR:
+                is_member = change.step is ReplicaStep.JOINED_ISR
+                return _came(seen.states(name), lambda state: (change.broker in state["isr"]) == is_member)
+            case ReplicaStep.ADDED | ReplicaStep.REMOVED:
+                is_member = change.step is ReplicaStep.ADDED
+                return _came(seen.replicas(name), lambda replicas: (change.broker in replicas) == is_member)
+        return any(state["leader"] != change.broker for state in seen.states(name))
+
+    return all(map(holds, change.subjects))
+
+
+@checks(t.Truncated)
+def _(change, seen):
+    states = [seen.states(name) for name in change.subjects]
+    return all(any(one["leader_epoch"] and one["leader"] != change.broker for one in of_one) for of_one in states)
+
+
+@checks(t.RecordsGivenUp)
+def _(change, seen):
+    def is_lost(one):
+        writes = seen.sequence.witness.writes.get(one["partition"], {}).values()
+        offsets = {
+            write.offset for write in writes if write.acked < seen.t0 and one["first"] <= write.offset <= one["last"]
+        }
+        return all((one["partition"], offset) in seen.sequence.lost for offset in offsets)
+
+    return seen.was_typed(DESTRUCTIVE) and all(map(is_lost, change.subjects))
+
+
+@checks(t.WritesChanged)
+def _(change, seen):
+    if change.step is WritesStep.TOO_FEW_IN_SYNC:
+        return all(any(len(state["isr"]) < 3 for state in seen.states(name)) for name in change.subjects)
+    if change.step is WritesStep.STOPPED:
+        # An outage can be shorter than the time between two writes, so only a write that it contains contradicts it.
+        writes = (write for name in seen.own(change.subjects) for write in seen.sequence.witness.writes[name].values())
+        return not any(seen.ended + 0.02 < write.sent < write.acked < seen.ended + 0.03 for write in writes)
+    names = seen.sequence.witness.partitions if change.step is WritesStep.ALL_RESUMED else change.subjects
+    is_disturbed_again = any(seen.began < step.began < seen.ended + LATE_S for step in seen.sequence.steps)
+    # The witness gives up on a write that is slower than `WRITE_WITHIN_S`.
+    return not seen.fails(names) or is_disturbed_again or seen.was_typed(r"slow.*(\ds|\d{3}ms)")
+
+
+@checks(t.GroupResumed)
+def _(change, seen):
+    return any(
+        one["leader"] == change.coordinator for name in seen.partitions("__consumer") for one in seen.states(name)
+    )
+
+
+# --- measurements
+
+
+@checks(t.Rebalanced)
+def _(measured, seen):
+    began = seen.began - measured.ms / 1000 + LATE_S + seen.sequence.session_timeout_s
+    return not all(
+        any(began < at < seen.began - LATE_S for at in times) for times in seen.sequence.witness.reads.values()
+    )
+
+
+@checks(t.SlowWrites)
+def _(measured, seen):
+    return 1000 <= measured.longest_ms <= measured.lasted_ms + 1 and seen.may_be_stalled(measured.subjects)
+
+
+@checks(t.Recovery)
+def _(recovery, seen):
+    names = seen.sequence.witness.partitions
+    match recovery.verdict:
+        case Verdict.RECOVERED | Verdict.RECOVERED_AT_LAST | Verdict.WAS_SLOW:
+            return not seen.at(recovery.ms).fails(names)
+        case Verdict.NO_OUTAGE | Verdict.NO_OUTAGE_SO_FAR:
+            until = min([seen.began, *(step.began for step in seen.sequence.steps if step.began > seen.t0)])
+            gaps = (gap for name in names for gap in seen.sequence.witness.gaps(name, OUTAGE_S))
+            return not any(seen.t0 - LATE_S < began < until - OUTAGE_S for began, _ in gaps)
+        case Verdict.NOT_RECOVERED | Verdict.IS_SLOW:
+            return seen.may_be_stalled(seen.partitions())
+        case Verdict.NEEDS_LOAD:
+            return seen.sequence.snapshots[0].status["prober"] is None
+        case Verdict.NO_FAILOVER:
+            return seen.was_typed("on ")
+    return seen.ended < seen.sequence.snapshots[-1].began  # in the end, everything must have been judged
+
+
+@checks(t.Replicated)
+def _(measured, seen):
+    if measured.ms is None:
+        return seen.ended < seen.sequence.snapshots[-1].began
+    then = seen.at(measured.ms)
+    return all(
+        any(set(state["isr"]) == set(replicas) for state in then.states(name) for replicas in then.replicas(name))
+        for name in then.partitions()
+    )
+
+
+@checks(t.FirstAck)
+def _(measured, seen):
+    leaders = [
+        {one["leader_epoch"] for one in seen.states(name, before=measured.ms / 1000 + LATE_S)}
+        for name in seen.partitions("__prober")
+    ]
+    return any(len(epochs) > 1 for epochs in leaders)
+
+
+@checks(t.LongestWait)
+def _(measured, seen):
+    during = Seen(seen.sequence, seen.t0, seen.t0 + measured.until_ms / 1000, seen.t0)
+    return measured.ms <= measured.until_ms + 1 and (
+        measured.ms < OUTAGE_S * 1000 or during.may_be_stalled(seen.partitions())
+    )
+
+
+@checks(t.RecordsChecked)
+def _(check, seen):
+    is_plausible = not check.unreadable or seen.at(check.at_ms).may_be_stalled(seen.partitions("__prober"))
+    return is_plausible and (not (check.lost or check.duplicates) or seen.was_typed(DESTRUCTIVE))
+
+
+@checks(t.MachineBusy)
+def _(busy, seen):
+    return busy.load > busy.cpus == os.cpu_count()
+
+
+@checks(Method)
+def _(method, seen):
+    commands = {
+        Method.CERTIFICATE: "kill|signal|disk" if seen.sequence.has_certificates else "^$",
+        Method.TIMEOUT: f"{DELAYING}|coordination" if seen.sequence.has_certificates else "",
+        Method.SIMULATED_POWER_CUT: "--power-cut",
+        Method.EXIT_SEEN: COMMANDS["exit"],
+        Method.DELETION_SEEN: COMMANDS["delete"],
+    }
+    return seen.was_typed(commands[method])
+
+
+# --- conditions
+
+
+@checks(t.FaultActive)
+def _(active, seen):
+    typed = [step.command for step in seen.sequence.steps if step.ended <= seen.began]
+    since_heal = "\n".join(["", *typed, ""]).rpartition("\nheal\n")[2]
+    return bool(re.search(COMMANDS.get(active.fault["kind"], active.fault["kind"]), since_heal))
+
+
+@checks(t.ProcessesAre)
+def _(condition, seen):
+    brokers = [process for process in condition.subjects if isinstance(process, int)]
+    if condition.state in ("dead", "unregistered"):
+        return all(None in seen.values(f"/workers/{broker}") for broker in brokers)
+    if condition.state in ("paused", "draining"):
+        return seen.was_typed("pause" if condition.state == "paused" else "--drain")
+    led = [name for name in seen.sequence.witness.partitions if seen.states(name)[0]["leader"] in brokers]
+    return not seen.succeeds(led)
+
+
+@checks(Missing)
+def _(missing, seen):
+    return None in seen.values("/master") if missing is Missing.CONTROLLER else seen.was_typed("coordination")
+
+
+@checks(t.Offline)
+def _(offline, seen):
+    def holds(name):
+        has_replicas = any(set(offline.waiting_for) <= set(replicas) for replicas in seen.replicas(name))
+        return has_replicas and any(state["leader"] == -1 for state in seen.states(name))
+
+    return all(map(holds, offline.subjects))
+
+
+@checks(t.Unwritable)
+def _(condition, seen):
+    return not seen.succeeds(condition.subjects)
+
+
+@checks(t.ProberWaits)
+def _(condition, seen):
+    return seen.may_be_stalled(condition.subjects)
+
+
+@checks(t.TwoLeaders)
+def _(condition, seen):
+    leaders = [[state["leader"] for state in seen.states(name)] for name in condition.subjects]
+    return bool(seen.sequence.snapshots[0].status["unsafe"]) and all(
+        (condition.stale, condition.leader) in pairwise(one) for one in leaders
+    )
+
+
+@checks(t.UnderReplicated)
+def _(condition, seen):
+    return all(
+        any(set(condition.brokers).isdisjoint(one["isr"]) for one in seen.states(name)) for name in condition.subjects
+    )
+
+
+@checks(t.Moving)
+def _(condition, seen):
+    return all(
+        any(set(condition.to) < set(replicas) for replicas in seen.replicas(name)) for name in condition.subjects
+    )
+
+
+@checks(t.MovesDue)
+def _(timer, seen):
+    until = seen.ended + timer.in_ms / 1000 + OUTAGE_S
+    later = [step for step in seen.sequence.steps if seen.began < step.began < until and step.command != "status"]
+    has_returned = timer.is_lost and any(
+        seen.values(f"/workers/{timer.broker}", before=-LATE_S, after=until - seen.ended)
+    )
+    if later or has_returned or until > seen.sequence.snapshots[-1].ended:
+        return True  # something may have withdrawn it
+    period = {"before": LATE_S - timer.in_ms / 1000, "after": until - seen.ended}
+    assignments = [seen.replicas(name, **period) for name in seen.partitions()]
+    return any(set(new) - set(old) and timer.broker in new for one in assignments for old, new in pairwise(one))
+
+
+@checks(t.SettingRejected)
+def _(rejected, seen):
+    one = rejected.rejection
+    return any(stored and stored["config"].get(one["key"]) == one["value"] for stored in seen.values(one["znode"]))
