@@ -134,11 +134,17 @@ def _of_events(reports: Sequence[FaultReport], events: Sequence[Event]) -> Itera
     moved = {
         broker for e in events if e["event"] == "assignment_planned" and e["moves"] for broker in e.get("brokers", ())
     }
+    # A new controller corrects its first announcement once it has read since when the broker has been lost.
+    timers = {
+        event["broker"]: event
+        for event in events
+        if event["event"] == "replica_moves_scheduled" and event["reason"] == "broker_lost"
+    }
     outcome: object = None
     for event in events:
         ms = (event["t_ns"] - reports[0]["t_ns"]) / NS_PER_MS
         match event["event"]:
-            case "replica_moves_scheduled" if event["broker"] in moved and event["reason"] == "broker_lost":
+            case "replica_moves_scheduled" if event["broker"] in moved and event is timers.get(event["broker"]):
                 yield event, t.MovesDue(event["broker"], event["in_ms"], is_lost=True)
             case "client_checked" if event["fault"] in own:
                 yield event, t.RecordsChecked(ms, event["acked"], event["lost"], acks=event["acks"])

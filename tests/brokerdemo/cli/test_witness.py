@@ -206,7 +206,7 @@ class Lecture:
             for name, offset in sorted(lost)
             if not any(one["partition"] == name and one["first"] <= offset <= one["last"] for one in given_up)
         ]
-        printed = {name: self._cli(f"timeline {name}", COLUMNS="400").out for name in self.snapshots[-1].reports}
+        printed = {name: self._cli(f"timeline {name}").out for name in self.snapshots[-1].reports}
         self._log += printed.values()
         witnessed = [event for event in events if event["t_ns"] / 1e9 < ended]
         timeout_s = self.status["session_timeout_ms"] / 1000

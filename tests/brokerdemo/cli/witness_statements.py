@@ -119,8 +119,9 @@ def unchecked_lines(events: list[dict], printed: dict[str, str]) -> Iterator[str
         changes = listed_changes(model, first.t0_ns, min((one.t0_ns for one in last.next_faults), default=None))
         absent = t.ProcessesAre(first.absent, "unregistered")
         sentences = tuple(map(say, [absent, *timeline.results, *(one.statement for one in changes)]))
-        lines = "\n".join(text.split("\n\n")[2 if timeline.stages else 1 :]).splitlines()
-        assert len(lines) > len(timeline.results), text
+        *_, rows, results = text.split("\n\n")
+        lines = [*re.sub(r"\n {18,}", " ", rows).splitlines(), *results.replace("\n  ", " ").splitlines()]  # unwrapped
+        assert text.count("\n\n") == (3 if timeline.stages else 2), text
         yield from (
             f"{name} prints: {line}" for line in lines if not line.endswith((*sentences, "`brokerdemo events`)"))
         )
