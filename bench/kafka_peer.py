@@ -1,11 +1,18 @@
-"""Runs Apache Kafka on loopback, for comparison in benchmarks. It needs Java and Maven.
+"""Runs Apache Kafka on loopback, for benchmarks and for `make peers`. It needs Java and Maven.
 
-The brokers run in ZooKeeper mode, with Kafka's default heap and settings.
+Kafka 3.9 runs with Apache ZooKeeper, and Kafka 4.3 in KRaft mode. Both have Kafka's default settings.
 """
 
+import shlex
+import socketserver
+import subprocess
+import sys
 import tempfile
-from collections.abc import Iterator
+import threading
+import time
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from confluent_kafka import KafkaException
@@ -15,52 +22,145 @@ from coordination.testing import apache
 from coordination.testing.process import Process
 
 VERSION = "3.9.2"
-LIBRARIES = (
-    ("org.apache.kafka", "kafka_2.13", VERSION),
-    ("org.apache.kafka", "kafka-tools", VERSION),
-    ("org.slf4j", "slf4j-nop", "1.7.36"),
-)
+KRAFT_VERSION = "4.3.0"
 JVM = ("-server", "-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20")
-READY_TIMEOUT_S = 60
+"""The options with which Kafka's own scripts start a broker."""
+SMALL_JVM = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx512m")
+READY_TIMEOUT_S = 180
 LOOK_EVERY_S = 0.2
+SEPARATE_CONTROLLER = 101
+CLUSTER_ID = "YnJva2VyZGVtby1wZWVycw"
+_PLAIN = "org.apache.kafka.common.security.plain.PlainLoginModule required"
+SASL_CLIENT = f"""security.protocol=SASL_PLAINTEXT
+sasl.mechanism=PLAIN
+sasl.jaas.config={_PLAIN} username="tester" password="for-tests";
+"""
+"""The client.properties for `Kafka.sasl_bootstrap`."""
+_SEND_COMMAND = """import socket, sys
+with socket.socket(socket.AF_UNIX) as control:
+    control.connect(sys.argv[1])
+    control.sendall(" ".join(sys.argv[2:]).encode() + b"\\n")
+    sys.exit(control.recv(2) != b"ok")
+"""
 
 
-def class_path() -> str:
+def class_path(version: str = VERSION) -> str:
     """Return the Java class path of the broker and Kafka's tools. The first call downloads them."""
-    return f"{apache.fetch(apache.cache_dir().with_name(f'kafka-with-tools-{VERSION}'), LIBRARIES)}/*"
+    libraries = (
+        ("org.apache.kafka", "kafka_2.13", version),
+        ("org.apache.kafka", "kafka-tools", version),
+        ("org.slf4j", "slf4j-nop", "1.7.36"),
+    )
+    return f"{apache.fetch(apache.cache_dir().with_name(f'kafka-with-tools-{version}'), libraries)}/*"
+
+
+@dataclass
+class Kafka:
+    """A running Apache Kafka cluster. `nodes` are its brokers and its separate controller, by id."""
+
+    directory: Path
+    bootstrap: str
+    sasl_bootstrap: str = ""
+    zookeeper: Process | None = None
+    nodes: dict[int, Process] = field(default_factory=dict)
+
+    def add_node(self, node: int, java: Sequence[str], settings: Mapping[str, object]) -> Path:
+        """Configure a node without starting it, and return its configuration file."""
+        config = self.directory / f"{node}.properties"
+        settings = {"log.dirs": self.directory / str(node), **settings}
+        config.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
+        self.nodes[node] = Process([*java, "kafka.Kafka", str(config)], config.with_suffix(".out"))
+        return config
+
+    def start(self, stack: ExitStack) -> None:
+        """Start the nodes, which `stack` kills, and wait until the metadata lists all brokers."""
+        for process in self.nodes.values():
+            process.start()
+            stack.callback(process.kill)
+        admin = AdminClient({"bootstrap.servers": self.bootstrap, "log_level": 0})
+        deadline = time.monotonic() + READY_TIMEOUT_S
+        while _live(admin) < len(self.bootstrap.split(",")):
+            for process in self.nodes.values():
+                if process.ended_within(LOOK_EVERY_S / len(self.nodes)) or time.monotonic() > deadline:
+                    raise process.died("Apache Kafka was not ready in time")
+
+    @contextmanager
+    def shell_commands(self) -> Iterator[dict[str, str]]:
+        """Yield the commands for `--kill`, `--restart`, `--pause` and `--resume`.
+
+        They ask this process to act, so that a restarted broker remains its child and ends with the cluster.
+        """
+        nodes = self.nodes
+
+        class Handler(socketserver.StreamRequestHandler):
+            def handle(self) -> None:
+                action, node = self.rfile.readline().decode().split()
+                for method in ("stop", "start") if action == "restart" else (action,):
+                    getattr(nodes[int(node)], method)()
+                self.wfile.write(b"ok")
+
+        script, address = self.directory / "control.py", str(self.directory / "control")
+        script.write_text(_SEND_COMMAND)
+        command = shlex.join([sys.executable, "-S", str(script), address])
+        with socketserver.ThreadingUnixStreamServer(address, Handler) as server:
+            threading.Thread(target=server.serve_forever).start()
+            try:
+                yield {action: f"{command} {action} {{broker}}" for action in ("kill", "restart", "pause", "resume")}
+            finally:
+                server.shutdown()
+
+
+@contextmanager
+def with_zookeeper(brokers: int = 3, jvm: Sequence[str] = SMALL_JVM) -> Iterator[Kafka]:
+    """Run Kafka 3.9 and one ZooKeeper server during the block."""
+    java = ["java", *jvm, "-cp", class_path()]
+    with tempfile.TemporaryDirectory(prefix="kafka-") as scratch, ExitStack() as stack:
+        zoo = stack.enter_context(apache.standalone())
+        addresses = [f"127.0.0.1:{port}" for port in apache.free_ports(brokers)]
+        cluster = Kafka(Path(scratch), ",".join(addresses), zookeeper=zoo.members[0])
+        for node, address in enumerate(addresses, 1):
+            settings = {"broker.id": node, "listeners": f"PLAINTEXT://{address}", "zookeeper.connect": zoo.connect}
+            cluster.add_node(node, java, settings)
+        cluster.start(stack)
+        yield cluster
+
+
+@contextmanager
+def with_kraft(*, separate_controller: bool = False) -> Iterator[Kafka]:
+    """Run three brokers of Kafka 4.3 during the block. By default, each of them is also a controller."""
+    java = ["java", *SMALL_JVM, "-cp", class_path(KRAFT_VERSION)]
+    brokers = (1, 2, 3)
+    voters = (SEPARATE_CONTROLLER,) if separate_controller else brokers
+    unused = (f"127.0.0.1:{port}" for port in apache.free_ports(9))
+    plain, sasl, quorum = ({node: next(unused) for node in nodes} for nodes in (brokers, brokers, voters))
+    listeners = {"PLAINTEXT": plain, "SASL_PLAINTEXT": sasl, "CONTROLLER": quorum}
+    roles = {"broker": brokers, "controller": voters}
+    with tempfile.TemporaryDirectory(prefix="kafka-") as scratch, ExitStack() as stack:
+        cluster = Kafka(Path(scratch), ",".join(plain.values()), ",".join(sasl.values()))
+        for node in {*brokers, *voters}:
+            settings = {
+                "node.id": node,
+                "process.roles": ",".join(role for role, nodes in roles.items() if node in nodes),
+                "listeners": ",".join(f"{name}://{at[node]}" for name, at in listeners.items() if node in at),
+                "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,"
+                "SASL_PLAINTEXT:SASL_PLAINTEXT",
+                "controller.listener.names": "CONTROLLER",
+                "controller.quorum.voters": ",".join(f"{voter}@{address}" for voter, address in quorum.items()),
+                "sasl.enabled.mechanisms": "PLAIN",
+                "listener.name.sasl_plaintext.plain.sasl.jaas.config": f'{_PLAIN} user_tester="for-tests";',
+            }
+            config = cluster.add_node(node, java, settings)
+            format_storage = [*java, "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", str(config)]
+            subprocess.run(format_storage, check=True, stdout=subprocess.DEVNULL)
+        cluster.start(stack)
+        yield cluster
 
 
 @contextmanager
 def kafka(brokers: int) -> Iterator[tuple[str, list[int]]]:
-    """Run an Apache Kafka cluster during the block, and yield its bootstrap servers and the pids of its brokers."""
-    ports = apache.free_ports(brokers)
-    with tempfile.TemporaryDirectory(prefix="kafka-") as scratch, ExitStack() as stack:
-        zoo = stack.enter_context(apache.standalone())
-        started = []
-        for number, port in enumerate(ports, 1):
-            config = Path(scratch, f"{number}.properties")
-            settings = {
-                "broker.id": number,
-                "listeners": f"PLAINTEXT://127.0.0.1:{port}",
-                "log.dirs": Path(scratch, str(number)),
-                "zookeeper.connect": zoo.connect,
-            }
-            config.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
-            command = ["java", *JVM, "-cp", class_path(), "kafka.Kafka", str(config)]
-            broker = Process(command, config.with_suffix(".out"))
-            broker.start()
-            stack.callback(broker.stop)
-            started.append(broker)
-        bootstrap = ",".join(f"127.0.0.1:{port}" for port in ports)
-        admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
-        for _ in range(int(READY_TIMEOUT_S / LOOK_EVERY_S)):
-            if any(broker.ended_within(0) for broker in started):
-                break
-            if _live(admin) == brokers:
-                yield bootstrap, [broker.pid for broker in started]
-                return
-            started[0].ended_within(LOOK_EVERY_S)
-        raise started[0].died("Apache Kafka was not ready in time")
+    """Run Kafka 3.9 with its default heap, and yield its bootstrap servers and the pids of its brokers."""
+    with with_zookeeper(brokers, JVM) as cluster:
+        yield cluster.bootstrap, [broker.pid for broker in cluster.nodes.values()]
 
 
 def _live(admin: AdminClient) -> int:

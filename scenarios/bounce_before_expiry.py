@@ -10,6 +10,7 @@ from brokerdemo.scenario import Cluster, scenario
     certificates=False,
     load="200/s",
     thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
+    external_thresholds={"writable_ms": "max<30000"},
     metrics={"back_ms": "ms"},
 )
 async def bounce_before_expiry(cluster: Cluster) -> None:

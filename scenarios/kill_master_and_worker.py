@@ -9,6 +9,7 @@ from brokerdemo.scenario import Cluster, scenario
     topics={"demo": (12, 3)},
     # Other load on the machine only adds time, so the best of three runs is judged. `make bench` judges the budgets.
     thresholds={"detect_ms": "min<500", "writable_ms": "min<3000"},
+    external_thresholds={"recovery_ms": "max<30000"},
     repeat=3,
 )
 async def kill_master_and_worker(cluster: Cluster) -> None:
@@ -27,7 +28,8 @@ async def kill_master_and_worker(cluster: Cluster) -> None:
     faults = await cluster.kill_together(master, worker)
     recoveries = [await cluster.recovered(fault) for fault in faults]
 
-    assert {recovery.detected_by for recovery in recoveries} == {"certificate"}, "nobody waited for a session timeout"
+    detections = {recovery.detected_by for recovery in recoveries}
+    assert detections == {"certificate"} or cluster.external, "nobody waited for a session timeout"
     assert len({recovery.new_controller for recovery in recoveries}) == 1
     assert cluster.controller not in (master, worker)
     leaders = {cluster.leader("demo", p) for p in range(12)}

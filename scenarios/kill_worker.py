@@ -8,6 +8,7 @@ from brokerdemo.scenario import Cluster, scenario
     topics={"demo": (6, 3)},
     # Other load on the machine only adds time, so the best of three runs is judged. `make bench` judges the budgets.
     thresholds={"writable_ms": "min<500", "elect_ms": "max==0"},
+    external_thresholds={"writable_ms": "max<30000"},
     repeat=3,
 )
 async def kill_worker(cluster: Cluster) -> None:

@@ -14,6 +14,7 @@ SESSION_TIMEOUT_MS = 800
         "acked_lost": "count==0",
         "duplicates": "count==0",
     },
+    external_thresholds={"writable_ms": "max<30000"},
 )
 async def pause_leader_under_load(cluster: Cluster) -> None:
     """A paused leader blocks its clients for the session timeout, and must not acknowledge writes when it resumes.
@@ -27,7 +28,7 @@ async def pause_leader_under_load(cluster: Cluster) -> None:
     """
     async with cluster.paused("leader:__prober/0") as fault:
         recovery = await cluster.writable(fault)
-        assert recovery.detected_by == "session_timeout"
+        assert recovery.detected_by == "session_timeout" or cluster.external
     await cluster.event("broker_registered", broker=fault.target, since=fault.seq)
     await cluster.steady()
     await cluster.check()

@@ -14,6 +14,7 @@ SESSION_TIMEOUT_MS = 600
         "writable_ms": f"min<{SESSION_TIMEOUT_MS + 300}",
         "detect_ms": f"min>{SESSION_TIMEOUT_MS / 2}",
     },
+    external_thresholds={"writable_ms": "max<30000"},
     repeat=2,
 )
 async def pause_master(cluster: Cluster) -> None:
@@ -32,7 +33,7 @@ async def pause_master(cluster: Cluster) -> None:
 
     async with cluster.paused("controller") as fault:
         recovery = await cluster.recovered(fault)
-        assert recovery.detected_by == "session_timeout", "a paused process must not be declared dead by proof"
+        assert recovery.detected_by == "session_timeout" or cluster.external, "nothing proves a paused process dead"
         assert recovery.new_controller not in (None, zombie)
         assert cluster.controller_epoch > epoch
 

@@ -14,6 +14,7 @@ from brokerdemo.scenario import Cluster, scenario
         "acked_lost": "count==0",
         "duplicates": "count==0",
     },
+    external_thresholds={"in_sync_ms": "max<180000"},
     metrics={"offline": "count"},
     timeout="45s",
 )

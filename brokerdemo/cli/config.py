@@ -71,6 +71,9 @@ def get(
     if key:
         screen.out(str(settings[0]["value"] if settings else found["config"][key]))
         return
+    if not settings:  # the supervisor of an external cluster lists only the settings that are set
+        screen.out("\n".join(f"{name}={value}" for name, value in found["config"].items()) or "nothing is set")
+        return
     for line in table_of(settings, screen.look().width):
         screen.out(line)
     if unknown := sorted(found["config"].keys() - {one["name"] for one in settings}):

@@ -58,6 +58,7 @@ def dashboard(
     number = opt.whole_if_given(port, "--port")
     if number is not None and number > 65535:
         raise opt.usage(f"--port {port!r} is not a port", opt.corrected("--port", port, "18080"))
+    opt.refuse_external("dashboard")
     place = _place()
     found = server.take_link(place, number)
     if share and found.listener is None:

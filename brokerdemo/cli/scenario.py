@@ -8,7 +8,7 @@ import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
-from brokerdemo.cli.app import cleaning_up_first
+from brokerdemo.cli.app import Interrupted, cleaning_up_first
 from brokerdemo.cli.up_settings import chosen_kafka_version
 from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError, Code
@@ -74,6 +74,8 @@ def show(
         screen.document(f"\n{one.doc}\n")
         for threshold in one.thresholds:
             screen.out(f"  {threshold.metric:<18}{threshold.expr}")
+        for threshold in one.external_thresholds:
+            screen.out(f"  {threshold.metric:<18}{threshold.expr}   on an external cluster")
         screen.document(f"\n  {one.file}\n  run it: brokerdemo scenario run {one.name}")
 
 
@@ -90,6 +92,7 @@ def _described(one: "Scenario") -> dict[str, object]:
         "repeat": one.repeat,
         "seed": one.seed,
         "thresholds": [{"metric": t.metric, "expr": t.expr} for t in one.thresholds],
+        "external_thresholds": [{"metric": t.metric, "expr": t.expr} for t in one.external_thresholds],
         "metrics": dict(one.metrics),
     }
 
@@ -103,7 +106,8 @@ def _needs(one: "Scenario") -> str:
 
 def run(
     names: Annotated[
-        list[str], typer.Argument(metavar="NAME|FILE...", help="Scenario names or Python files.", show_default=False)
+        list[str],
+        typer.Argument(metavar="NAME|FILE...", help="Scenario names, Python files, or FILE::NAME.", show_default=False),
     ],
     repeat: Annotated[
         str,
@@ -185,6 +189,8 @@ def run(
     from brokerdemo.scenario import declare, runner
     from brokerdemo.scenario.thresholds import ThresholdError
 
+    if on and bootstrap:
+        raise opt.usage("--on and --bootstrap name two different clusters", "leave out one of the two options")
     wanted = runner.RunOptions(
         repeat=opt.whole_if_given(repeat, "--repeat"),
         seed=opt.whole_if_given(seed, "--seed"),
@@ -215,6 +221,8 @@ def run(
                 if len(found) > 1 and wanted.out:
                     wanted = replace(wanted, out=Path(out) / one.name)
                 codes.append(_run_one(one, wanted, as_json, results))
+                if results[-1].not_restored:
+                    break
     except ThresholdError as error:
         raise opt.usage(
             f"--threshold: {error}" if threshold else str(error), "brokerdemo scenario run --help"
@@ -271,14 +279,19 @@ def _external(bootstrap: str, **given: str) -> "ExternalOptions | None":
 
 def _run_one(one: "Scenario", wanted: "RunOptions", as_json: bool, results: "list[Result]") -> int:
     """Run a scenario, print its result and add it to `results`. Return the exit code."""
-    from brokerdemo.scenario import report, runner
+    from brokerdemo.external.supervisor import InterruptedUnrestored
+    from brokerdemo.scenario import declare, report, runner
 
     paint, print_line = screen.look().paint, screen.say if as_json else screen.out
     repeat = 1 if wanted.self_test else wanted.repeat or one.repeat
     seed = one.seed if wanted.seed is None else wanted.seed
     where = _needs(one) if wanted.external is None else f"on {wanted.external.bootstrap}"
     print_line(f"{paint(one.name, 'strong')}   {where}, seed {seed}")
-    result = runner.run(one, wanted, lambda done: print_line(report.run_line(done, one, repeat, paint)))
+    shown = one if wanted.external is None else replace(one, thresholds=(*one.external_thresholds, *one.thresholds))
+    try:
+        result = runner.run(one, wanted, lambda done: print_line(report.run_line(done, shown, repeat, paint)))
+    except InterruptedUnrestored as interruption:
+        raise Interrupted(f"\nStopped; {interruption}") from None
     results.append(result)
     for line in report.lines(result, paint):
         print_line(line)
@@ -294,6 +307,11 @@ def _run_one(one: "Scenario", wanted: "RunOptions", as_json: bool, results: "lis
             code = Code.SCENARIO_BROKEN
     elif code and wanted.external is None:
         word = one.name if one.file.stem == one.name and one.file.parent.name == "scenarios" else one.file
+        if (
+            word == one.file
+            and sum(isinstance(value, declare.Scenario) for value in one.story.__globals__.values()) > 1
+        ):
+            word = f"{one.file}::{one.name}"
         failed = [run.number for run in result.runs if run.trouble]
         only = f" --only-run {failed[0]}" if failed and result.repeat > 1 else ""
         kafka = f" --kafka-version {one.kafka_version}" if one.kafka_version and wanted.cluster is None else ""

@@ -161,3 +161,14 @@ def examples(*lines: str) -> str:
     """Format the "Examples" section at the end of a command's help."""
     # A line with only a backspace tells the help formatter not to rewrap the paragraph.
     return screen.typeable("\n".join(["\b", "Examples:", *(f"  {line}" for line in lines)]))
+
+
+def refuse_external(command: str) -> None:
+    """Raise ClusterError if the selected cluster is an external one, on which `command` cannot work."""
+    try:
+        is_external = client(timeout_s=1).call(verbs.ping()).get("external")
+    except ClusterError:
+        return  # the command decides what to do without a running cluster
+    if is_external:
+        what = f"`{command}` does not work on an external cluster"
+        raise ClusterError(Code.CONFLICT, what, "a scenario or a test is using one", "brokerdemo status")

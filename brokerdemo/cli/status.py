@@ -6,7 +6,7 @@ status, so these fields are read with `get`.
 
 from collections.abc import Sequence
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, cast
 
 import typer
 
@@ -18,10 +18,12 @@ from brokerdemo.cluster import health
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.durations import clock
 from brokerdemo.errors import Code
+from brokerdemo.plurals import noun_for
 from coordination.connect_string import host_and_port
 
 if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import BrokerProcess, BrokerStatus, MemberStatus, Status
+    from brokerdemo.cluster.replies import BrokerProcess, BrokerStatus, ExternalStatus, MemberStatus, Status
+    from brokerdemo.observe.event_types import PartitionStatus
 
 
 _STATE_ROLE = {"live": "good", "suspect": "warn", "fenced": "warn", "paused": "warn", "dead": "bad"}
@@ -53,10 +55,17 @@ def status(
         return
     found = opt.client().call(verbs.status())
     _show(found, wide=wide, as_json=as_json)
-    if check and (problems := health.problems(found) + health.under_replicated(found)):
+    if check and (problems := _problems(found)):
         raise PrintedError(
             Code.UNHEALTHY, "the cluster is not healthy", "\n".join(problems), "brokerdemo status --wide"
         )
+
+
+def _problems(found: "Status") -> list[str]:
+    if not found.get("external"):
+        return health.problems(found) + health.under_replicated(found)
+    down = [f"broker {broker['id']} is {broker['state']}" for broker in found["brokers"] if broker["state"] != "live"]
+    return down + health.under_replicated(found)
 
 
 def ps(as_json: opt.Json = False) -> None:
@@ -108,6 +117,8 @@ def _follow(*, wide: bool, as_json: bool) -> None:
 
 def _lines(found: "Status", *, wide: bool) -> list[str]:
     """Format the status as lines. `wide` adds broker columns and the partition table."""
+    if found.get("external"):
+        return _external_lines(cast("ExternalStatus", found), wide=wide)
     paint = screen.look().paint
     controller, service, prober = found["controller"], found["coordination"], found.get("prober")
     states = [health.state_of(broker) for broker in found["brokers"]]
@@ -141,14 +152,38 @@ def _lines(found: "Status", *, wide: bool) -> list[str]:
             lines.append(paint(stalled, "bad"))
     lines += [paint(f"UNSAFE  {text}", "bad") for text in found.get("unsafe", ())]
     lines += _broker_lines(found["brokers"], controller["id"], wide=wide)
+    if remote := [str(broker["id"]) for broker in found["brokers"] if not broker.get("local", True)]:
+        lines.append(paint(f"on another host: {noun_for(len(remote), 'broker')} {', '.join(remote)}", "dim"))
     partitions |= health.partitions_of(found.get("internal_topics", []))
     if wide and partitions:
-        rows = [(name, *cells_of(partition)) for name, partition in partitions.items()]
-        head, *rest = screen.table(("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC"), rows, right=(1, 2))
-        lines += ["", paint(head, "dim"), *rest]
+        lines += _partition_lines(partitions)
     if problems := health.problems(found):
         lines += ["", *(paint(screen.typeable(f"! {text}"), "warn") for text in problems)]
     return lines + _moves(found)
+
+
+def _external_lines(found: "ExternalStatus", *, wide: bool) -> list[str]:
+    """Format the status of an external cluster that a scenario or a test is using."""
+    paint, controller = screen.look().paint, found["controller"]
+    partitions = health.partitions_of([*found["topics"], *found["internal_topics"]])
+    under, offline = health.degraded(partitions.values())
+    rows = [(b["id"], b["state"], host_and_port(b["host"], b["port"])) for b in found["brokers"]]
+    head, *brokers = screen.table(("ID", "STATE", "ADDRESS"), rows, right=(0,))
+    return [
+        f"{paint('external cluster', 'strong')}   controller {controller['id'] if controller else 'unknown'}",
+        f"partitions {len(partitions)}   under-replicated {under}   offline {offline}",
+        f"topics of the run: {', '.join(found['run_topics']) or 'none'}",
+        "",
+        paint(head, "dim"),
+        *brokers,
+        *(_partition_lines(partitions) if wide and partitions else ()),
+    ]
+
+
+def _partition_lines(partitions: "dict[str, PartitionStatus]") -> list[str]:
+    rows = [(name, *cells_of(partition)) for name, partition in partitions.items()]
+    head, *lines = screen.table(("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC"), rows, right=(1, 2))
+    return ["", screen.look().paint(head, "dim"), *lines]
 
 
 def _role(member: "MemberStatus") -> str:

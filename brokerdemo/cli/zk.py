@@ -31,6 +31,7 @@ def zk(
     ] = None,
 ) -> None:
     """Read and write the cluster's znodes."""
+    opt.refuse_external("zk")
     connect = opt.client().call(verbs.status())["coordination"]["connect"]
     signal.signal(signal.SIGINT, signal.default_int_handler)
     raise typer.Exit(coordination(["cli", "-c", connect, *(words or [])]))

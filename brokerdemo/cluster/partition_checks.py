@@ -7,13 +7,11 @@ timing does not affect the reported times, which are those of the events that en
 
 import math
 import time
-from typing import Final
+from typing import Final, Protocol
 
 import trio
 
-from brokerdemo.cluster.coordination_client import CoordinationClient
 from brokerdemo.cluster.event_log import EventLog
-from brokerdemo.cluster.processes.prober import ProberProcess
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.observe.event_types import Event, PartitionsChecked
 from brokerdemo.observe.model.cluster_model import Update
@@ -32,13 +30,28 @@ _WITHOUT_CHANGES: Final = {"replica_moves_scheduled", "writes_stalled", "writes_
 """The other events that can change the result of a check without changing the state."""
 
 
+class StateReader(Protocol):
+    """Corrects the model: from the znodes, or from the metadata of an external cluster."""
+
+    @property
+    def reread_pause_s(self) -> float: ...
+
+    async def read_or_last_known(self) -> tuple[object, bool]: ...
+
+
+class Probing(Protocol):
+    """The prober, in its own process or in the supervisor's."""
+
+    async def probe(self) -> bool: ...
+
+
 class PartitionChecks:
     """Runs the checks of one cluster. `listen` must see every event."""
 
-    def __init__(self, log: EventLog, coordination: CoordinationClient, prober: ProberProcess) -> None:
+    def __init__(self, log: EventLog, reader: StateReader, prober: Probing) -> None:
         self._log = log
         self._model = log.model
-        self._coordination = coordination
+        self._reader = reader
         self._prober = prober
         self._lock = trio.Lock()
         self._changed = trio.Event()
@@ -61,7 +74,7 @@ class PartitionChecks:
             must_poll = self._model.needs_checks and (has_remote or not is_fresh)
             with trio.move_on_after(min(wait_s, POLL_S) if must_poll else wait_s):
                 await self._changed.wait()
-            await trio.sleep(DELAY_S + self._coordination.reread_pause_s)
+            await trio.sleep(DELAY_S + self._reader.reread_pause_s)
             self._changed = trio.Event()
             is_fresh = await self._check()
 
@@ -81,7 +94,7 @@ class PartitionChecks:
             if not model.needs_checks:
                 return True
             after_seq = self._log.last_seq
-            _state, is_fresh = await self._coordination.read_or_last_known()
+            _state, is_fresh = await self._reader.read_or_last_known()
             now_ns, due_ns = time.monotonic_ns(), model.next_decision_ns
             is_due = due_ns is not None and due_ns <= now_ns
             is_probed = is_due and await self._prober.probe()

@@ -192,6 +192,14 @@ class ExternalStatus(TypedDict):
     brokers: list[BrokerSummary]
     topics: list[TopicStatus]
     internal_topics: list[TopicStatus]
+    session_timeout_ms: int | None
+    """The session timeout in the configuration of a broker; null if it reports none."""
+    run_topics: list[str]
+    """The topics on which faults are measured, and for which waits wait."""
+    unreplicated_topics: list[str]
+    """The other topics that have a partition with only one replica."""
+    warnings: list[str]
+    """The warnings that the supervisor has printed so far."""
 
 
 class PingReply(TypedDict):

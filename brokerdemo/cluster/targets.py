@@ -89,11 +89,13 @@ class Candidates:
     """Dead brokers. A role that one of them still holds counts as vacant, so that the caller waits for a successor."""
     stopped: frozenset[int] = frozenset()
     """The brokers that the target `dead` selects: their process has exited, or is exiting."""
+    remote: frozenset[int] = frozenset()
+    """The brokers of other hosts, which no target can select."""
 
     def valid(self) -> list[str]:
         """Return every target that currently selects a process, for error messages and shell completion."""
         names = [str(broker) for broker in self.brokers]
-        if self.controller is not None:
+        if self.controller is not None and self.controller not in self.remote:
             names.append("controller")
         if self.live:
             names.append("random")
@@ -104,9 +106,9 @@ class Candidates:
         for (topic, partition), leader in sorted(self.leaders.items()):
             if topic in OWN_TOPICS:
                 continue
-            if leader >= 0:
+            if leader >= 0 and leader not in self.remote:
                 names.append(f"leader:{topic}/{partition}")
-            if self.followers.get((topic, partition)):
+            if set(self.followers.get((topic, partition), ())) - self.remote:
                 names.append(f"follower:{topic}/{partition}")
         if self.coordination:
             names.append(COORDINATION)
@@ -219,7 +221,8 @@ def _resolve_part(part: Part, view: Candidates, rng: Chooser, taken: Sequence[Ta
         case "ids":
             for broker in part.ids:
                 if broker not in view.brokers:
-                    raise UnknownTargetError(f"broker {broker} does not exist", view.valid())
+                    why = "runs on another host" if broker in view.remote else "does not exist"
+                    raise UnknownTargetError(f"broker {broker} {why}", view.valid())
             return part.ids
         case "all":
             return view.brokers
@@ -283,6 +286,8 @@ def _of_partition(part: Part, view: Candidates) -> Sequence[Target]:
         followers = [broker for broker in view.followers.get(key, ()) if broker in view.brokers]
         # Prefer live followers: the ISR may still contain a broker that has just died.
         chosen = sorted(followers, key=lambda broker: broker not in view.live)[:1]
+        if not chosen and view.remote.intersection(view.followers.get(key, ())):
+            raise UnknownTargetError(f"every follower of partition {name} runs on another host", view.valid())
         if not chosen:
             raise UnknownTargetError(f"partition {name} has no live follower now", view.valid())
     return (_local_broker(chosen[0], view),)

@@ -1,8 +1,8 @@
-"""Manages the topics and settings of any Kafka cluster over Kafka's protocol, and restores them after a test."""
+"""Manages the topics and settings of any Kafka cluster over Kafka's protocol."""
 
 from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import trio
@@ -21,7 +21,15 @@ from brokerdemo.kafka.api.configs import (
     ConfigSource,
     DescribeConfigsRequest,
     DescribeConfigsResource,
+    DescribeConfigsResourceResult,
     IncrementalAlterConfigsRequest,
+)
+from brokerdemo.kafka.api.metadata import (
+    DESCRIBE_QUORUM,
+    METADATA,
+    MetadataRequest,
+    MetadataRequestTopic,
+    MetadataResponse,
 )
 from brokerdemo.kafka.api.topics import (
     CREATE_TOPICS,
@@ -36,6 +44,7 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 
 POLL_S = 0.05
 _SET_BY_HAND = (ConfigSource.TOPIC, ConfigSource.BROKER, ConfigSource.ALL_BROKERS)
+_SOURCES = {"topic": ConfigSource.TOPIC, "broker": ConfigSource.BROKER, "group": ConfigSource.GROUP}
 
 
 def create_topic_request(name: str, partitions: int, rf: int, config: Mapping[str, str]) -> CreateTopicsRequest:
@@ -100,14 +109,23 @@ class Administration(AdminClient):
         await self._patiently(ask, CHANGED_WITHIN_S)
         with trio.move_on_after(CHANGED_WITHIN_S):
             while True:
-                if not await self.topics() & set(names):
+                if not any(topic.partitions for topic in (await self._metadata_of(names)).topics):
                     return
                 await trio.sleep(POLL_S)
 
     async def _request_controller(self, api: Any, request: object) -> Any:
         """Send a request to the controller. A ZooKeeper-based cluster requires that; with KRaft any broker would do."""
-        metadata, _ = await self.cluster()
-        return await (await self._connections.to_broker(metadata.controller_id)).request(api, request)
+        connection = await self._connections.to_any()
+        if DESCRIBE_QUORUM.key not in connection.versions:
+            connection = await self._connections.to_broker((await self._metadata_of(())).controller_id)
+        return await connection.request(api, request)
+
+    async def _metadata_of(self, names: Collection[str]) -> MetadataResponse:
+        topics = [MetadataRequestTopic(name=name) for name in names]
+        request = MetadataRequest(topics=topics, allow_auto_topic_creation=False)
+        response = await self._patiently(partial(self._connections.ask_any, METADATA, request))
+        self._connections.learn(response)
+        return response
 
     async def topics(self) -> set[str]:
         metadata, _ = await self.cluster()
@@ -117,25 +135,52 @@ class Administration(AdminClient):
 
     async def settings(self, scope: str, *, by_hand: bool = True) -> dict[str, str]:
         """Return the settings that were explicitly set for a scope. With `by_hand=False`, return all effective ones."""
+        return {
+            one.name: one.value or ""
+            for one in await self._describe_configs(scope)
+            if not one.is_sensitive and (not by_hand or one.config_source in _SET_BY_HAND)
+        }
+
+    async def own_settings(self, scope: str) -> dict[str, str | None]:
+        """Return the settings of a scope, without inherited ones. Kafka hides secret and unknown ones, as None."""
+        source = _SOURCES.get(scope.partition(":")[0], ConfigSource.ALL_BROKERS)
+        return {one.name: one.value for one in await self._describe_configs(scope) if one.config_source == source}
+
+    async def topic_setting(self, topics: Collection[str], key: str) -> dict[str, str]:
+        """Return the effective value of one setting, for each of these topics that exists and has it."""
+        resources = [
+            DescribeConfigsResource(resource_type=ConfigResource.TOPIC, resource_name=topic, configuration_keys=[key])
+            for topic in topics
+        ]
+        values = {}
+        request = DescribeConfigsRequest(resources=resources)
+        for result in (await self._patiently(partial(self._connections.ask_any, DESCRIBE_CONFIGS, request))).results:
+            if result.error_code != ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+                _check(result, f"the settings of topic {result.resource_name} cannot be read")
+            for config in result.configs:
+                if config.name == key and config.value:
+                    values[result.resource_name] = config.value
+        return values
+
+    async def _describe_configs(self, scope: str) -> list[DescribeConfigsResourceResult]:
         kind, name = resource_of(scope)
         asked = DescribeConfigsResource(resource_type=kind, resource_name=name, configuration_keys=None)
 
-        async def ask() -> dict[str, str]:
+        async def ask() -> list[DescribeConfigsResourceResult]:
             connection = await self._connection_for(scope)
             (result,) = (await connection.request(DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=[asked]))).results
             _check(result, f"the settings of {scope} cannot be read")
-            return {
-                one.name: one.value or ""
-                for one in result.configs
-                if not one.is_sensitive and (not by_hand or one.config_source in _SET_BY_HAND)
-            }
+            return result.configs
 
         return await self._patiently(ask)
 
     async def _connection_for(self, scope: str) -> Connection:
         """Return a connection for requests about a scope. A broker's settings must be requested from that broker."""
         kind, _, name = scope.partition(":")
-        return await (self._connections.to_broker(int(name)) if kind == "broker" else self._connections.to_any())
+        if kind != "broker":
+            return await self._connections.to_any()
+        await self._metadata_of(())  # for the address
+        return await self._connections.to_broker(int(name))
 
     async def change_settings(self, scope: str, settings: Mapping[str, str | None]) -> None:
         """Change settings, and wait until the new values can be read back. A value of None deletes the setting."""
@@ -149,18 +194,11 @@ class Administration(AdminClient):
         await self._patiently(ask)
         with trio.move_on_after(CHANGED_WITHIN_S):
             while True:
-                now = await self.settings(scope)
-                if all(now.get(key) == value for key, value in settings.items()):
+                now = await self.own_settings(scope)
+                hidden = {key for key, value in now.items() if value is None and settings.get(key) is not None}
+                if all(now.get(key) == value for key, value in settings.items() if key not in hidden):
                     return
                 await trio.sleep(POLL_S)
-
-    async def restore_settings(self, scope: str, before: Mapping[str, str]) -> None:
-        """Restore the settings of a scope to `before`, deleting any that were added since."""
-        now = await self.settings(scope)
-        changes: dict[str, str | None] = dict.fromkeys(now.keys() - before.keys())
-        changes |= {name: value for name, value in before.items() if now.get(name) != value}
-        if changes:
-            await self.change_settings(scope, changes)
 
 
 def _check(answer: Any, what: str) -> None:
@@ -177,33 +215,3 @@ async def connected(bootstrap: list[Address], login: Login) -> AsyncIterator[Adm
     async with trio.open_nursery() as nursery:
         yield Administration(Connections(bootstrap, "brokerdemo", nursery, login))
         nursery.cancel_scope.cancel()
-
-
-@dataclass(frozen=True, slots=True)
-class Baseline:
-    """A snapshot of a cluster's topics, consumer groups and settings, which can be restored after a test."""
-
-    topics: frozenset[str]
-    groups: frozenset[str]
-    settings: Mapping[str, Mapping[str, str]]
-    """The explicitly set settings of the cluster and of each topic, by scope."""
-
-    @classmethod
-    async def read(cls, admin: Administration) -> "Baseline":
-        topics = await admin.topics()
-        groups = frozenset(group.group_id for group in await admin.groups())
-        scopes = ["cluster", *(f"topic:{topic}" for topic in sorted(topics) if not topic.startswith("__"))]
-        return cls(frozenset(topics), groups, {scope: await admin.settings(scope) for scope in scopes})
-
-    async def restore(self, admin: Administration) -> None:
-        """Delete the topics and groups created since the snapshot, and restore the settings.
-
-        Kafka's internal topics, such as `__consumer_offsets`, are kept.
-        """
-        now = await self.read(admin)
-        await admin.delete_topics({topic for topic in now.topics - self.topics if not topic.startswith("__")})
-        for group in now.groups - self.groups:
-            await admin.remove_group(group)
-        for scope, settings in self.settings.items():
-            if now.settings.get(scope, settings) != settings:
-                await admin.restore_settings(scope, settings)

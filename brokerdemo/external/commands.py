@@ -73,10 +73,14 @@ class ExternalOptions:
                 " ".join(f"--{name} 'COMMAND {BROKER}'" for name in missing),
             )  # fmt: skip
 
+    def command(self, name: str, broker: int) -> str:
+        """Return the user's command `name` for a broker, or "" if there is none."""
+        return str(getattr(self, name)).replace(BROKER, str(broker))
+
     async def run(self, name: str, broker: int) -> None:
         """Run the user's command `name` for a broker. Raise ClusterError if it is missing, fails or times out."""
         self.need(name)
-        command: str = getattr(self, name).replace(BROKER, str(broker))
+        command = self.command(name, broker)
         # Use a file for stderr, because a broker that the command starts would keep a pipe open.
         with tempfile.TemporaryFile() as errors:
             process = await trio.lowlevel.open_process(

@@ -1,187 +1,90 @@
-"""Polls the metadata of an external Kafka cluster, and converts changes to events."""
+"""Polls an external Kafka cluster for its metadata and its controller, and appends the changes to the event log."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 import trio
 
-from brokerdemo.client.connection import ConnectionEnded, Connections
+from brokerdemo.client.connection import Connection, ConnectionEnded, Connections
 from brokerdemo.cluster.cluster_state import ClusterState
-from brokerdemo.cluster.event_log import EventLog, stamped
-from brokerdemo.cluster.waiting import Timeout, wait_until
+from brokerdemo.cluster.event_log import EventLog
+from brokerdemo.cluster.waiting import Check, Timeout, wait_until
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external.commands import PATIENCE_MS
-from brokerdemo.kafka.api.metadata import (
-    DESCRIBE_QUORUM,
-    METADATA,
-    METADATA_LOG,
-    MetadataRequest,
-    MetadataResponse,
-    MetadataResponsePartition,
-)
-from brokerdemo.observe.event_types import Event
-from brokerdemo.observe.model.entities import Leadership, Partition
-from brokerdemo.topic_partition import TopicPartition
+from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
+from brokerdemo.external.metadata import StateFromMetadata
+from brokerdemo.kafka.api.metadata import DESCRIBE_QUORUM, METADATA, METADATA_LOG, MetadataRequest, MetadataRequestTopic
 
-SOURCE = "metadata"
 POLL_S = 0.02
-ASK_QUORUM_S = 0.1
-ANSWER_WITHIN_S = 0.5
+OTHER_PARTITIONS_PER_S = 500
+"""Limits how often all topics are requested: with 10,000 partitions of other topics, every 20 s."""
+FEW_PARTITIONS = 100
+"""This many partitions of other topics are cheap enough for every poll."""
+ASK_QUORUM_S = 0.03
+"""The mean time between two requests for the controller, to all brokers together."""
+ANSWER_WITHIN_S = 2.0
 FIRST_ANSWER_WITHIN_S = 15
 
 
-class StateFromMetadata:
-    """The state of an external cluster, derived from Metadata responses, and the addresses of all brokers seen so far.
+class StickyConnections(Connections):
+    """A pool that keeps to one broker for as long as it responds and no fault hits it.
 
-    Brokers learn of a change at different times, so stale responses are ignored: a partition with an older leader epoch
-    is skipped, and a broker that a fault has killed or paused does not count as live again until it is restarted or
-    resumed.
+    Kafka changes an ISR without a new leader epoch, so only the responses of one broker can be put in order.
     """
 
-    def __init__(self) -> None:
-        self.state = ClusterState()
-        self.addresses: dict[int, tuple[str, int]] = {}
-        self.live: set[int] = set()
-        self.away: set[int] = set()
-        """The brokers that a fault has killed or paused."""
+    def __init__(self, options: ExternalOptions, metadata: StateFromMetadata, nursery: trio.Nursery) -> None:
+        super().__init__(options.addresses, "brokerdemo", nursery, options.login)
+        self._cluster = metadata
+        self._chosen = 0
 
-    def apply(self, response: MetadataResponse, t_ns: int) -> list[Event]:
-        """Update the state from a Metadata response for all topics, and return an event for each change."""
-        events: list[Event] = []
-
-        def emit(event: Event) -> None:
-            events.append(stamped(event, t_ns, SOURCE))
-
-        self.state.read_ns = t_ns
-        self.addresses |= {broker.node_id: (broker.host, broker.port) for broker in response.brokers}
-        present = {broker.node_id for broker in response.brokers}
-        for topic in response.topics:
-            for partition in topic.partitions:
-                self._partition(topic.name or "", partition, emit)
-        self.state.topics = sorted(topic.name or "" for topic in response.topics)
-        for name, number in list(self.state.partitions):
-            if name not in self.state.topics:
-                del self.state.partitions[TopicPartition(name, number)]
-                if number == 0:
-                    emit({"event": "topic_deleted", "topic": name})
-        for broker in sorted(self.live - present):
-            self._lost(broker, emit)
-        for broker in sorted(present - self.live - self.away):
-            self.live.add(broker)
-            host, port = self.addresses[broker]
-            # Kafka's protocol does not reveal the broker epoch or the incarnation.
-            emit(
-                {
-                    "event": "broker_registered",
-                    "broker": broker,
-                    "zxid": -1,
-                    "incarnation": "",
-                    "host": host,
-                    "port": port,
-                }
-            )
-        return events
-
-    def controller_is(self, broker: int, epoch: int, t_ns: int) -> Event | None:
-        """Record the current controller, and return a `controller_elected` event if it has changed.
-
-        An `epoch` of -1 means unknown; the elections seen so far are then counted instead.
-        """
-        known = self.state.controller
-        if broker < 0 or (known is not None and (known.broker == broker or 0 <= epoch < known.epoch)):
-            return None
-        if epoch < 0:
-            epoch = 1 if known is None else known.epoch + 1
-        self.state.controller = Leadership(broker, epoch)
-        return stamped({"event": "controller_elected", "broker": broker, "controller_epoch": epoch}, t_ns, SOURCE)
-
-    def _lost(self, broker: int, emit: Callable[[Event], None]) -> None:
-        if broker in self.live:
-            self.live.discard(broker)
-            emit({"event": "broker_lost", "broker": broker, "by": "unknown"})
-
-    def _partition(self, topic: str, reported: MetadataResponsePartition, emit: Callable[[Event], None]) -> None:
-        key = TopicPartition(topic, reported.partition_index)
-        before = self.state.partitions.get(key)
-        if before is not None and reported.leader_epoch < before.leader_epoch:
-            return
-        now = Partition(
-            tuple(reported.replica_nodes), reported.leader_id, reported.leader_epoch, tuple(reported.isr_nodes)
-        )
-        if now == before:
-            return
-        self.state.partitions[key] = now
-        number = reported.partition_index
-        if before is not None and before.leader != now.leader and before.leader in self.away:
-            self._lost(before.leader, emit)
-        if before is not None:
-            emit(
-                {"event": "assignment_written", "controller_epoch": -1, "partitions": [str(key)]}
-            )  # clients cannot see the controller epoch
-        if now.leader < 0:
-            emit({"event": "partition_offline", "topic": topic, "partition": number, "isr": list(now.isr)})
-        elif before is None or (before.leader, before.leader_epoch) != (now.leader, now.leader_epoch):
-            emit(
-                {
-                    "event": "leader_started",
-                    "topic": topic,
-                    "partition": number,
-                    "broker": now.leader,
-                    "leader_epoch": now.leader_epoch,
-                }
-            )
-        if before is None:
-            for follower in sorted({*now.replicas} - {now.leader}):
-                emit(
-                    {
-                        "event": "follower_started",
-                        "topic": topic,
-                        "partition": number,
-                        "broker": follower,
-                        "leader_epoch": now.leader_epoch,
-                    }
-                )
-        if before is None or set(before.isr) != set(now.isr):
-            emit(
-                {
-                    "event": "isr_changed",
-                    "topic": topic,
-                    "partition": number,
-                    "isr": list(now.isr),
-                    "leader_epoch": now.leader_epoch,
-                }
-            )
+    async def to_any(self) -> Connection:
+        for broker, address in self._cluster.addresses.items():
+            self.learn_address(broker, address)
+        for broker in sorted(self._cluster.live - self._cluster.away, key=lambda b: (b < self._chosen, b)):
+            self._chosen = broker + 1  # also if the caller gives up first
+            with trio.move_on_after(ANSWER_WITHIN_S), suppress(ConnectionEnded):
+                connection = await self.to_broker(broker)
+                if not connection.hangs:
+                    self._chosen = broker
+                    return connection
+        return await super().to_any()
 
 
 class Observer:
-    """Polls an external cluster and appends its changes to the event log.
+    """Polls an external cluster: the run's topics often, and all topics as often as their number allows.
 
     `metadata` is the latest state. `voters` are the ids of the controllers, if the cluster runs in KRaft mode.
     """
 
-    def __init__(self, connections: Connections, log: EventLog, nursery: trio.Nursery) -> None:
+    reread_pause_s = 0.0
+
+    def __init__(self, options: ExternalOptions, log: EventLog, nursery: trio.Nursery) -> None:
         self.metadata = StateFromMetadata()
         self.voters: frozenset[int] = frozenset()
-        self._connections = connections
-        self._to_controllers = connections
+        self._connections = StickyConnections(options, self.metadata, nursery)
+        self._to_controllers: Connections = self._connections
         self._log = log
         self._nursery = nursery
+        self._polling = trio.Lock()
+        self._request = trio.CancelScope()
+        self._all_topics_due = 0.0
 
     async def begin(self, bootstrap: str) -> None:
         """Fetch the initial metadata and the controller. Raise ClusterError (NOT_FOUND) if no broker responds."""
         with trio.move_on_after(FIRST_ANSWER_WITHIN_S):
+            await self.refresh()
             while not self.metadata.live:
-                await self._poll()
+                await trio.sleep(10 * POLL_S)
+                await self.refresh()
         if not self.metadata.live:
             what, why = f"no broker answers at {bootstrap}", await self._why_not()
             raise ClusterError(Code.NOT_FOUND, what, why, "--bootstrap HOST:PORT")
         self._to_controllers = self._connections.another(self._nursery)
-        with trio.move_on_after(ANSWER_WITHIN_S * 4):
+        with trio.move_on_after(FIRST_ANSWER_WITHIN_S):
             await self._ask_quorum(min(self.metadata.live))
 
     async def _why_not(self) -> str:
-        with trio.move_on_after(ANSWER_WITHIN_S * 4):
+        with trio.move_on_after(ANSWER_WITHIN_S):
             try:
                 await self._connections.to_any()
             except ConnectionEnded as ended:
@@ -197,25 +100,38 @@ class Observer:
 
     async def _watch(self) -> None:
         while True:
-            await self._poll()
+            await trio.sleep(POLL_S)
+            await self.refresh()
 
-    async def _poll(self) -> None:
-        """Request the metadata once. A hung broker delays this only briefly, and is skipped until it responds."""
-        await trio.sleep(POLL_S)
-        done = trio.Event()
-        self._nursery.start_soon(self._ask, done)
-        with trio.move_on_after(ANSWER_WITHIN_S):
-            await done.wait()
+    async def refresh(self, *, all_topics: bool = False) -> bool:
+        """Request the metadata once, and apply it. Return False if there was no response."""
+        async with self._polling:
+            metadata = self.metadata
+            if all_topics:
+                self._all_topics_due = 0.0
+            is_full = self._all_topics_due <= time.monotonic()
+            topics = None if is_full else [MetadataRequestTopic(name=name) for name in sorted(metadata.followed)]
+            request = MetadataRequest(topics=topics, allow_auto_topic_creation=False)
+            within_s = ANSWER_WITHIN_S * (3 if is_full else 1)
+            with trio.move_on_after(within_s) as self._request, suppress(ConnectionEnded):
+                response = await (await self._connections.to_any()).request(METADATA, request)
+                self._connections.learn(response)
+                for event in metadata.apply(response, time.monotonic_ns(), has_all_topics=is_full):
+                    self._log.append(event)
+                if is_full:
+                    others = len(metadata.state.partitions) - len(metadata.run_partitions())
+                    self._all_topics_due = time.monotonic() + (others - FEW_PARTITIONS) / OTHER_PARTITIONS_PER_S
+                return True
+            return False
 
-    async def _ask(self, done: trio.Event) -> None:
-        try:
-            response = await self._connections.metadata(None)
-        except ConnectionEnded:
-            return
-        finally:
-            done.set()
-        for event in self.metadata.apply(response, time.monotonic_ns()):
-            self._log.append(event)
+    async def read_or_last_known(self) -> tuple[ClusterState, bool]:
+        """Return the state, and whether a broker has just confirmed it."""
+        return self.metadata.state, await self.refresh()
+
+    def avoid(self, brokers: Iterable[int]) -> None:
+        """Stop asking brokers that are about to be killed or paused, and drop the request that one of them may hold."""
+        self.metadata.away.update(brokers)
+        self._request.cancel()
 
     async def _watch_controller(self, broker: int) -> None:
         """Keep asking one broker for the current controller, on a separate connection.
@@ -224,8 +140,9 @@ class Observer:
         the controller hangs, this request blocks as long as any other client's would.
         """
         while True:
-            await self._ask_quorum(broker)
-            await trio.sleep(ASK_QUORUM_S)
+            if broker in self.metadata.live:  # or else its response may be outdated
+                await self._ask_quorum(broker)
+            await trio.sleep(ASK_QUORUM_S * len(self.metadata.addresses))
 
     async def _ask_quorum(self, broker: int) -> None:
         """Ask a broker for the current controller: with DescribeQuorum in KRaft mode, and otherwise with Metadata."""
@@ -246,23 +163,30 @@ class Observer:
         if event := self.metadata.controller_is(controller, epoch, time.monotonic_ns()):
             self._log.append(event)
 
-    async def until(self, holds: Callable[[], bool], what: str) -> None:
-        """Wait until `holds()` is true. On timeout, raise a ClusterError that names `what` was awaited."""
+    async def until(self, holds: Callable[[], bool], what: str, within_ms: float = 0) -> None:
+        """Wait until `holds()` is true, for at least `PATIENCE_MS`. Then raise a ClusterError that names `what`."""
 
         async def check() -> str:
             return "" if holds() else what
 
-        if await wait_until(self._log, check, Timeout(PATIENCE_MS)):
-            raise ClusterError(Code.TIMED_OUT, f"waited {PATIENCE_MS // 1000} s for {what}")
+        await self._wait(check, within_ms)
 
-    async def answers(self, broker: int) -> None:
-        """Wait until this broker responds to a Metadata request. Raise ClusterError on timeout."""
-        with trio.move_on_after(PATIENCE_MS / 1000):
-            while True:
-                with suppress(ConnectionEnded):
-                    await (await self._connections.to_broker(broker)).request(METADATA, MetadataRequest(topics=[]))
-                    return
-                await trio.sleep(POLL_S)
-        raise ClusterError(
-            Code.TIMED_OUT, f"broker {broker} did not answer for {PATIENCE_MS // 1000} s after its restart"
-        )
+    async def responds(self, broker: int) -> bool:
+        """Return True if this broker itself responds to a Metadata request."""
+        with trio.move_on_after(ANSWER_WITHIN_S), suppress(ConnectionEnded):
+            await (await self._connections.to_broker(broker)).request(METADATA, MetadataRequest(topics=[]))
+            return True
+        return False
+
+    async def await_response(self, broker: int, within_ms: float) -> None:
+        """Wait as `until` does for a broker to respond."""
+
+        async def check() -> str:
+            return "" if await self.responds(broker) else f"a response from broker {broker}"
+
+        await self._wait(check, within_ms)
+
+    async def _wait(self, check: Check, within_ms: float) -> None:
+        timeout = Timeout(max(within_ms, PATIENCE_MS))
+        if unmet := await wait_until(self._log, check, timeout):
+            raise ClusterError(Code.TIMED_OUT, f"waited {timeout.ms / 1000:.0f} s for {unmet.missing}")

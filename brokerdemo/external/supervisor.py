@@ -13,7 +13,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 from typing import Any
 
@@ -28,6 +28,7 @@ from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.external.external_cluster import HANDLERS, ExternalCluster
+from brokerdemo.kafka.errors import KafkaError
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +38,10 @@ class Needs:
     brokers: int = 1
     away: int = 1
     """The number of brokers that are killed or paused at the same time."""
+    controller: bool = False
+    """Whether the controller is the target of a fault, so that it must be one of the brokers."""
+    owns_new_topics: bool = False
+    """Whether every topic that appears during the run belongs to it, as on a dedicated cluster."""
 
 
 class NotRestored(ClusterError):
@@ -44,7 +49,11 @@ class NotRestored(ClusterError):
 
     def __init__(self, problems: list[str]) -> None:
         why = "\n  ".join(problems)
-        super().__init__(Code.UNHEALTHY, "the cluster could not be restored", why, "repair it by hand")
+        super().__init__(Code.UNHEALTHY, "the cluster could not be restored", why)
+
+
+class InterruptedUnrestored(KeyboardInterrupt):
+    """A run was interrupted, and its external cluster is not restored. The message says what remains."""
 
 
 @contextmanager
@@ -52,6 +61,7 @@ def supervised(options: ExternalOptions, needs: Needs, name: str, seed: int) -> 
     """Run a supervisor for an external cluster during a `with` block.
 
     Raises ClusterError on entry if the cluster is unfit for faults, and `NotRestored` on exit if the cleanup fails.
+    That error replaces any exception of the block. After Ctrl-C it is `InterruptedUnrestored`.
     """
     place = state_dir.layout(name)
     with state_dir.own(place):
@@ -72,11 +82,20 @@ def supervised(options: ExternalOptions, needs: Needs, name: str, seed: int) -> 
         try:
             yield place
         finally:
-            problems = ControlClient(place.socket_path).call(verbs.down())["problems"]
+            is_interrupted = isinstance(sys.exception(), KeyboardInterrupt)
+            try:
+                problems = ControlClient(place.socket_path).call(verbs.down())["problems"]
+            except KeyboardInterrupt:
+                raise InterruptedUnrestored(
+                    "the cluster is not restored yet; that continues in the background"
+                ) from None
+            except ClusterError as error:
+                problems = [f"its state is unknown, because the supervisor has ended: {error.what}"]
+                process.kill()
             process.wait()
             shutil.rmtree(place.state_dir, ignore_errors=True)
-        if problems:
-            raise NotRestored(problems)
+            if problems:
+                raise InterruptedUnrestored(str(NotRestored(problems))) if is_interrupted else NotRestored(problems)
 
 
 def main() -> int:
@@ -102,14 +121,14 @@ async def _supervise(place: StateDir, request: dict[str, Any]) -> None:
             options, rng = ExternalOptions(**request["options"]), random.Random(request["seed"])
             cluster = ExternalCluster(options, rng, log, nursery)
             await cluster.arrive(**request["needs"])
-        except ClusterError as error:
-            _answer({"error": error.to_json()})
+        except (ClusterError, KafkaError) as error:
+            unusable = ClusterError(Code.SCENARIO_BROKEN, "the cluster cannot be inspected", str(error))
+            _answer({"error": (error if isinstance(error, ClusterError) else unusable).to_json()})
             nursery.cancel_scope.cancel()
             return
         listener = listen(place)
         server = ControlServer(cluster, HANDLERS, stopped)
         nursery.start_soon(log.write)
-        nursery.start_soon(cluster.observer.run)
         nursery.start_soon(trio.serve_listeners, server.serve, [listener])
         nursery.start_soon(_end_with_owner, place, cluster, stopped)
         _answer({"ok": True})
@@ -120,10 +139,12 @@ async def _supervise(place: StateDir, request: dict[str, Any]) -> None:
 
 
 async def _end_with_owner(place: StateDir, cluster: ExternalCluster, stopped: trio.Event) -> None:
-    """Restore the cluster and stop if the owner process exits. No client is left, so problems go to stderr."""
+    """Restore the cluster and stop if the owner process exits. No client is left, so the outcome goes to stderr."""
     await trio.to_thread.run_sync(state_dir.wait_owner, place, abandon_on_cancel=True)
-    for problem in await cluster.leave():
-        print(f"the cluster could not be restored: {problem}", file=sys.stderr, flush=True)
+    with trio.CancelScope(shield=True):  # a `down` whose client has left may stop the supervisor meanwhile
+        problems = await cluster.leave()
+    with suppress(OSError):  # the terminal is closed
+        print(NotRestored(problems) if problems else "the cluster is restored", file=sys.stderr, flush=True)
     shutil.rmtree(place.state_dir, ignore_errors=True)
     stopped.set()
 

@@ -1,24 +1,23 @@
-"""The `@scenario` decorator, the discovery of scenario files, and the check that an external cluster can run one.
+"""The `@scenario` decorator, and the discovery of scenario files.
 
 An invalid declaration fails at import time. Nothing here starts a cluster, so listing scenarios is fast.
 """
 
-import dis
 import importlib.util
 import inspect
 import re
 import sys
 import unicodedata
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from types import CodeType, FunctionType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from brokerdemo.cluster.up_options import KAFKA_VERSIONS, TopicSpec, parse_load
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external.commands import ExternalOptions, only_here
+from brokerdemo.external.requirements import why_impossible as why_impossible
+from brokerdemo.harness.control.cluster_arguments import FIELDS, check_names, options_of
 from brokerdemo.observe.metrics import BUILT_IN, REPLACEABLE, Kind
 from brokerdemo.scenario.assertions import ExplainingLoader
 from brokerdemo.scenario.mistakes import explain
@@ -29,6 +28,7 @@ if TYPE_CHECKING:
     from brokerdemo.harness.control.cluster import Cluster
 
 Story = Callable[["Cluster"], Awaitable[None]]
+_OWN_ARGUMENTS = ("thresholds", "external_thresholds", "metrics", "repeat", "timeout", "settings", "away")
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +69,10 @@ class Scenario:
     """The maximum number of brokers that the scenario takes down at the same time."""
     kafka_version: int | None = None
     """The version of Apache Kafka whose transaction protocol and limits the cluster has, or None for the default."""
+    external_thresholds: tuple[Threshold, ...] = ()
+    """The thresholds that apply only on an external cluster."""
+    up_fields: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    """Further fields of the cluster's `UpOptions`, such as `racks`."""
 
     @property
     def doc(self) -> str:
@@ -115,6 +119,8 @@ def scenario(
     settings: Mapping[str, str] | None = None,
     away: int = 1,
     kafka_version: int | None = None,
+    external_thresholds: Mapping[str, str | Sequence[str]] | None = None,
+    **cluster: Any,
 ) -> Callable[[Story], Scenario]:
     """Declare a scenario. Use it to decorate an async function that takes a `Cluster`.
 
@@ -137,6 +143,9 @@ def scenario(
             to survive this.
         kafka_version: Use the transaction protocol and the limits of this version of Apache Kafka, 3 or 4. By
             default, `scenario run` takes the version from the environment or brokerdemo.toml, or else uses 3.
+        external_thresholds: The thresholds for an external cluster, such as `{"writable_ms": "max<30000"}`. There,
+            those of `thresholds` are reported as skipped if they limit a time, or a metric that is named here.
+        **cluster: The other options of `brokerdemo up` that describe a cluster, such as `racks` or `observers`.
 
     Returns:
         A decorator that replaces the function with a `Scenario`.
@@ -149,6 +158,16 @@ def scenario(
         raise ValueError(f"brokers={brokers}: a scenario needs at least one broker")
     if kafka_version not in (None, *KAFKA_VERSIONS):
         raise ValueError(f"kafka_version={kafka_version!r}: use the major version, 3 or 4")
+    if "n" in cluster:
+        raise TypeError("n: in a scenario, the number of brokers is `brokers`")
+    try:
+        check_names(cluster, others=_OWN_ARGUMENTS)
+    except ValueError as error:
+        raise TypeError(f"@scenario {error}") from None
+    up_fields = {}
+    if cluster:
+        described = options_of({"brokers": brokers, "coordination": coordination, **cluster})
+        up_fields, brokers = {FIELDS[name]: getattr(described, FIELDS[name]) for name in cluster}, len(described.ids)
     own = dict(metrics or {})
     if clash := sorted(own.keys() & BUILT_IN.keys() - REPLACEABLE):
         raise ValueError(f"metrics: {', '.join(clash)} is measured by every run already; choose another name")
@@ -179,6 +198,8 @@ def scenario(
             settings=dict(settings or {}),
             away=away,
             kafka_version=kafka_version,
+            up_fields=up_fields,
+            external_thresholds=parse_all(external_thresholds or {}, metrics=own),
         )
 
     return declare
@@ -225,8 +246,16 @@ def is_scenario_file(path: Path) -> bool:
 def find(word: str) -> list[Scenario]:
     """Return the scenario with this name, or else all scenarios in the file with this name or path.
 
-    A scenario in ./scenarios shadows a built-in one. Raise ClusterError if nothing is found.
+    `FILE.py::NAME` selects one scenario of a file. A scenario in ./scenarios shadows a built-in one. Raise ClusterError
+    if nothing is found.
     """
+    file, _, name = word.rpartition("::")
+    if file.endswith(".py"):
+        in_file = find(file)
+        if found := [one for one in in_file if one.name == _identifier(name)]:
+            return found
+        names = ", ".join(one.name for one in in_file)
+        raise ClusterError(Code.NOT_FOUND, f"{file} has no scenario {name!r}", f"it has {names}")
     path = Path(word)
     if path.suffix == ".py":
         if not path.is_file():
@@ -268,84 +297,3 @@ def _source(path: Path) -> str:
         return read_text(path)
     except TextFileError:
         return ""
-
-
-# --- requirements on an external cluster
-#
-# Some faults are impossible on an external cluster, and others need shell commands from the user. To report this before
-# the first fault, the function's bytecode is scanned for the cluster methods that it calls, including calls through
-# other
-# functions in its module. Calls that the scan misses are rejected at run time.
-
-_CLUSTERS: Final = ("cluster", "brokers", "aio")
-"""The variable and attribute names that are assumed to refer to a cluster when scanning bytecode."""
-_IMPOSSIBLE: Final = {
-    "cut": "faults of the network",
-    "slow": "faults of the network",
-    "begin": "faults of the network or of disks",
-    "disk": "faults of disks",
-    "terminate": "SIGTERM for a broker",
-    "zookeeper": "a coordination service",
-    "on": "request faults",
-    "watch": "brokers that log what clients ask",
-    "clean": "a broker with an empty disk",
-    "lose_disk": "a broker with an empty disk",
-    "power_cut": "a power cut",
-}
-_COMMANDS: Final = {
-    "kill": ("kill", "restart"),
-    "kill_together": ("kill", "restart"),
-    "restart": ("restart",),
-    "pause": ("pause", "resume"),
-    "paused": ("pause", "resume"),
-}
-
-
-def why_impossible(function: Any, elsewhere: ExternalOptions) -> ClusterError | None:
-    """Return the error that explains why a scenario or test cannot run on this external cluster, or None if it can."""
-    words = set(_words(function, set()))
-    for word, what in _IMPOSSIBLE.items():
-        if word in words:
-            return only_here(what)
-    if any(word.startswith("coordination") for word in words):
-        return only_here("coordination servers")
-    try:
-        elsewhere.need(*dict.fromkeys(command for word in _COMMANDS if word in words for command in _COMMANDS[word]))
-    except ClusterError as error:
-        return error
-    return None
-
-
-def _words(value: Any, seen: set[int]) -> Iterator[str]:
-    """Yield the cluster features that a function uses, including those used by same-module functions it references."""
-    value = getattr(value, "__wrapped__", value)
-    if id(value) in seen:
-        return
-    seen.add(id(value))
-    if isinstance(value, dict):
-        value = list(value.values())
-    if isinstance(value, tuple | list | set | frozenset):
-        for one in value:
-            yield from _words(one, seen)
-    elif isinstance(value, FunctionType):
-        yield from _in_code(value.__code__)
-        for name in value.__code__.co_names:
-            found = value.__globals__.get(name)
-            if getattr(found, "__module__", value.__module__) == value.__module__:
-                yield from _words(found, seen)
-
-
-def _in_code(code: CodeType) -> Iterator[str]:
-    before = ""
-    for one in dis.get_instructions(code):
-        if one.opname in ("LOAD_ATTR", "LOAD_METHOD") and before in _CLUSTERS:
-            yield str(one.argval)
-        # Newer versions of Python load two variables at once.
-        before = one.argval[-1] if isinstance(one.argval, tuple) and one.argval else str(one.argval)
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _in_code(constant)
-        elif isinstance(constant, str) and re.fullmatch(r"coordination(-leader|-follower|:\d)?", constant):
-            yield constant
-        elif isinstance(constant, tuple):  # the names of keyword arguments
-            yield from (name for name in ("clean", "lose_disk", "power_cut") if name in constant)

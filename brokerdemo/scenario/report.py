@@ -27,15 +27,16 @@ from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.metrics import BUILT_IN, MOMENTS, NOT_CHECKED, OF_AWAITED_FAULTS, Value
 from brokerdemo.observe.visible_text import visible_lines
 from brokerdemo.plurals import plural
-from brokerdemo.scenario import mistakes
+from brokerdemo.scenario import hidden_outages, mistakes
 from brokerdemo.scenario.assertions import Operands
 from brokerdemo.scenario.declare import Scenario
-from brokerdemo.scenario.thresholds import NoValue, Sample, Verdict, is_maximum, judge, summary
+from brokerdemo.scenario.thresholds import NoValue, Sample, Threshold, Verdict, is_maximum, judge, summary
 from coordination import exception_groups
 from coordination.durable_file import replace_file
 
 SCHEMA = "brokerdemo.result/1"
 _NO_MESSAGE = "assertion failed"
+_SKIPPED = "not a limit for an external cluster"
 _SIGNATURES = {
     "result.json": rb'"schema": "brokerdemo\.result/',
     "junit.xml": rb'<testsuites( />|><testsuite name="brokerdemo\.)',
@@ -99,6 +100,7 @@ class Run:
     """A sentence for each call that did nothing, because it lacked its `await` or its `async with`."""
     warnings: list[str] = field(default_factory=list)
     """A sentence for each reason why the run has tested less than it seems to."""
+    outages: list[hidden_outages.Outage] = field(default_factory=list)
 
     def record(self, metric: str, value: float, fault: str) -> None:
         self.samples.setdefault(metric, []).append(Sample(value, self.number, fault))
@@ -140,6 +142,10 @@ class Result:
     self_test: bool = False
     last: Mapping[str, Any] = field(default_factory=dict)
     """The result.json of the previous run of this scenario on the same external cluster, or an empty mapping."""
+    skipped: Sequence[Threshold] = ()
+    """The declared thresholds that do not apply, because the cluster is external."""
+    not_restored: str = ""
+    """What the run has left changed on an external cluster, with the commands that restore it."""
 
     @property
     def status(self) -> Literal["running", "passed", "failed"]:
@@ -162,12 +168,27 @@ class Result:
                 found.setdefault(metric, []).extend(samples)
         return found
 
+    def skipped_verdicts(self) -> list[Verdict]:
+        """Evaluate the skipped thresholds, so that reports can show their values."""
+        samples = self.samples()
+        return [judge(t, samples.get(t.metric, []), self.scenario.kind_of(t.metric)) for t in self.skipped]
+
+    def skipped_lines(self) -> list[str]:
+        """Return each skipped threshold with its value, as in `writable_ms max<1000 (9120.4)`."""
+        return [f"{v.threshold.metric} {v.threshold.expr} ({_value(v.value)})" for v in self.skipped_verdicts()]
+
+    def skipped_json(self) -> list[dict[str, object]]:
+        return [{**verdict.as_json(), "passed": None, "skipped": True} for verdict in self.skipped_verdicts()]
+
     def warnings(self) -> list[str]:
         """Return a sentence for each reason why the scenario tests less than it seems to."""
         thresholds = self.scenario.thresholds
         times = {one.metric for one in thresholds if self.scenario.kind_of(one.metric) == "ms"}
         of_runs = [sentence for run in self.runs for sentence in (*run.idle_calls, *run.warnings)]
-        return list(dict.fromkeys([*self._hidden_outages(), *of_runs, *mistakes.of_thresholds(thresholds, times)]))
+        passed = [one.threshold for one in self.verdicts if one.passed and one.threshold.metric in times]
+        outages = hidden_outages.warnings({run.number: run.outages for run in self.runs}, passed)
+        sentences = [*self._hidden_outages(), *outages, *of_runs, *mistakes.of_thresholds(thresholds, times)]
+        return list(dict.fromkeys(sentences))
 
     def _hidden_outages(self) -> Iterator[str]:
         """Yield a sentence for each threshold on `recovery_ms` that is met although clients could not write."""
@@ -238,6 +259,8 @@ class Result:
             "seed": self.seed,
             "repeat": self.repeat,
             "thresholds": [verdict.as_json() for verdict in self.verdicts],
+            "skipped_thresholds": self.skipped_json(),
+            "not_restored": self.not_restored or None,
             "metrics": {m: summary(s, self.scenario.kind_of(m)) for m, s in sorted(self.samples().items())},
             "runs": [run.as_json() for run in self.runs],
             "environment": dict(self.environment),
@@ -301,7 +324,7 @@ def junit(*results: Result) -> str:
 
 
 class _Case(NamedTuple):
-    """A JUnit test case. `tag` is `failure`, `error`, or empty if the case passed."""
+    """A JUnit test case. `tag` is `failure`, `error`, `skipped`, or empty if the case passed."""
 
     name: str
     tag: str
@@ -324,12 +347,18 @@ def _test_suite(result: Result) -> ElementTree.Element:
         cases.append(
             _Case(name, "" if verdict.passed else "failure", text + (f"; {verdict.note}" if verdict.note else ""), 0.0)
         )
+    for verdict in result.skipped_verdicts():
+        text = f"{_SKIPPED}; measured {_value(verdict.value)} (n={verdict.n})"
+        cases.append(_Case(f"{verdict.threshold.metric} {verdict.threshold.expr}", "skipped", text, 0.0))
+    if result.not_restored:
+        cases.append(_Case("cleanup", "error", result.not_restored, 0.0))
     suite = ElementTree.Element(
         "testsuite",
         name=f"brokerdemo.{result.scenario.name}",
         tests=str(len(cases)),
         failures=str(sum(1 for case in cases if case.tag == "failure")),
         errors=str(sum(1 for case in cases if case.tag == "error")),
+        skipped=str(len(result.skipped)),
         time=f"{took_s:.3f}",
     )
     properties = ElementTree.SubElement(suite, "properties")
@@ -357,14 +386,16 @@ def html(result: Result) -> str:
     for event in _events(result):
         runs.setdefault(event["run"], Recording()).apply(event)
     trouble = result.trouble.message if result.trouble and result.trouble.kind != "threshold" else ""
+    warnings = [f"warning: {sentence}" for sentence in result.warnings()]
+    messages = dict.fromkeys([trouble, result.not_restored, *warnings, *_not_applied(result)])
     return page_with(
         result.scenario.name,
         list(runs.values()),
         status=result.status,
-        message="\n".join(filter(None, [trouble, *(f"warning: {sentence}" for sentence in result.warnings())])),
+        message="\n".join(filter(None, messages)),
         comparison="\n".join(result.changes()),
         external="bootstrap" in result.environment,
-        thresholds=[verdict.as_json() for verdict in result.verdicts],
+        thresholds=[verdict.as_json() for verdict in result.verdicts] + result.skipped_json(),
     )
 
 
@@ -392,8 +423,11 @@ def _judged(scenario: Scenario, measured: Collection[str]) -> list[str]:
 def verdict_line(result: Result, paint: Paint) -> str:
     """Format the last line of the output, which names the threshold or the assertion that has failed."""
     name, trouble = result.scenario.name, result.trouble
+    skipped = f"{len(result.skipped)} skipped: {', '.join(result.skipped_lines())}"
     if trouble is None:
         checked = f"{plural(len(result.runs), 'run')}, {plural(len(result.verdicts), 'threshold')} met"
+        if result.skipped:
+            checked += f", {paint(skipped, 'warn')}"
         warning = "".join(paint(f"; but {sentence}", "warn") for sentence in result.warnings()[:1])
         return f"{paint('PASSED', 'good')}  {name}: {checked}{warning}"
     if trouble.kind == "threshold":
@@ -403,15 +437,23 @@ def verdict_line(result: Result, paint: Paint) -> str:
         why = "".join(numbers) + trouble.summary
     if idle_calls := [sentence for run in result.runs for sentence in run.idle_calls]:
         why += f"; {idle_calls[0]}"
+    if result.skipped and trouble.kind != "could_not_run":
+        why += f"; {skipped}"
+    if result.not_restored not in trouble.message:
+        why += "; the cluster is not restored"
     return f"{paint(_END[trouble.kind], 'bad')}  {name}: {why}"
 
 
 def lines(result: Result, paint: Paint) -> list[str]:
     """Format the terminal report: thresholds, their metrics, and errors. The HTML and JSON reports have all metrics."""
     found: list[str] = []
-    if result.verdicts and not (result.trouble and result.trouble.kind == "could_not_run"):
+    if (result.verdicts or result.skipped) and not (result.trouble and result.trouble.kind == "could_not_run"):
         found.append("THRESHOLDS")
         found += [_verdict_line(verdict, paint) for verdict in result.verdicts]
+        found += [_skipped_line(verdict, paint) for verdict in result.skipped_verdicts()]
+        if result.skipped and not any(result.scenario.kind_of(v.threshold.metric) == "ms" for v in result.verdicts):
+            example = f'external_thresholds={{"{result.skipped[0].metric}": "max<30000"}}'
+            found.append(paint(f"  no time is judged: add a limit to @scenario, as in {example}", "warn"))
     measured = result.samples()
     samples = {metric: measured[metric] for metric in _judged(result.scenario, measured) if measured.get(metric)}
     if samples:
@@ -434,7 +476,22 @@ def lines(result: Result, paint: Paint) -> list[str]:
     found += [paint(f"warning: {sentence}", "warn") for sentence in result.warnings()]
     if result.trouble and not any(run.trouble for run in result.runs) and result.trouble.kind == "could_not_run":
         found += ["", paint(f"{result.trouble.phase}:", "bad"), *_indent(result.trouble.message)]
+    found += _not_applied(result)
+    if result.not_restored and not any(
+        run.trouble and run.trouble.message == result.not_restored for run in result.runs
+    ):
+        found += [paint(line, "bad") for line in result.not_restored.splitlines()]
     return found
+
+
+def _not_applied(result: Result) -> list[str]:
+    arguments = result.environment.get("not_applied")
+    return [f"not applied to this cluster: {', '.join(arguments)}"] if arguments else []
+
+
+def _skipped_line(verdict: Verdict, paint: Paint) -> str:
+    columns = f"{verdict.threshold.metric:<18}{verdict.threshold.expr:<14}{_value(verdict.value):>10}"
+    return f"  {paint('skip', 'warn')}  {columns}   n={verdict.n} ({_SKIPPED})"
 
 
 def _conditions(environment: Mapping[str, Any]) -> str:

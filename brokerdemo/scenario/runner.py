@@ -28,18 +28,16 @@ from typing import Any
 import trio
 
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.cluster.control_socket.client import AsyncControlClient, ControlClient
+from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
-from brokerdemo.external.supervisor import Needs, supervised
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from brokerdemo.harness.fixtures.evidence_folder import keep_logs
 from brokerdemo.observe.metrics import BUILT_IN
-from brokerdemo.scenario import mistakes
-from brokerdemo.scenario.declare import Scenario, why_impossible
+from brokerdemo.scenario import external_run, mistakes
+from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.measurement import Measurement
 from brokerdemo.scenario.report import Result, Run, Trouble, check_replaceable, environment_of, html, junit
 from brokerdemo.scenario.scenario_cluster import ScenarioCluster
@@ -61,7 +59,7 @@ class RunOptions:
     junit: Path | None = None
     cluster: str | None = None
     external: ExternalOptions | None = None
-    """An external cluster to run on. The scenario's time thresholds are skipped, as they are tuned for brokerdemo."""
+    """An external cluster to run on. The scenario's `external_thresholds` replace its limits on times."""
     self_test: bool = False
 
 
@@ -75,7 +73,7 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
     cluster is started.
     """
     external = options.external
-    declared = [t for t in scenario.thresholds if external is None or scenario.kind_of(t.metric) != "ms"]
+    declared, skipped = (scenario.thresholds, ()) if external is None else external_run.split_thresholds(scenario)
     extra = parse_all({}, options.thresholds, metrics=scenario.metrics)
     scenario = replace(scenario, thresholds=(*declared, *extra))
     if options.self_test and not scenario.thresholds:
@@ -89,8 +87,10 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
     last: Mapping[str, Any] = {}
     if external is not None:
         environment["bootstrap"] = external.bootstrap
-        last = _last_on(external, scenario.name, directory)
-    result = Result(scenario, seed, repeat, directory, environment, self_test=options.self_test, last=last)
+        last = external_run.last_result(external, scenario.name, directory)
+    result = Result(
+        scenario, seed, repeat, directory, environment, self_test=options.self_test, last=last, skipped=skipped
+    )
     try:
         check_replaceable(directory)
         result.write()  # write the status `running` before anything can fail
@@ -105,7 +105,7 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
             _run_once(result, one, options)
             progress(one)
             result.write()
-            if one.trouble and one.trouble.kind == "could_not_run":
+            if result.not_restored or (one.trouble and one.trouble.kind == "could_not_run"):
                 break  # the next run would fail in the same way
     finally:
         # Also after an interruption, so that the measured values are kept and the status is not `running`.
@@ -117,20 +117,6 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
             path.write_text(junit(result), encoding="utf-8")
         (directory / "report.html").write_text(html(result), encoding="utf-8")
     return result
-
-
-def _last_on(external: ExternalOptions, name: str, directory: Path) -> Mapping[str, Any]:
-    """Return the latest finished result with metrics for this scenario on this external cluster, or `{}`."""
-    places = [directory, *sorted((state_dir.home() / "runs").glob(f"{name}-*"), reverse=True)]
-    for place in places:
-        try:
-            found = json.loads((place / "result.json").read_text(encoding="utf-8"))
-        except (OSError, ValueError):
-            continue
-        same = found["name"] == name and found["environment"].get("bootstrap") == external.bootstrap
-        if same and found["status"] != "running" and found["metrics"]:
-            return dict(found)
-    return {}
 
 
 def _run_once(result: Result, one: Run, options: RunOptions) -> None:
@@ -253,7 +239,7 @@ def _cluster(result: Result, one: Run, wanted: RunOptions) -> Iterator[Path]:
         yield state_dir.select(wanted.cluster).socket_path
         return
     if wanted.external is not None:
-        with _external(result.scenario, one, wanted.external) as socket_path:
+        with external_run.prepared(result, one, wanted.external) as socket_path:
             yield socket_path
         return
     scenario = result.scenario
@@ -269,6 +255,7 @@ def _cluster(result: Result, one: Run, wanted: RunOptions) -> Iterator[Path]:
         certificates=scenario.certificates,
         # Request logging takes time and would distort the metrics, so enable it only if the scenario needs it.
         certifies=scenario.file.is_file() and b".watch(" in scenario.file.read_bytes(),
+        **scenario.up_fields,
     )
     # Choose the controller from the seed, so that roles do not depend on which broker starts first.
     controller = random.Random(f"{one.seed}/{one.number}/controller").choice(options.ids)
@@ -278,20 +265,3 @@ def _cluster(result: Result, one: Run, wanted: RunOptions) -> Iterator[Path]:
         finally:
             if one.trouble is not None:
                 keep_logs(state_dir.layout(name), result.directory / f"logs-run{one.number}")
-
-
-@contextmanager
-def _external(scenario: Scenario, one: Run, options: ExternalOptions) -> Iterator[Path]:
-    """Supervise an external cluster for one run, create the scenario's topics, and yield the control socket."""
-    if error := why_impossible(scenario.story, options):
-        raise error
-    least = Needs(brokers=max([1 + scenario.away, *(topic.rf for topic in scenario.topics)]), away=scenario.away)
-    with supervised(options, least, f"external-{os.getpid()}-{one.number}", one.seed) as place:
-        for topic in scenario.topics:
-            client = ControlClient(place.socket_path)
-            try:
-                client.call(verbs.topics_create(name=topic.name, partitions=topic.partitions, rf=topic.rf))
-            except ClusterError as error:
-                if error.code != Code.CONFLICT:  # an existing topic is reused, and not deleted afterwards
-                    raise
-        yield place.socket_path

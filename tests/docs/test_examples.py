@@ -27,6 +27,7 @@ RUN_ELSEWHERE = {
     "discovery.md": "tests/coordination/recipes/test_docs.py",
     "guarantees.md": "tests/docs/test_examples.py",
     "docker.md": "tests/deploy/test_testcontainers.py",
+    "external.md": "tests/peers/test_external.py",
     "recipes.md": "tests/coordination/recipes/test_docs.py",
 }
 

@@ -4,6 +4,7 @@ import json
 import os
 import random
 import socket
+import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,9 +18,10 @@ from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.errors import ClusterError
-from brokerdemo.external import commands, observer
+from brokerdemo.external import commands, observer, requirements
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.external.external_cluster import ExternalCluster
+from brokerdemo.external.supervisor import Needs, supervised
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from brokerdemo.scenario.declare import load_file, why_impossible
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN
@@ -59,7 +61,11 @@ def test_scenarios(elsewhere: tuple[ControlClient, dict[str, str]], capsys: pyte
     leaders = client.call("status")["topics"]
     code, found = run(capsys, options, "kill_leader_under_load", "--repeat", "1")
     assert (code, found["status"]) == (0, "passed"), found
-    assert {row["metric"] for row in found["thresholds"]} == {"acked_lost", "duplicates"}, "no limits on times"
+    assert {row["metric"] for row in found["thresholds"]} == {"writable_ms", "acked_lost", "duplicates"}
+    (skipped,) = found["skipped_thresholds"]
+    assert (skipped["expr"], skipped["value"]) == ("min<500", found["metrics"]["first_ack_ms"]["min"])
+    assert f"measured {skipped['value']:.1f}".removesuffix(".0") in (Path(found["directory"]) / "junit.xml").read_text()
+    assert found["environment"]["not_applied"] == ["brokers=5 (it has 3)"]
     (fault,) = found["runs"][0]["faults"]
     assert fault["recovered"]
     assert fault["acked"] > 0
@@ -102,6 +108,8 @@ def test_unmet_requirements_are_reported_before_the_first_fault(
     before = client.call("status")["last_fault"]
     for name, given, why in (
         ("random_faults", options, "this needs faults of the network"),
+        ("lose_broker", options, "this needs the replicas of a dead broker to move"),
+        ("reassign_while_killing", options, "this needs the event assignment_planned"),
         ("kill_master", {**options, "restart": ""}, "this needs a command to restart a broker"),
         (str(tmp_path / "large.py"), options, "this needs 9 brokers, and the cluster has 3"),
     ):
@@ -109,6 +117,105 @@ def test_unmet_requirements_are_reported_before_the_first_fault(
         assert code == 11
         assert found["trouble"]["message"].startswith(why)
     assert client.call("status")["last_fault"] == before
+
+
+DRILL = """
+import os, signal, trio
+from brokerdemo.scenario import scenario
+
+@scenario(brokers=3, topics={{}}, thresholds={{"writable_ms": "max<0.5"}})
+async def drill(cluster):
+    await cluster.create_topic("pair", partitions=1, rf=2, config={{"min.insync.replicas": "1"}})
+    await cluster.load("50/s", topic="pair")
+    await cluster.writable(await cluster.kill("leader:pair/0"))
+    {ending}
+"""
+
+
+def drill(tmp_path, options, ending):
+    (tmp_path / "drill.py").write_text(DRILL.format(ending=ending))
+    command = [sys.executable, "-m", "brokerdemo", "scenario", "run", f"{tmp_path}/drill.py::drill"]
+    command += [f"--{name}={value}" for name, value in options.items()]
+    return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+
+
+def test_a_run_is_judged_on_its_own_topics_with_their_own_min_isr(elsewhere, tmp_path):
+    client, options = elsewhere
+    client.call("topics_create", name="scratch", partitions=3, rf=1)
+    done = drill(tmp_path, options, 'await cluster.event("first_ack", topic="pair")')
+    client.call("topics_delete", name="scratch")
+    assert done.returncode == 0, done.stdout
+    assert done.stdout.splitlines()[1].endswith("takes partitions of other topics offline: scratch")
+    assert "skip  writable_ms" in done.stdout
+    assert "0 thresholds met, 1 skipped: writable_ms max<0.5" in done.stdout
+    assert "no value" not in done.stdout
+
+
+@pytest.mark.parametrize(
+    ("ending", "code"),
+    [
+        ("os.kill(os.getpid(), signal.SIGINT); await trio.sleep_forever()", 130),
+        pytest.param("os.kill(os.getpid(), signal.SIGKILL)", -9, marks=pytest.mark.long),
+        pytest.param("assert False", 10, marks=pytest.mark.long),
+        pytest.param("pass", 11, marks=pytest.mark.long),
+    ],
+)
+def test_a_broker_that_stays_dead_is_reported_with_its_command(elsewhere, tmp_path, ending, code):
+    client, options = elsewhere
+    done = drill(tmp_path, options | {"restart": "false {broker}"}, ending)
+    (restarted,) = client.call("restart", targets="dead")["restarted"]
+    assert done.returncode == code, done.stdout
+    assert "the cluster could not be restored" in done.stdout
+    assert f"try: false {restarted['broker']}" in done.stdout
+    assert "as it was" not in done.stdout
+
+
+def test_commands_during_a_run_and_the_settings_of_others(elsewhere, capsys):
+    client, options = elsewhere
+    with supervised(ExternalOptions(**options), Needs(), "outside", 0):
+        for command, code, text in (
+            ("status --wide --check", 0, "demo/5"),
+            ("config set topic:demo segment.ms=7200000", 0, "segment.ms=7200000"),
+            ("config get topic:demo", 0, "segment.ms=7200000"),
+            ("topics create mine", 0, "ready after"),
+            ("zk ls /", 4, "does not work on an external cluster"),
+            ("dashboard", 4, "does not work on an external cluster"),
+        ):
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setenv("BROKERDEMO_CLUSTER", "outside")
+                assert main(command.split()) == code
+            assert text in "".join(capsys.readouterr())
+        client.call("config_set", scope="topic:demo", settings={"retention.ms": "3600000"})
+    assert client.call("config_get", scope="topic:demo")["config"] == {"retention.ms": "3600000"}
+
+
+async def test_polls_leave_out_the_topics_of_others_if_they_are_many(elsewhere, nursery, monkeypatch):
+    client, options = elsewhere
+    monkeypatch.setattr(observer, "FEW_PARTITIONS", 0)
+    monkeypatch.setattr(observer, "OTHER_PARTITIONS_PER_S", 0.001)
+    polling = observer.Observer(ExternalOptions(**options), EventLog(), nursery)
+    await polling.begin(options["bootstrap"])
+    client.call("topics_create", name="theirs", partitions=1)
+    assert await polling.refresh()
+    assert polling.metadata.state.topics == ["demo"]
+    assert await polling.refresh(all_topics=True)
+    assert polling.metadata.state.topics == ["demo", "theirs"]
+    client.call("topics_delete", name="theirs")
+
+
+def test_a_wait_for_replicas_is_refused_only_if_nothing_can_have_restarted_the_broker():
+    async def too_late(cluster):
+        await cluster.replicated(await cluster.kill(1))
+        await cluster.heal()
+
+    async def with_a_helper(cluster, repair):
+        fault = await cluster.kill(1)
+        await repair(cluster)
+        await cluster.replicated(fault)
+
+    requirements.check_awaits_no_move(with_a_helper)
+    with pytest.raises(ClusterError, match="calls `replicated` after a kill"):
+        requirements.check_awaits_no_move(too_late)
 
 
 TESTS = """

@@ -7,13 +7,14 @@ import pytest
 
 from brokerdemo.errors import ClusterError
 from brokerdemo.external.commands import ExternalOptions
-from brokerdemo.external.observer import StateFromMetadata
+from brokerdemo.external.metadata import StateFromMetadata
 from brokerdemo.kafka.api.metadata import (
     MetadataResponse,
     MetadataResponseBroker,
     MetadataResponsePartition,
     MetadataResponseTopic,
 )
+from brokerdemo.observe.model.cluster_model import ClusterModel
 
 
 def answer(brokers: list[int], leader: int, epoch: int, isr: list[int], topic: str = "t") -> MetadataResponse:
@@ -28,13 +29,15 @@ def answer(brokers: list[int], leader: int, epoch: int, isr: list[int], topic: s
 
 def test_the_death_of_a_leader() -> None:
     seen = StateFromMetadata()
+    seen.followed = {"t", "u"}
 
     def take(*args: Any, **kwargs: Any) -> list[tuple[str, int | None]]:
         return [(event["event"], event.get("broker")) for event in seen.apply(answer(*args, **kwargs), 0)]
 
     first = take([1, 2, 3], 1, 4, [1, 2, 3])
     followers = [("follower_started", 2), ("follower_started", 3), ("isr_changed", None)]
-    assert first == [("leader_started", 1), *followers, *(("broker_registered", broker) for broker in (1, 2, 3))]
+    created = [("assignment_written", None), ("leader_started", 1), *followers]
+    assert first == [*(("broker_registered", broker) for broker in (1, 2, 3)), *created]
     assert take([1, 2, 3], 1, 4, [1, 2, 3]) == []
 
     seen.away.add(1)
@@ -48,8 +51,39 @@ def test_the_death_of_a_leader() -> None:
 
     seen.away.discard(1)
     assert take([1, 2, 3], 2, 5, [2, 3]) == [("broker_registered", 1)]
-    assert take([1, 2, 3], -1, 6, [2])[1:] == [("partition_offline", None), ("isr_changed", None)]
-    assert take([1, 2, 3], 1, 0, [1], topic="u") == [("leader_started", 1), *followers, ("topic_deleted", None)]
+    assert take([1, 2, 3], -1, 6, [2])[1:] == [("partition_offline", None)]
+    assert take([1, 2, 3], 1, 0, [1], topic="u") == [("topic_deleted", None), *created]
+
+
+def following(*topics):
+    seen = StateFromMetadata()
+    seen.followed = set(topics)
+    return seen, ClusterModel(seen.apply(answer([1, 2, 3], 1, 0, [1, 2, 3]), 1))
+
+
+@pytest.mark.parametrize(("topics", "is_writable"), [(["t"], False), ([], True)])
+def test_an_offline_partition_with_an_empty_isr_is_an_outage_only_in_a_topic_of_the_run(topics, is_writable):
+    seen, model = following(*topics)
+    for event in seen.apply(answer([2, 3], -1, 1, []), 2):
+        model.apply(event)
+    assert model.outages.is_writable == is_writable
+
+
+def test_the_election_of_a_controller_is_no_later_than_the_removal_of_its_predecessor():
+    seen, _model = following("t")
+    seen.controller_is(1, 1, 1)
+    seen.away.add(1)
+    seen.apply(answer([2, 3], 2, 1, [2, 3]), 8)
+    assert seen.controller_is(2, 2, 31)["t_ns"] == 8
+    assert seen.controller_is(3, 3, 50)["t_ns"] == 50
+
+
+def test_a_killed_broker_is_back_once_it_is_listed_again():
+    seen, _model = following("t")
+    seen.away.add(1)
+    seen.apply(answer([2, 3], 2, 1, [2, 3]), 2)
+    seen.apply(answer([1, 2, 3], 2, 1, [2, 3]), 3)
+    assert (seen.live, seen.away) == ({1, 2, 3}, set())
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,108 @@
+"""What differs when a scenario runs on an external cluster: its thresholds, its setup and the report of its cleanup."""
+
+import inspect
+import json
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, cast
+
+from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.cluster.replies import ExternalStatus
+from brokerdemo.durations import parse_ms
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.external import requirements
+from brokerdemo.external.commands import ExternalOptions, only_here
+from brokerdemo.external.supervisor import InterruptedUnrestored, Needs, NotRestored, supervised
+from brokerdemo.scenario import declare
+from brokerdemo.scenario.declare import Scenario
+from brokerdemo.scenario.report import Result, Run
+from brokerdemo.scenario.thresholds import Threshold
+
+
+def split_thresholds(scenario: Scenario) -> tuple[tuple[Threshold, ...], tuple[Threshold, ...]]:
+    """Return the thresholds that are judged on an external cluster, and those that are skipped."""
+    replaced = {threshold.metric for threshold in scenario.external_thresholds}
+    local = [t for t in scenario.thresholds if t not in scenario.external_thresholds]
+    skipped = tuple(t for t in local if t.metric in replaced or scenario.kind_of(t.metric) == "ms")
+    return (*scenario.external_thresholds, *(t for t in local if t not in skipped)), skipped
+
+
+def last_result(external: ExternalOptions, name: str, directory: Path) -> Mapping[str, Any]:
+    """Return the latest finished result with metrics for this scenario on this external cluster, or `{}`."""
+    places = [directory, *sorted((state_dir.home() / "runs").glob(f"{name}-*"), reverse=True)]
+    for place in places:
+        try:
+            found = json.loads((place / "result.json").read_text(encoding="utf-8"))
+        except (OSError, ValueError):
+            continue
+        same = found["name"] == name and found["environment"].get("bootstrap") == external.bootstrap
+        if same and found["status"] != "running" and found["metrics"]:
+            return dict(found)
+    return {}
+
+
+@contextmanager
+def prepared(result: Result, run: Run, options: ExternalOptions) -> Iterator[Path]:
+    """Supervise an external cluster for one run, create the scenario's topics, and yield the control socket."""
+    scenario = result.scenario
+    if error := requirements.why_impossible(scenario.story, options):
+        raise error
+    if scenario.up_fields:
+        raise only_here(f"the option {', '.join(scenario.up_fields)}")
+    requirements.check_awaits_no_move(scenario.story)
+    needs = Needs(
+        brokers=max([1 + scenario.away, *(topic.rf for topic in scenario.topics)]),
+        away=scenario.away,
+        controller=requirements.stops_controller(scenario.story),
+    )
+    try:
+        with supervised(options, needs, f"external-{os.getpid()}-{run.number}", run.seed) as place:
+            client = ControlClient(place.socket_path)
+            _create_topics(scenario, client)
+            status = _status(client)
+            result.environment["brokers"] = len(status["brokers"])
+            result.environment["session_timeout_ms"] = status["session_timeout_ms"]
+            result.environment["certificates"] = False
+            result.environment["not_applied"] = list(_not_applied(scenario, status))
+            try:
+                yield place.socket_path
+            finally:
+                with suppress(ClusterError):
+                    run.warnings += _status(client)["warnings"]
+    except (NotRestored, InterruptedUnrestored) as not_restored:
+        result.not_restored = str(not_restored)
+        raise
+
+
+def _status(client: ControlClient) -> ExternalStatus:
+    return cast("ExternalStatus", client.call(verbs.status()))
+
+
+def _create_topics(scenario: Scenario, client: ControlClient) -> None:
+    for topic in scenario.topics:
+        try:
+            client.call(verbs.topics_create(name=topic.name, partitions=topic.partitions, rf=topic.rf))
+        except ClusterError as error:
+            if error.code != Code.CONFLICT:  # an existing topic is reused, and not deleted afterwards
+                raise
+
+
+def _not_applied(scenario: Scenario, status: ExternalStatus) -> Iterator[str]:
+    """Yield the arguments of `@scenario` that describe another cluster than this one."""
+    defaults = {name: one.default for name, one in inspect.signature(declare.scenario).parameters.items()}
+    if scenario.brokers != len(status["brokers"]):
+        yield f"brokers={scenario.brokers} (it has {len(status['brokers'])})"
+    if scenario.session_timeout_ms not in (parse_ms(defaults["session_timeout"]), status["session_timeout_ms"]):
+        yield f"session_timeout={scenario.session_timeout_ms}ms"
+    for name in ("coordination", "kafka_version"):
+        if getattr(scenario, name) != defaults[name]:
+            yield f"{name}={getattr(scenario, name)}"
+    existing = {topic["name"]: topic["partitions"] for topic in (*status["topics"], *status["internal_topics"])}
+    for topic in scenario.topics:
+        partitions, rf = len(existing[topic.name]), len(existing[topic.name][0]["replicas"])
+        if (partitions, rf) != (topic.partitions, topic.rf):
+            yield f"topic {topic.name} {topic.partitions}x{topic.rf} (it exists as {partitions}x{rf})"

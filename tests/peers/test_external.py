@@ -1,0 +1,213 @@
+"""The shipped scenarios and the manual's examples run on Apache Kafka with its default settings, and leave no trace."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import time
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
+
+from bench import kafka_peer
+from brokerdemo.external.commands import COMMANDS
+from coordination.testing import apache
+
+pytestmark = [pytest.mark.peers, pytest.mark.timeout(600)]
+
+ROOT = Path(__file__).parents[2]
+ONE_BROKER_DOWN = [
+    "bounce_before_expiry", "kill_leader_under_load", "kill_master", "kill_worker", "pause_leader_under_load",
+    "pause_master", "rolling_restart",
+]  # fmt: skip
+TWO_BROKERS_DOWN = ["fast_double_failover", "kill_two_brokers"]
+
+STOCK_CLIENT = """
+import pytest
+from confluent_kafka import Producer
+
+pytestmark = pytest.mark.brokers(topics={})
+
+FAULTS = [("kill", "leader", 1), ("pause", "follower", 1), ("kill", "follower", 2)]
+
+@pytest.mark.parametrize(("kind", "role", "min_isr"), FAULTS)
+def test_writable_ms_is_the_wait_of_a_client(brokers, kind, role, min_isr):
+    topic = brokers.topic("orders", partitions=1, rf=2, config={} if min_isr == 1 else {"min.insync.replicas": "2"})
+    # With its defaults, the client would add a backoff of a second or more to the cluster's outage.
+    quick = {"retry.backoff.max.ms": 100, "reconnect.backoff.max.ms": 100, "topic.metadata.refresh.interval.ms": 200}
+    producer = Producer({**brokers.secure_settings, **quick, "log_level": 0})
+    producer.produce(topic, b"before")
+    assert producer.flush(60) == 0
+
+    fault = getattr(brokers, kind)(f"{role}:{topic}/0")
+    deliveries = []
+    producer.produce(topic, b"after", on_delivery=lambda error, message: deliveries.append((error, message.latency())))
+    if min_isr == 2:
+        assert brokers.recovered(fault).writable_ms is None
+        brokers.restart(fault.target)
+    assert producer.flush(90) == 0
+    ((error, waited_s),) = deliveries
+    writable_ms = brokers.writable(fault).writable_ms
+    print(f"{kind} {role}: the client waited {waited_s * 1000:.0f} ms, writable_ms {writable_ms:.0f}")
+    assert error is None
+    assert waited_s > 3
+    assert abs(writable_ms - waited_s * 1000) < 1000
+    brokers.heal()
+    assert brokers.replicated(fault).replicated_ms >= writable_ms
+"""
+
+SETTINGS = """
+from brokerdemo.scenario import scenario
+
+@scenario(settings={"reassign.delay.ms": "60000", "log.retention.ms": "86400000", "a.plugin.setting": "1"})
+async def settings(cluster):
+    await cluster.configure("topic:payments", {"retention.ms": "7200000", "segment.ms": "7200000"})
+    await cluster.configure("broker:2", {"log.retention.ms": "172800000"})
+    assert await cluster.config.in_force("topic:payments", "retention.ms") == "7200000"
+"""
+
+
+class Staging:
+    """A Kafka cluster with somebody else's topics and group. Each run checks that it is left as it was."""
+
+    def __init__(self, kafka, options):
+        self.options = options
+        self.directory = kafka.directory
+        self._client = {"bootstrap.servers": kafka.bootstrap, "log_level": 0}
+        admin = AdminClient(self._client)
+        topics = [NewTopic("payments", 3, 3, config={"retention.ms": "3600000"}), NewTopic("scratch", 3, 1)]
+        for created in admin.create_topics(topics).values():
+            created.result()
+        consumer = Consumer({**self._client, "group.id": "billing"})
+        consumer.subscribe(["payments"])
+        while not consumer.assignment():
+            consumer.poll(0.1)
+        consumer.commit(offsets=[TopicPartition("payments", 0, 0)], asynchronous=False)
+        consumer.close()
+        self._before = self._contents()
+
+    def _contents(self):
+        admin = AdminClient(self._client)
+        topics = admin.list_topics(timeout=30).topics
+        resources = [*(ConfigResource("topic", name) for name in topics), ConfigResource("broker", "2")]
+        return {
+            "partitions": {(t, n): (p.leader, {*p.isrs}) for t in topics for n, p in topics[t].partitions.items()},
+            "groups": {group.group_id for group in admin.list_consumer_groups().result().valid},
+            "settings": {
+                (resource.name, name): (entry.value, entry.source)
+                for resource, entries in admin.describe_configs(resources).items()
+                for name, entry in entries.result().items()
+            },
+        }
+
+    def _python(self, *words):
+        command, env = [sys.executable, "-m", *words], os.environ | {"BROKERDEMO_HOME": str(self.directory / "home")}
+        done = subprocess.run(command, env=env, cwd=self.directory, stdout=subprocess.PIPE, text=True)
+        # The run ends with an election, after which a new coordinator must load its groups before it lists them.
+        deadline, contents = time.monotonic() + 10, self._contents()
+        while contents != self._before and time.monotonic() < deadline:
+            contents = self._contents()
+        assert contents == self._before
+        return done
+
+    def scenario(self, name, source="", **options):
+        if source:
+            (self.directory / name).write_text(source)
+        flags = [f"--{option}={value}" for option, value in (self.options | options).items()]
+        return json.loads(self._python("brokerdemo", "scenario", "run", name, "--repeat=1", "--json", *flags).stdout)
+
+    def passes(self, name, source=""):
+        result = self.scenario(name, source)
+        assert result["status"] == "passed", result["trouble"]
+        return result
+
+    def refuses(self, name):
+        result = self.scenario(name, **dict.fromkeys(COMMANDS, "touch fault # {broker}"))
+        return result["exit_code"] == 11 and not (self.directory / "fault").exists()
+
+    def pytest(self, source):
+        (self.directory / "test_it.py").write_text(source)
+        flags = [f"--brokers-{option}={value}" for option, value in self.options.items()]
+        done = self._python("pytest", "-s", "test_it.py", *flags)
+        print(done.stdout)
+        assert done.returncode == 0
+        assert "skipped" not in done.stdout
+
+
+@contextmanager
+def staging_on(cluster, *, sasl=False):
+    if reason := apache.why_unavailable():
+        pytest.skip(reason)
+    with cluster as kafka, kafka.shell_commands() as commands:
+        options = {"bootstrap": kafka.bootstrap, **commands}
+        if sasl:
+            (kafka.directory / "client.properties").write_text(kafka_peer.SASL_CLIENT)
+            options |= {"bootstrap": kafka.sasl_bootstrap, "client-config": "client.properties"}
+        yield Staging(kafka, options)
+
+
+def example(page, name):
+    blocks = re.findall(r"```python\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
+    return next(block for block in blocks if f"def {name}" in block)
+
+
+@pytest.fixture(scope="class")
+def combined():
+    with staging_on(kafka_peer.with_kraft()) as staging:
+        yield staging
+
+
+@pytest.fixture(scope="class")
+def separate():
+    with staging_on(kafka_peer.with_kraft(separate_controller=True), sasl=True) as staging:
+        yield staging
+
+
+class TestBrokersThatAreControllers:
+    @pytest.mark.parametrize("name", ONE_BROKER_DOWN)
+    def test_shipped_scenario(self, combined, name):
+        result = combined.passes(name)
+        assert any(row["metric"].endswith("_ms") and row["value"] > 1000 for row in result["thresholds"])
+        assert any("offline: scratch" in warning for warning in result["warnings"])
+
+    def test_the_other_scenarios_are_refused(self, combined):
+        others = {path.stem for path in (ROOT / "scenarios").glob("*.py")} - set(ONE_BROKER_DOWN)
+        assert [name for name in sorted(others) if not combined.refuses(name)] == []
+
+    def test_settings_are_restored(self, combined):
+        (warning,) = combined.passes("settings.py", SETTINGS)["warnings"]
+        assert "no such setting: reassign.delay.ms" in warning
+
+    def test_readme(self, combined):
+        combined.pytest(example("README.md", "test_orders").replace("< 1000", "< 30_000"))
+
+    def test_tutorial(self, combined):
+        (skipped,) = combined.passes("twice.py", example("docs/tutorial.md", "kill_twice"))["skipped_thresholds"]
+        assert (skipped["metric"], skipped["n"]) == ("writable_ms", 2)
+        assert skipped["value"] > 5000
+
+
+class TestSeparateControllerAndSasl:
+    def test_stock_client(self, separate):
+        separate.pytest(STOCK_CLIENT)
+
+    @pytest.mark.parametrize("name", TWO_BROKERS_DOWN)
+    def test_shipped_scenario(self, separate, name):
+        separate.passes(name)
+
+    def test_manual(self, separate):
+        result = separate.passes("manual.py", example("docs/external.md", "bounce_leader"))
+        assert result["metrics"]["replicated_ms"]["max"] > result["metrics"]["writable_ms"]["max"] > 5000
+
+    @pytest.mark.parametrize("name", ["kill_master", "pause_master", "kill_master_and_worker"])
+    def test_faults_of_the_controller_are_refused(self, separate, name):
+        assert separate.refuses(name)
+
+
+def test_zookeeper_mode():
+    with staging_on(kafka_peer.with_zookeeper()) as staging:
+        staging.passes("kill_master_and_worker")
