@@ -979,6 +979,8 @@ class RecordsChecked(Attributable):
     """Records that were replaced after a consumer had read them."""
     unavailable_ms: float
     """The longest time that a write has waited since the fault."""
+    longest_gap_ms: NotRequired[float]
+    """The same without the time in the prober's own queue, behind a batch that was then acknowledged."""
     check: NotRequired[int]
     """The number of the supervisor's request that this event answers."""
     problems: NotRequired[list[str]]

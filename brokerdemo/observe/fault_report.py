@@ -98,6 +98,7 @@ class ProberCheck(TypedDict):
 
     ms: float
     longest_wait_ms: float
+    """The longest wait for an acknowledgement, without the time in the prober's own queue."""
     is_waiting: bool
     """Whether a write was still unacknowledged."""
     acked: int

@@ -86,6 +86,7 @@ class _About(TypedDict, total=False):
 
 class _Waits(TypedDict):
     unavailable_ms: float
+    longest_gap_ms: float
     waiting_ms: float | None
 
 
@@ -248,7 +249,12 @@ class Prober:
         """Return the longest wait of a write since `since_ns`, and the age of the oldest pending write."""
         waiting_ns = self._producer.waiting_ns(since_ns, time.monotonic_ns())
         waited_ns = max(self._producer.waits.longest_ns(since_ns), waiting_ns)
-        return {"unavailable_ms": round(waited_ns / 1e6, 3), "waiting_ms": round(waiting_ns / 1e6, 3)}
+        gap_ns = self._producer.longest_gap_ns(since_ns, time.monotonic_ns())
+        return {
+            "unavailable_ms": round(waited_ns / 1e6, 3),
+            "longest_gap_ms": round(gap_ns / 1e6, 3),
+            "waiting_ms": round(waiting_ns / 1e6, 3),
+        }
 
     async def _read_back(self, within_s: float) -> None:
         """Wait for a read-back pass that starts after this call. Concurrent callers share one pass."""
@@ -283,6 +289,7 @@ class Prober:
             "reordered": total.reordered,
             "changed": total.changed,
             "unavailable_ms": waits["unavailable_ms"],
+            "longest_gap_ms": waits["longest_gap_ms"],
             "waiting_ms": waits["waiting_ms"],
             "end_offsets": [history.end_offset for history in self._producer.histories],
             "acks": self._producer.acks(since_ns or now_ns, now_ns),

@@ -124,6 +124,7 @@ class ScheduledProducer(Producer):
         super().__init__(topic, partitions)
         self.histories: list[AckedBatches] = []
         self.waits = Waits()
+        self._gaps = Waits()
         self._schedule = schedule
         self._usual_per_s = schedule.rate_per_s
         self._watched: dict[str, int] = {}
@@ -189,22 +190,29 @@ class ScheduledProducer(Producer):
         waiting = (p for p in self._partitions if p.waiting_since_ns is not None and p.waiting_since_ns <= due_ns)
         return all(partition.number in self._stalled for partition in waiting)
 
+    def longest_gap_ns(self, since_ns: int, now_ns: int) -> int:
+        """Return the longest time since `since_ns` in which a partition had a pending write, and acknowledged none."""
+        oldest_ns = min(self._unanswered_since_ns(partition.number, now_ns) for partition in self._partitions)
+        return max(self._gaps.longest_ns(since_ns), now_ns - max(oldest_ns, since_ns))
+
+    def _unanswered_since_ns(self, number: int, now_ns: int) -> int:
+        """Return since when a partition owes an acknowledgement. Time behind our previous batch does not count."""
+        due_ns = self._partitions[number].waiting_since_ns
+        return now_ns if due_ns is None else max(due_ns, self.histories[number].newest_ns)
+
     def _note_stall(self, number: int, now_ns: int, *, is_acked: bool = False) -> None:
         """Queue a report if a partition has begun or ceased to keep writes waiting for more than `STALL_NS`.
 
-        The time that a write spends in our own queue, behind a batch that is then acknowledged, begins no stall. A
-        stall ends with a prompt acknowledgement, or once no old write is left.
+        A stall ends with a prompt acknowledgement, or once no old write is left.
         """
-        due_ns = self._partitions[number].waiting_since_ns
-        due_ns = now_ns if due_ns is None else due_ns
-        since_ns = max(due_ns, self.histories[number].newest_ns)
+        due_ns, since_ns = self._partitions[number].waiting_since_ns, self._unanswered_since_ns(number, now_ns)
         event: WritesStalled | WritesResumed
         if now_ns - since_ns > STALL_NS:
             if number not in self._stalled:
                 event = {"event": "writes_stalled", "topic": self.topic, "partition": number, "since_ns": since_ns}
                 self._reports.append(Report(event, now_ns))
             self._stalled[number] = max(self._stalled.get(number, 0), now_ns - since_ns)
-        elif number in self._stalled and (is_acked or now_ns - due_ns <= STALL_NS):
+        elif number in self._stalled and (is_acked or due_ns is None or now_ns - due_ns <= STALL_NS):
             longest_ms = round(self._stalled.pop(number) / NS_PER_MS, 3)
             event = {"event": "writes_resumed", "topic": self.topic, "partition": number, "longest_ms": longest_ms}
             self._reports.append(Report(event, now_ns))
@@ -219,6 +227,7 @@ class ScheduledProducer(Producer):
         if response is not None and response.error_code == ErrorCode.NONE and not batch.acked:
             self._note_stall(batch.partition, now_ns, is_acked=True)  # before this response ends the wait
             history = self.histories[batch.partition]
+            self._gaps.add(self._unanswered_since_ns(batch.partition, now_ns), now_ns)
             history.acknowledge(response.base_offset, batch.count, batch.checksum, batch.due_ns, now_ns)
             history.forget_before(response.log_start_offset)
             self.waits.add(batch.due_ns, now_ns)

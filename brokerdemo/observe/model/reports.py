@@ -110,7 +110,7 @@ def report_of(
     if check := fault.impact.latest_check:
         report["last_check"] = {
             "ms": fault.ms(check["t_ns"]),
-            "longest_wait_ms": check["unavailable_ms"],
+            "longest_wait_ms": check.get("longest_gap_ms", check["unavailable_ms"]),
             "is_waiting": check.get("waiting_ms") is not None,
             "acked": check["acked"],
             "lost": check["lost"],

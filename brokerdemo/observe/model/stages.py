@@ -135,9 +135,9 @@ def _replaced(injected: FaultInjected, seen: Milestones, progress: Progress) -> 
     if not seen.has_left:
         return None, None  # an election alone does not show that the target is gone
     hits_controller = _hits_controller(injected)
+    handed_over = progress.written if shuts_down(injected) else None
     elected_meanwhile = seen.unregistered is not None and seen.unregistered < (seen.elected or 0) < (seen.lost or 0)
     if seen.lost and not hits_controller and not elected_meanwhile:
-        handed_over = progress.written if shuts_down(injected) else None
         detected = _earliest(seen.lost, seen.unreported, handed_over)
         return detected, detected
 
@@ -150,7 +150,7 @@ def _replaced(injected: FaultInjected, seen: Milestones, progress: Progress) -> 
     if detected and seen.elected:
         return detected, max(detected, seen.elected)
     if hits_controller or seen.unreported:
-        return detected, None
+        return _earliest(detected, handed_over if hits_controller and injected.get("led") else None), None
     return None, None  # a live controller is about to report the loss, and that time counts
 
 

@@ -203,22 +203,26 @@ def _owner(entry: Entry) -> int | None:
 
 
 def _without_brief_outages(history: Sequence[Entry]) -> Iterator[Entry]:
-    ongoing = defaultdict[object, list[OutageChange]](list)
-    hidden: set[int] = set()
-    is_any_listed = False
+    """Leave out the outages that began with one event, if all of them were brief and that event was no fault."""
+    began: dict[object, Event] = {}
+    beginning_of: dict[int, int] = {}  # by the `id` of a change: the `id` of the event with which its outage began
+    notable: set[int] = set()
     for change in (entry for entry in history if isinstance(entry, OutageChange)):
-        ongoing[change.key].append(change)
-        if change.after is not None:
-            continue
-        outage = ongoing.pop(change.key)
-        began = outage[0].evidence
-        is_brief = outage[0].before is None and change.evidence["t_ns"] - began["t_ns"] < BRIEF_NS
-        if is_brief and began["event"] != "fault_injected":
-            hidden.update(map(id, outage[:-1] if change.was_last and is_any_listed else outage))
-        else:
-            is_any_listed = True
-        is_any_listed &= not change.was_last
-    return (entry for entry in history if id(entry) not in hidden)
+        is_older = change.key not in began and change.before is not None
+        event = began.setdefault(change.key, change.evidence)
+        beginning_of[id(change)] = id(event)
+        if is_older or event["event"] == "fault_injected" or change.evidence["t_ns"] - event["t_ns"] >= BRIEF_NS:
+            notable.add(id(event))
+        if change.after is None:
+            del began[change.key]
+    notable.update(map(id, began.values()))
+    is_any_listed = False
+    for entry in history:
+        if not isinstance(entry, OutageChange):
+            yield entry
+        elif beginning_of[id(entry)] in notable or (entry.was_last and is_any_listed):
+            is_any_listed = not entry.was_last
+            yield entry
 
 
 def _without_internal(changes: Sequence[Observed]) -> Iterator[Observed]:

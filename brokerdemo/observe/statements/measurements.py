@@ -92,8 +92,9 @@ def replicated(reports: Reports) -> t.Replicated | None:
     """Return when all replicas were in sync again. Return None if none has fallen behind, or that is not known yet."""
     checked = [report for report in reports if "moments" in report]
     ms = _latest_ms(reports, ((report, report["moments"]["replicated_ms"]) for report in checked))
-    is_known = any(r.get("lost_brokers") or r["moments"].get("longest_outage_ms") is not None for r in checked)
-    if ms == 0 or (ms is None and not is_known):
+    # This moment is never earlier than the second, so without a lost broker it is news only if it is later.
+    is_later = any(one["replicated_ms"] != one["writable_ms"] for one in (report["moments"] for report in checked))
+    if ms == 0 or not (is_later or any(report.get("lost_brokers") for report in checked)):
         return None
     return t.Replicated(ms, tuple(checked[-1]["moments"].get("shared_with", {}).get("replicated", ())))
 

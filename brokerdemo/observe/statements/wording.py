@@ -149,9 +149,9 @@ def partitions(names: Collection[str], most: int = 3) -> str:
     if not users:
         return some(in_display_order(names), 1)
     internal = len(names) - len(users)
-    return some(users, most + 1 if len(users) == most + 1 else most) + (
-        f" and {plural(internal, 'internal partition')}" if internal else ""
-    )
+    if len(users) > most + 1:
+        return some(users, most) + (f" (plus {internal} internal)" if internal else "")
+    return ", ".join(users) + (f" and {plural(internal, 'internal partition')}" if internal else "")
 
 
 def _inflect(template: str, subjects: Collection[object]) -> str:

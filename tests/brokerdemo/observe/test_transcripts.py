@@ -84,7 +84,7 @@ def delayed(events, source):
 
 def final_state(events):
     """Apply the events, assert the invariants of ARCHITECTURE.md after each, and return what the znodes hold."""
-    model, final = ClusterModel(), {}
+    model, earlier = ClusterModel(), {}
     for event in events:
         update = model.apply(event)
         assert all(change.evidence is event for change in update.changes)
@@ -95,10 +95,11 @@ def final_state(events):
             assert moments.replicated_ns is None or moments.writable_ns <= moments.replicated_ns
             times = stages._asdict() | {"writable": moments.writable_ns, "replicated": moments.replicated_ns}
             for step, t_ns in times.items():
-                assert final.get((fault.id, step), t_ns) == t_ns, (fault.id, step, event)
-                is_provisional = step in stages._fields and not fault.recovered  # an earlier event may still arrive
-                if t_ns not in (None, fault.t0_ns) and not is_provisional and fault.settled:
-                    final[fault.id, step] = t_ns
+                if (fault.id, step) in earlier:
+                    earlier_ns, was_final = earlier[fault.id, step]
+                    assert 0 <= earlier_ns - t_ns <= (0 if was_final else 3 * LATE_NS), (fault.id, step, event)
+                if t_ns not in (None, fault.t0_ns) and (step != "reassigned" or fault.recovered):
+                    earlier[fault.id, step] = t_ns, step not in stages._fields or (fault.recovered and fault.settled)
     partitions = {
         key: (one.leader, one.leader_epoch, set(one.isr), one.replicas) for key, one in model.state.partitions.items()
     }
@@ -108,5 +109,5 @@ def final_state(events):
 def test_the_invariants_hold_even_if_the_events_of_one_process_are_late(name):
     events = load(name)["events"]
     expected = final_state(events)
-    for source in sorted({event["source"] for event in events} - {"supervisor"}):
+    for source in sorted({event["source"] for event in events} - {"supervisor", "znodes"}):  # these are the receiver
         assert final_state(delayed(events, source)) == expected, source

@@ -368,3 +368,4 @@ def test_the_time_in_our_own_queue_is_no_part_of_a_stall(round_trip_ms: int, lon
     script.take()
     stalls = [report.event for report in script.reports if report.event["event"] != "first_ack"]
     assert [event.get("longest_ms") for event in stalls] == [None] * len(longest_ms) + longest_ms
+    assert script.producer.longest_gap_ns(0, attempt.sent_ns) == round_trip_ms * MS
