@@ -91,11 +91,7 @@ def _of_changes(
         match statement:
             case t.FaultBegan(_, injected) if injected["fault"] in own:
                 continue
-            case (
-                t.SlowWrites()
-                | t.GroupResumed()
-                | t.ProcessChanged(step=ProcessStep.STARTED | ProcessStep.DISCONNECTED)
-            ):
+            case t.SlowWrites() | t.ProcessChanged(step=ProcessStep.STARTED | ProcessStep.DISCONNECTED):
                 continue
             case t.WritesChanged(step=WritesStep.ALL_RESUMED):
                 if not shows_outage:

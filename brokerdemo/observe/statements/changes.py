@@ -9,15 +9,8 @@ from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.event_types import CoordinationVoted, Event
 from brokerdemo.observe.events import is_internal, partition_of
-from brokerdemo.observe.model.entities import (
-    UNKNOWN_EPOCH,
-    BrokerChange,
-    ConditionChange,
-    ControllerChange,
-    PartitionChange,
-    Process,
-    ServerChange,
-)
+from brokerdemo.observe.model import entities
+from brokerdemo.observe.model.entities import BrokerChange, ControllerChange, PartitionChange, Process, ServerChange
 from brokerdemo.observe.model.failover import vacant_ns
 from brokerdemo.observe.model.history import Entry, Occurrence
 from brokerdemo.observe.model.outages import Cause, OutageChange, Stall
@@ -87,14 +80,16 @@ def _statements(entry: Entry, *, is_external: bool) -> Iterator[Listed]:
             yield t.WritesChanged((str(key),), WritesStep.TOO_FEW_IN_SYNC)
         case OutageChange(key, before=None):
             yield t.WritesChanged((str(key),), WritesStep.STOPPED)
-        case ConditionChange() | Occurrence() if statement := _of_event(entry.evidence, is_external=is_external):
+        case entities.ConditionChange() | Occurrence() if statement := _of_event(
+            entry.evidence, is_external=is_external
+        ):
             yield statement
 
 
 def _of_broker(change: BrokerChange, *, is_external: bool) -> Iterator[Listed]:
     who, before, after, event = (change.broker,), change.before, change.after, change.evidence["event"]
     old_epoch, new_epoch = (None if broker is None else broker.epoch for broker in (before, after))
-    has_new_epoch = new_epoch not in (None, UNKNOWN_EPOCH, old_epoch) and old_epoch != UNKNOWN_EPOCH
+    has_new_epoch = new_epoch not in (None, old_epoch) and entities.UNKNOWN_EPOCH not in (old_epoch, new_epoch)
     if change.is_loss or has_new_epoch:
         if is_external:
             yield t.ProcessChanged(who, ProcessStep.LISTED if has_new_epoch else ProcessStep.UNLISTED)
@@ -112,7 +107,7 @@ def _of_broker(change: BrokerChange, *, is_external: bool) -> Iterator[Listed]:
 
 def _of_partition(change: PartitionChange) -> Iterator[Listed]:
     key, before, after = change.key, change.before, change.after
-    if before is None or after is None or before.leader_epoch == UNKNOWN_EPOCH:
+    if before is None or after is None or before.leader_epoch == entities.UNKNOWN_EPOCH:
         is_created = before is None and after is not None and after.leader_epoch <= 0
         if key.partition == 0 and key.topic not in OWN_TOPICS and (is_created or after is None):
             yield t.TopicChanged((key.topic,), exists=is_created)
@@ -158,8 +153,6 @@ def _of_event(event: Event, *, is_external: bool) -> Listed | None:
             return t.ReplicaChanged((partition_of(event),), event["leader"], ReplicaStep.ELECTED_UNCLEANLY)
         case "records_given_up" if event["records"]:
             return t.RecordsGivenUp(tuple(event["records"]))
-        case "group_resumed":
-            return t.GroupResumed((event["group"],), event["broker"])
         case "group_stood_still":
             return t.Rebalanced((event["group"],), event["ms"])
     return None

@@ -109,11 +109,6 @@ class WritesChanged(NamedTuple):
     step: WritesStep
 
 
-class GroupResumed(NamedTuple):
-    subjects: Names
-    coordinator: int
-
-
 # --- measurements. A time counts from the first fault that is displayed.
 
 
@@ -274,7 +269,7 @@ class SettingRejected(NamedTuple):
 
 Change: TypeAlias = (
     FaultBegan | FaultHealed | ProcessChanged | ZnodeChanged | ControllerElected | ConfigChanged | TopicChanged
-    | RoleChanged | Voted | LeaderChanged | ReplicaChanged | Truncated | RecordsGivenUp | WritesChanged | GroupResumed
+    | RoleChanged | Voted | LeaderChanged | ReplicaChanged | Truncated | RecordsGivenUp | WritesChanged
 )  # fmt: skip
 Measurement: TypeAlias = (
     Rebalanced | SlowWrites | Recovery | Replicated | FirstAck | LongestWait | RecordsChecked | MachineBusy | Method

@@ -194,8 +194,6 @@ def _change(change: t.Change, most: int) -> str:
             return "; ".join(describe_given_up(given_up))
         case t.WritesChanged(names, writes_step):
             return _inflect(_WORDS[writes_step], names).format(partitions=partitions(names, most))
-        case t.GroupResumed(groups, coordinator):
-            return f"{noun_for(len(groups), 'group')} {some(groups, most)}: a member reaches coordinator {coordinator}"
 
 
 def _fault(began: t.FaultBegan) -> str:
@@ -235,7 +233,7 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
         case t.RecordsChecked(at_ms, acked, lost, unreadable, duplicates, acks):
             records, whose = plural(acked, "acknowledged record"), f"acks={acks} client" if acks else "the prober's"
             if unreadable:
-                return f"{unreadable} of {records} unreadable at +{readable_ms(at_ms)} ({whose})"
+                return f"{unreadable} of {records} not read back by +{readable_ms(at_ms)} ({whose})"
             return f"{lost} of {records} lost{f', {duplicates} stored twice' if duplicates else ''} ({whose})"
         case t.MachineBusy(load, cpus):
             return f"the machine was busy, with a load of {load:.1f} on {cpus} CPUs"

@@ -281,13 +281,6 @@ def _(change, seen):
     return not seen.fails(names) or is_disturbed_again or seen.was_typed(r"slow.*(\ds|\d{3}ms)")
 
 
-@checks(t.GroupResumed)
-def _(change, seen):
-    return any(
-        one["leader"] == change.coordinator for name in seen.partitions("__consumer") for one in seen.states(name)
-    )
-
-
 # --- measurements
 
 

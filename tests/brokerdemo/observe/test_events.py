@@ -59,7 +59,7 @@ def test_event_sentences(event: dict[str, Any], says: str) -> None:
 def test_a_kind_of_fault_is_complete(name: str) -> None:
     kind, _, variant = name.partition(" ")
     fault: dict[str, Any] = {"kind": kind, "target": 2, "peers": [1, 3], "delay_ms": 50, "jitter_ms": 20}
-    fault |= {kind: {"kind": variant, "delay_ms": 50}} if variant else {}
+    fault |= {kind: {"kind": variant, "delay_ms": 50, "reason": "EIO"}} if variant else {}
     known = kind_of(fault)
     assert known is KINDS[name]
     assert set("{[").isdisjoint(say(FaultBegan((2,), fault)) + say(FaultBegan((2, 3), fault)))

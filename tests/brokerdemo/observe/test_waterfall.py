@@ -148,7 +148,7 @@ def test_the_chart_ends_with_the_impact_on_clients() -> None:
 def test_uncertain_figures_are_not_shown_as_final() -> None:
     lines = render({**KILL, "last_check": CHECK | {"lost": 0, "unreadable": 20, "is_waiting": True}})
     assert "longest wait of the prober: at least 50.0 ms (measured until +60.0 ms)" in lines
-    assert "20 of 130 acknowledged records unreadable at +60.0 ms (the prober's)" in lines
+    assert "20 of 130 acknowledged records not read back by +60.0 ms (the prober's)" in lines
 
 
 def test_a_report_of_another_version_is_drawn() -> None:
