@@ -4,7 +4,7 @@ These change with every record, so brokers emit no events about them. The superv
 while a page is open, and around each fault for its replay. A partition is written `topic/number`.
 """
 
-from typing import Final, Literal, TypeAlias, TypedDict
+from typing import Final, Literal, NotRequired, TypeAlias, TypedDict
 
 LogSample: TypeAlias = tuple[int, int, int, list[tuple[int, int]]]
 """A replica's log start offset, log end offset and high watermark, and its latest `[leader epoch, start offset]`."""
@@ -18,6 +18,8 @@ class BrokerLogs(TypedDict):
     t_ns: int
     """When the broker read them. For a broker that is dead or paused, that was just before the fault."""
     partitions: dict[str, LogSample]
+    stable: NotRequired[dict[str, int]]
+    """The last stable offsets that an open transaction keeps below the high watermark."""
 
 
 class MemberSample(TypedDict):
@@ -27,6 +29,8 @@ class MemberSample(TypedDict):
     client_id: str
     partitions: list[str]
     """The partitions that it owns. It owns none while it waits for an eager rebalance."""
+    session: NotRequired[tuple[int, int] | None]
+    """If its heartbeat is overdue: the monotonic time at which its session expires, and its timeout, both in ms."""
 
 
 class GroupSample(TypedDict):
@@ -50,6 +54,7 @@ class Gap(TypedDict):
     fault: str
     partition: str
     ms: float
+    is_ongoing: NotRequired[bool]
 
 
 class ProducerSample(TypedDict):
@@ -60,7 +65,7 @@ class ProducerSample(TypedDict):
     errors: dict[str, int]
     """How many batches were rejected, by the name of Kafka's error code."""
     longest_gap: Gap | None
-    """Null if the producer did not write both before and after the latest fault."""
+    """Null if the producer was not writing at the time of the latest fault."""
 
 
 class Sample(TypedDict):

@@ -463,6 +463,9 @@ class ClassicGroup(Group[ClassicMember]):
             if owing:
                 self._remove(owing, now_ms)
 
+    def session_of(self, member: ClassicMember) -> tuple[int, int]:
+        return member.due_ms, member.session_timeout_ms
+
     def next_deadline_ms(self) -> int:
         sessions = (member.due_ms for member in self.members.values())
         first_joins_ms = self.first_joins_until_ms if self._all_are_here else NEVER_MS

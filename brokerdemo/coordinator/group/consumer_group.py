@@ -262,6 +262,10 @@ class ConsumerGroup(ConsumerState):
             self._remove([self.members[member_id] for member_id in late])
             self._store()
 
+    def session_of(self, member: ConsumerMember) -> tuple[int, int]:
+        timing = member.classic or self.context.timing(self.group_id)
+        return self._sessions.get(member.member_id, NEVER_MS), timing.session_timeout_ms
+
     def next_deadline_ms(self) -> int:
         return min((*self._sessions.values(), *self._due.values()), default=NEVER_MS)
 

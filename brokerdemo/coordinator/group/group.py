@@ -161,6 +161,10 @@ class Group(ABC, Generic[Member]):
         """Return when `tick` must be called next, or `NEVER_MS`."""
 
     @abstractmethod
+    def session_of(self, member: Member) -> tuple[int, int]:
+        """Return when a member's session expires, which may be `NEVER_MS`, and its session timeout."""
+
+    @abstractmethod
     def stand_down(self, error: ErrorCode) -> None:
         """Fail all waiting requests with `error`, for example because the coordinator has moved."""
 
