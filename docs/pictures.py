@@ -69,8 +69,7 @@ def main() -> None:
         for theme in ("light", "dark"):
             page = browser.new_page(viewport=SIZE, color_scheme=theme, reduced_motion="reduce")
             page.goto(with_traffic.page.as_uri())
-            while page.locator("#title").inner_text() != "The first record is acknowledged.":
-                page.keyboard.press("ArrowRight")
+            page.evaluate("player.seek(player.captioned.find((step) => step.event === 'first_ack').at_s)")
             page.screenshot(path=DOCS / f"dashboard-{theme}.png")
         page = browser.new_page(viewport=SIZE, color_scheme="light", reduced_motion="reduce")
         page.goto(election.page.as_uri())

@@ -30,6 +30,21 @@ function setText(node, text) {
   if (node.textContent !== text) node.textContent = text;
 }
 
+/** Set the text of an element that has a fixed height. */
+function setFittedText(node, text) {
+  if (node.textContent === text) return;
+  node.replaceChildren(element("span", {}, text));
+  fit(node);
+}
+
+/** Reduce the font size of an element's child until it fits, so that a long text moves nothing and is not cut. */
+function fit(node) {
+  for (let percent = 100; node.firstChild && percent >= 35; percent -= 5) {
+    node.firstChild.style.fontSize = `${percent}%`;
+    if (node.firstChild.offsetHeight <= node.clientHeight + 1) return;
+  }
+}
+
 /** Format milliseconds for display: 31.4 ms, 118 ms, 1.65 s. */
 function duration(ms) {
   if (ms >= 999.5) return `${(ms / 1000).toFixed(ms < 9995 ? 2 : 1)} s`;

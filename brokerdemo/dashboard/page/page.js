@@ -154,13 +154,16 @@ function drawPresent(causes) {
 }
 
 function drawHeadline({ title = "", detail = "", more = [] }) {
-  setText(at("title"), title);
-  setText(at("detail"), detail);
+  setFittedText(at("title"), title);
+  setFittedText(at("detail"), detail);
   if (at("more").textContent === more.join("; ")) return;
   const problems = more.map((problem, index) => element("span", {}, problem, index < more.length - 1 && "; "));
   at("more").replaceChildren(...problems);
   at("more").tabIndex = more.length ? 0 : -1; // a long list scrolls, also with the keyboard
 }
+
+const fitHeadline = () => ["title", "detail"].map(at).forEach(fit);
+addEventListener("resize", fitHeadline);
 
 /** Show the latest fault that lost records, or else the latest whose records are duplicated or cannot be read. */
 function drawHarm() {
@@ -307,6 +310,7 @@ at("projector").onclick = () => {
   at("projector").setAttribute("aria-pressed", isOn);
   setText(at("projector"), isOn ? "✕" : "Projector");
   at("projector").title = isOn ? "Leave the projector view" : "";
+  fitHeadline();
   brokers.rowsMax = isOn ? PROJECTOR_ROWS : Infinity;
   redraw();
 };

@@ -16,8 +16,7 @@ import pytest
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.durations import readable_ms
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
-from brokerdemo.observe.fault_chart import longest_wait_ms
-from brokerdemo.observe.joint_report import joint_report
+from brokerdemo.observe.statements import measurements
 from tests.brokerdemo.dashboard.conftest import Dashboard, cut_texts
 
 FAULTS = [
@@ -71,34 +70,34 @@ def assert_prober_agrees(page, cluster):
     """Compare the headline with the prober's record of its pending writes, which `status` does not use."""
     partitions = cluster.call("acks", since_ns=time.monotonic_ns())["partitions"]
     waits_ms = [now - due for acks in partitions for due, now, records in acks if not records]
-    longest_ms, title = max(waits_ms, default=0), page.locator("#title").inner_text()
+    longest_ms = max(waits_ms, default=0)
     assert not STALLED_MS / 4 < longest_ms < STALLED_MS, "it is not clear yet whether writes fail"
-    assert ("Writes fail" in title) == (longest_ms >= STALLED_MS), title
+    shown = " ".join(page.locator("#title, #detail, #more").all_text_contents())
+    assert ("wait for more than 1 s" in shown) == (longest_ms >= STALLED_MS), shown
 
 
 def assert_last_fault_agrees(page):
     last = json.loads(brokerdemo("timeline --json")[0])
     others = [json.loads(brokerdemo(f"timeline {name} --json")[0]) for name in last.get("injected_with", ())]
-    report = joint_report(others or [last])
+    reports = others or [last]
+    report, check, wait = reports[0], measurements.records(reports), measurements.longest_wait(reports)
     assert page.evaluate("faultsInOrder().at(-1)") == report["fault"]  # one row for the whole command
-    writable_ms = report["moments"]["writable_ms"]
-    total_ms = max(filter(None, (*report["stages_ms"].values(), writable_ms)), default=0)
     row = page.locator("#faults li").first.inner_text()
     assert report.get("damage", "").replace("power-cut", "power cut").replace("lose-disk", "lost disk") in row
-    if report["recovered"] and writable_ms is not None:
-        assert (readable_ms(total_ms) if total_ms else "no failover") in row
+    if (recovered_ms := measurements.recovery(reports).ms) is None:
+        assert re.search("not recovered|slow writes", row)
     else:
-        assert re.search("not recovered|active", row)
-    if lost := report["acked_lost"]:
-        assert f"{lost} of {report['acked']} acknowledged records lost" in page.locator("#harm").inner_text()
+        assert re.search(f"{readable_ms(recovered_ms)}|slow writes" if recovered_ms else "no outage", row)
+    if lost := check and not check.unreadable and check.lost:
+        assert f"{lost} of {check.acked} acknowledged records lost" in page.locator("#harm").inner_text()
     replay = page.evaluate("(fault) => live.replay(fault)", report["fault"])
     captions = " ".join(f"{step['title']} {step['detail']}" for step in replay["steps"])
-    is_proven = any(one["certificate_ms"] is not None for one in others or [last])
+    is_proven = any(one["certificate_ms"] is not None for one in reports)
     assert ("proves" in captions) == (is_proven and report.get("damage") != "power-cut"), captions
     assert ("Records are lost." in captions) == bool(report.get("given_up")), captions
-    counts = re.findall(r"(\d+) of \d+ acknowledged records? (?:is|are) lost", captions)
+    counts = re.findall(r"\b([1-9]\d*) of \d+ acknowledged records? lost", captions)
     assert counts[-1:] == ([str(lost)] if lost else []), captions
-    assert set(re.findall(r"waited up to ([\d.]+ m?s)", captions)) <= {readable_ms(longest_wait_ms(report) or 0)}
+    assert set(re.findall(r"wait of the prober: \D*([\d.]+ m?s)", captions)) <= {readable_ms(wait.ms if wait else 0)}
 
 
 def assert_agrees_soon(page, cluster, command):

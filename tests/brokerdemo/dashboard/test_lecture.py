@@ -53,7 +53,7 @@ class Lecture:
         self.page.screenshot(path=self._folder / f"step{self._screenshots:02}.png")
 
     def captions(self):
-        return self.page.evaluate("player.captioned.map((step) => step.title)")
+        return self.page.evaluate("player.captioned.map((step) => step.title + step.detail).join()")
 
 
 @pytest.fixture
@@ -76,16 +76,16 @@ def test_the_projector_shows_what_the_plan_promises(lecture, page, tmp_path):
     page.keyboard.press("f")
     lecture.sees(SERVED)
     assert "by the session timeout" in lecture.type("kill")
-    lecture.sees("Nobody tells the other brokers.", "1500 ms")
-    assert "The kernel proves its death." not in lecture.captions()
-    lecture.sees("The first record is acknowledged.", "to notice")
-    lecture.sees("The prober has lost no record.", "Clients waited")
+    lecture.sees(r"Broker \d exits.", "one session timeout after its last heartbeat")
+    assert "proves" not in lecture.captions()
+    lecture.sees("The prober's write is acknowledged after")
+    lecture.sees(r"^0 of \d+ acknowledged records lost", "Longest wait")
     lecture.sees("Every partition has a leader.", "is dead")  # the finished replay has closed
 
     # Minute 20: a hang, and the return of the old leader.
     assert "by the session timeout" in lecture.type("pause")
-    lecture.sees(r"Broker \d hangs.", "1500 ms")
-    lecture.sees(r"Broker \d wakes up.", "It believes that it still leads")
+    lecture.sees(r"Broker \d is paused.", "sends no heartbeats")
+    lecture.sees(r"Broker \d resumes.", "does not know what has happened")
     page.keyboard.press(" ")  # the lecturer stops the replay, and leaves it open
 
     # Minute 30: a new cluster, with death certificates.
@@ -93,8 +93,8 @@ def test_the_projector_shows_what_the_plan_promises(lecture, page, tmp_path):
     lecture.sees("The cluster is stopped.")
     lecture.type("up")
     assert "by a death certificate" in lecture.type("kill")
-    lecture.sees("The kernel proves its death.")
-    lecture.sees("The first record is acknowledged.", "to notice")
+    lecture.sees(r"Broker \d exits.", "the kernel proves the death")
+    lecture.sees("The prober's write is acknowledged after")
 
     # Minute 35: the old leader truncates its log.
     page.keyboard.press("Escape")
@@ -104,7 +104,7 @@ def test_the_projector_shows_what_the_plan_promises(lecture, page, tmp_path):
     page.keyboard.press("f")
     lecture.type("restart")
     lecture.type("cut")
-    lecture.sees(r"Broker \d truncates demo/0", "that the leader lacks")
+    lecture.sees(r"Broker \d truncates \d+ records of demo/0", "that the leader lacks")
 
     # Minute 45: the exercise runs in the terminal.
     lecture.type("exercise 7")
@@ -116,9 +116,9 @@ def test_the_projector_shows_what_the_plan_promises(lecture, page, tmp_path):
     lecture.sees(SERVED)
     assert "records can be lost" in page.locator("#unsafe").inner_text()
     assert re.search(r"acks=1: [1-9]\d* of", lecture.type("--acks 1"))
-    lecture.sees("demo/0 has two leaders.", "still believes")
+    lecture.sees("demo/0 has two leaders", "believes that it leads")
     assert page.locator("tbody .token.stale").count() > 0
-    lecture.sees(r"The acks=1 client lost \d+ of")
+    lecture.sees(r"[1-9]\d* of \d+ acknowledged records lost \(acks=1")
     assert re.search(r"acks=all: 0 of [1-9]", lecture.type("--acks all"))
     lecture.sees(r"Broker \d is")
     lecture.type("down")

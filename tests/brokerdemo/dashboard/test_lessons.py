@@ -10,7 +10,7 @@ from brokerdemo.dashboard.headline import headline
 from brokerdemo.dashboard.recording import Recording
 from brokerdemo.errors import ClusterError
 from brokerdemo.observe import waterfall
-from brokerdemo.observe.joint_report import joint_report
+from brokerdemo.observe.timeline import timeline_of
 from tests.brokerdemo.cluster.conftest import home, up  # noqa: F401 (fixtures)
 
 LONG_TIMEOUT_MS = 20_000
@@ -53,19 +53,18 @@ def test_the_replay_continues_with_the_reassignment(start):
     wait_for(cluster, "partitions_checked", outages=[[]])
     recording = recording_of(cluster)
     replay = recording.replay("f1")
-    assert f"Now broker {new} leads t/0." in [step["detail"] for step in replay["steps"]]
-    outage = ["New leaders serve, but writes fail.", "Clients can write again."]  # one replica is too few
+    outage = ["t/0 rejects writes: ISR too small.", "All partitions take writes."]  # one replica is too few
     assert [title for title in titles_of(replay) if title in outage] == outage
-    assert [title for title in titles_of(replay) if title not in outage][-8:] == [
+    titles = [title for title in titles_of(replay) if title not in outage]
+    assert titles[-7:-2] == [
         f"Broker {other} leads t/0.",
-        "The controller waits 1 s.",
-        f"Broker {new} gets a replica of t/0.",
-        f"Broker {new} copies t/0.",
+        f"Replicas of broker {old} move to other brokers in 1 s, unless it returns.",
+        f"Reassignment: broker {new} gets a replica of t/0.",
         f"Broker {new} joins the ISR of t/0.",
-        "The controller moves a leadership.",
-        f"Broker {old} loses its replica of t/0.",
-        "The reassignment is complete.",
+        f"t/0: leader {other} -> {new}, epoch 2.",
     ]
+    # The new leader and the controller act concurrently.
+    assert set(titles[-2:]) == {f"Broker {new} leads t/0.", f"Reassignment: broker {old} loses its replica of t/0."}
     assert recording.values["fault f1"]["acts"] == len(replay["acts_at_s"]) == 2
     assert replay["acts_at_s"][1] > 0
 
@@ -86,8 +85,10 @@ def test_a_leader_without_a_fence_is_drawn_beside_its_successor(start):
     assert recording_of(cluster).values[f"broker {fault['target']}"]["state"] == "stale"
     cluster.call("emit", event={"event": "client_checked", "fault": "f1", "acks": "1", "acked": 9, "lost": 4})
     recording = recording_of(cluster)
-    assert titles_of(recording.replay("f1"))[-2:] == ["t/0 has two leaders.", "The acks=1 client lost 4 of 9 records."]
-    assert recording.values["fault f1"]["harm"] == "4 of 9 acknowledged records of the client with acks=1 lost"
+    leader, loss = recording.values["partition t/0"]["leader"], "4 of 9 acknowledged records lost (acks=1 client)"
+    titles = titles_of(recording.replay("f1"))
+    assert f"t/0 has two leaders, {leader} and {fault['target']}." in titles
+    assert (titles[-1], recording.values["fault f1"]["harm"]) == (f"{loss}.", loss)
 
 
 @pytest.mark.long
@@ -96,9 +97,9 @@ def test_a_power_cut_of_all_brokers_is_one_fault_that_is_not_called_proven(start
     cluster.call("load", rate_per_s=50)
     with pytest.raises(ClusterError) as caught:
         cluster.call("kill", targets="all", damage="power-cut")
-    chart = "\n".join(waterfall.render(joint_report(caught.value.result["faults"])))
+    chart = "\n".join(waterfall.render(timeline_of(caught.value.result["faults"])))
     assert chart.startswith("power cut -> brokers 1,2 (controller")
-    assert ("stays" in chart, "proved" in chart, "simulated" in chart) == (False, False, True)
+    assert ("stays" in chart, "prove" in chart, "simulated" in chart) == (False, False, True)
     cluster.call("restart", targets="dead")
     checks = [wait_for(cluster, "records_checked", fault=fault, waiting_ms=None) for fault in ("f1", "f2")]
     recording = recording_of(cluster)
@@ -107,10 +108,11 @@ def test_a_power_cut_of_all_brokers_is_one_fault_that_is_not_called_proven(start
     assert summary["lost"] == max(check["lost"] for check in checks) > 0
     assert "in this simulation" in summary["questions"][0]["ask"]
     titles = titles_of(recording.replay("f2"))
-    assert titles[0] == "Brokers 1,2 lose power, and their unsynced records."
+    assert titles[0] == "Brokers 1,2 lose power."
     opening = recording.replay("f2")["steps"][0]["changes"]
     assert (opening["broker 1"]["state"], opening["broker 2"]["state"]) == ("dead", "dead")
-    assert "Broker 2: its death is reported at once." in titles
+    details = " ".join(step["detail"] for step in recording.replay("f2")["steps"])
+    assert ("The death certificate is simulated" in details, "proves" in details) == (True, False)
 
 
 @pytest.mark.long
@@ -118,23 +120,23 @@ def test_the_headline_says_why_clients_cannot_write(start):
     cluster = start(brokers=2, topics=(TopicSpec(name="t", partitions=1, rf=2),))
     cluster.call("load", rate_per_s=50)
     cluster.call("pause", targets="coordination")
-    headline_when(cluster, "Writes fail.")
+    headline_when(cluster, "The coordination service does not answer.")
     for broker in (1, 2):
         wait_for(cluster, "broker_fenced", broker=broker)
     problems = health.problems(cluster.call("status"))
-    assert {"brokers 1,2 are fenced", "t/0 is offline: the leader is fenced"} <= set(problems)
+    assert {"brokers 1,2 are fenced", "t/0 is offline: the leader does not serve"} <= set(problems)
     cluster.call("resume", targets="coordination")
     headline_when(cluster, "Every partition is served.")
 
     cluster.call("kill", targets=2)
-    detail = headline_when(cluster, "1 of 1 partition is not writable. Writes fail.")["detail"]
+    detail = headline_when(cluster, "1 of 1 partition is not writable.")["detail"]
     reason = "fewer replicas than min.insync.replicas=2 are in sync"
-    assert detail.startswith(f"Clients cannot write to t/0 until broker 2 returns: {reason}")
+    assert detail.startswith(f"t/0 rejects writes: {reason}")
     cluster.call("config_set", scope="topic:t", settings={"min.insync.replicas": "1"})
-    assert health.unwritable(cluster.call("status")) == []
+    assert health.problems(cluster.call("status")) == ["broker 2 is dead"]
 
 
-def test_a_replay_does_not_claim_writes_that_are_not_judged(start):
+def test_a_summary_does_not_claim_writes_that_are_not_judged(start):
     cluster = start(topics=(TopicSpec(name="t", partitions=1, rf=2),), session_timeout_ms=LONG_TIMEOUT_MS, load_per_s=0)
     cluster.call("config_set", scope="cluster", settings={"reassign.delay.ms": "1000"})
     leader, follower = cluster.call("status")["topics"][0]["partitions"][0]["replicas"]
@@ -142,6 +144,6 @@ def test_a_replay_does_not_claim_writes_that_are_not_judged(start):
     cluster.call("kill", targets=leader)
     elected = wait_for(cluster, "leader_started", topic="t", leader_epoch=1)
     cluster.call("await", event={"event": "partitions_checked", "outages": [[]]}, since=elected["seq"])
-    titles = titles_of(recording_of(cluster).replay("f2"))
-    assert "Every partition has a leader and enough in-sync replicas again." in titles
-    assert "Clients can write again." not in titles
+    summary = recording_of(cluster).values["fault f2"]
+    assert (summary["outcome"], dict(summary["moments"])["clients can write again"]) == ("not judged", "not judged")
+    assert summary["verdict"]["title"].startswith("Not judged")

@@ -141,7 +141,8 @@ def test_kill_a_broker_and_see_it_in_slow_motion(page: Any, dashboard: Dashboard
     for _ in range(4):
         page.keyboard.press("ArrowRight")
         told.append(page.locator("#title").inner_text())
-    assert told[:2] == ["The kernel proves its death.", "Its session is closed."]
+    assert told[0] == "Broker 2 exits."
+    assert told[1] in ("/workers/2 is deleted.", "/master, /workers/2 are deleted.")
     assert page.locator("#znodes .gone").count() >= 1
     assert serious(page, "dark") == []
 
@@ -188,7 +189,7 @@ def test_a_projector_shows_a_whole_replay_on_one_screen_and_nothing_jumps(page: 
         titles.append(page.locator("#title").inner_text())
         places.add(tuple(page.evaluate(PLACES)))
         page.keyboard.press("ArrowRight")
-    assert (titles[0], len(titles), len(places)) == ("Broker 1 is killed.", 7, 1)
+    assert (titles[0], len(titles), len(places)) == ("Broker 1 is killed.", 16, 1)
     assert page.evaluate("document.documentElement.scrollHeight") == 720
     expect(page.locator("#detail")).to_be_visible()
     moved = page.evaluate("[...player.moved]")
@@ -237,7 +238,7 @@ def test_a_long_list_of_problems_scrolls_and_leaves_the_panels_in_the_window(pag
     page.get_by_text("No client writes or reads.").wait_for()
     problems = [f"clients cannot write to demo/{number} until the network is healed" for number in range(40)]
     draw = f"""(more) => {{
-      drawHeadline({{ title: "Writes fail.", detail: "And 40 more.", more }});
+      drawHeadline({{ title: "A title that is far too long for one line. ".repeat(4), detail: "And 40 more.", more }});
       return [({CUT})(), at("more").textContent];
     }}"""  # in one call, so that the next status cannot replace the headline
     assert page.evaluate(draw, problems) == [[], "; ".join(problems)]

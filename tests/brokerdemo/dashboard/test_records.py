@@ -171,7 +171,7 @@ def test_a_loss_with_acks_1(lesson, page, tmp_path):
     page.goto(report.as_uri())
     lesson.until(lambda: page.locator("#title").inner_text().startswith(f"Broker {old_leader} is cut"))
     assert all(int(end) > 0 for end in lesson.row()["ends"])
-    page.evaluate("player.seek(player.captioned.find((step) => step.title.endsWith('truncates demo/0.')).at_s)")
+    page.evaluate("player.seek(player.captioned.find((step) => /truncates.*demo.0/.test(step.title)).at_s)")
     assert chip.inner_text() == f"✂ {lost}"
     lesson.screenshots("loss")
 

@@ -97,6 +97,6 @@ def test_a_truncation_after_a_brokers_return_is_an_act_so_that_an_open_replay_ge
     assert recording.apply(truncation(3_100))["fault f1"]["acts"] == acts + 1
     replay = recording.replay("f1")
     assert (replay["steps"][-1]["title"], replay["steps"][-1]["at_s"]) == (
-        "Broker 1 truncates t/0.",
+        "Broker 1 truncates 4 records of t/0.",
         replay["acts_at_s"][-1],
     )
