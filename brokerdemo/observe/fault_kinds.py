@@ -101,7 +101,7 @@ KINDS: Final = {
         request=ControlRequest("cut", {}), button=Button("Cut off", "it runs, and nobody hears it"),
     ),
     "slow": FaultKind(
-        name="slow", part="network", label="{delay_ms} ms late",
+        name="slow", part="network", label="slow link",
         happens="get[s|] slow links",
         sentences={
             "both": "{who} and {peers} hear each other {delay_ms}{jitter} ms late",

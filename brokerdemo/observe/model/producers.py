@@ -5,7 +5,7 @@ It runs from one acknowledgement to the next, whichever brokers sent them, and b
 """
 
 from collections import Counter, deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
@@ -19,6 +19,9 @@ RATE_WINDOW_NS: Final = (NS_PER_S, 10 * NS_PER_S)
 """The shortest and the longest period over which a rate is averaged."""
 ACTIVE_WITHIN_NS: Final = 5 * NS_PER_S
 """A producer that has not written to a partition for this long before a fault has no gap there."""
+ONGOING_AFTER_MS: Final = 1_000
+RETURNS_WITHIN_NS: Final = 10 * NS_PER_S
+"""A producer that has not written for this long after the recovery may have exited, so it has no ongoing gap."""
 FORGET_AFTER_NS: Final = 300 * NS_PER_S
 PRODUCERS_MAX: Final = 100
 
@@ -80,21 +83,42 @@ class Producers:
             producer.acked_ns[partition] = max(last_ns, previous_ns or 0)
 
     def _note_gap(self, producer: _Producer, partition: str, from_ns: int, to_ns: int) -> None:
+        producer.longest_gap = _longest([producer.longest_gap, self._gap(partition, from_ns, to_ns)])
+
+    def _gap(self, partition: str, from_ns: int, to_ns: int) -> "Gap | None":
         fault = self._fault
         if fault is None or to_ns <= max(fault.t0_ns, from_ns) or from_ns < fault.t0_ns - ACTIVE_WITHIN_NS:
-            return
+            return None
         writable_ns = fault.moments.writable_ns
         if not fault.is_lasting and writable_ns is not None and from_ns > max(writable_ns, fault.t0_ns):
-            return  # the producer has paused for a reason of its own
+            return None  # the producer has paused for a reason of its own
         ms = round((to_ns - max(from_ns, fault.t0_ns)) / NS_PER_MS, 1)
-        if producer.longest_gap is None or ms > producer.longest_gap["ms"]:
-            producer.longest_gap = {"fault": fault.id, "partition": partition, "ms": ms}
+        return {"fault": fault.id, "partition": partition, "ms": ms}
+
+    def _ongoing_gaps(self, producer: _Producer, now_ns: int) -> Iterator["Gap"]:
+        """Yield the gaps that no acknowledgement has ended yet, on the partitions of the faults' targets."""
+        fault = self._fault
+        if not fault or (not fault.is_lasting and now_ns - (fault.moments.writable_ns or now_ns) > RETURNS_WITHIN_NS):
+            return
+        faults = [one.injected for one in fault.incident]
+        held = {name for one in faults for name in (*one.get("led", producer.acked_ns), *one.get("follows", ()))}
+        for partition in sorted(held & producer.acked_ns.keys()):
+            if (gap := self._gap(partition, producer.acked_ns[partition], now_ns)) and gap["ms"] > ONGOING_AFTER_MS:
+                yield {**gap, "is_ongoing": True}
 
     def sample(self, now_ns: int) -> dict[str, "ProducerSample"]:
         """Return the producers that were active most recently, and forget the others."""
         latest = sorted(self._producers.items(), key=lambda item: item[1].answered_ns)[-PRODUCERS_MAX:]
         self._producers = {name: one for name, one in latest if now_ns - one.answered_ns < FORGET_AFTER_NS}
         return {
-            name: {"records_per_s": one.rate_per_s(now_ns), "errors": dict(one.errors), "longest_gap": one.longest_gap}
+            name: {
+                "records_per_s": one.rate_per_s(now_ns),
+                "errors": dict(one.errors),
+                "longest_gap": _longest([one.longest_gap, *self._ongoing_gaps(one, now_ns)]),
+            }
             for name, one in self._producers.items()
         }
+
+
+def _longest(gaps: Iterable["Gap | None"]) -> "Gap | None":
+    return max((gap for gap in gaps if gap), key=lambda gap: gap["ms"], default=None)

@@ -37,6 +37,12 @@ def test_a_gap_spans_two_leaders_although_another_partition_is_written_meanwhile
     assert producers.sample(t_ns(60_000))["shop"]["longest_gap"] == {"fault": "f1", "partition": "t/0", "ms": 700}
 
 
+def test_a_gap_counts_while_it_lasts_unless_the_producer_may_have_exited(report):
+    producers = after_a_failover(report(-20))
+    gaps = [producers.sample(t_ns(ms))["shop"]["longest_gap"] for ms in (500, 4_000, 60_000)]
+    assert gaps == [None, {"fault": "f1", "partition": "t/0", "ms": 4_000, "is_ongoing": True}, None]
+
+
 def test_a_gap_within_one_brokers_report_counts_from_the_fault(report):
     producers = after_a_failover([])
     producers.add(report(-300, -290, 400, 410))
