@@ -20,7 +20,7 @@ PYTEST := env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest
 SCENARIOS := config_change full_disk isolate_leader_from_coordination kill_coordination_leader kill_leader_under_load \
   kill_master lost_disk pause_leader_under_load power_cut reassign_while_killing slow_follower
 
-.PHONY: up test test-long simulate unit check format examples bench reference pictures peers dist clean
+.PHONY: up test test-long long-parts simulate unit check format examples bench reference pictures peers dist clean
 
 up: $(PRODUCT)  ## run five brokers in the foreground; Ctrl-C stops them
 	@$(COMPILE)
@@ -35,45 +35,46 @@ test-long: $(STAMP)  ## run the checks that are too slow for every commit
 	@$(MAKE) --no-print-directory --keep-going -j1 $(LONG_PARTS:%=test-long-%)
 
 # The parts of `make test-long`. Each runs alone as `make test-long-NAME`, and `rest` has all other long tests.
-LONG_PARTS := scenarios explore explore-bugs explore-healthy certify-corpus commands sequences-1 sequences-2 cluster \
-  exercises upgrade last-release older-releases seeds-1 seeds-2 broker-breakages server-breakages \
-  recipe-seeds recipe-breakages rest
+LONG_PARTS := scenarios explore explore-bugs explore-healthy certify-corpus commands sequences cluster exercises \
+  upgrade last-release older-releases seeds-1 broker-breakages server-breakages recipe-seeds recipe-breakages rest
+# Further seeds, which only the nightly workflow runs.
+NIGHTLY_PARTS := seeds-2
 LONG.explore := tests/brokerdemo/explore/
 LONG.explore-bugs := tests/brokerdemo/test_corpora.py -k explore_finds
 LONG.explore-healthy := tests/brokerdemo/test_corpora.py -k explore_passes
 LONG.certify-corpus := tests/brokerdemo/test_corpora.py -k certify_finds
 LONG.commands := tests/brokerdemo/cli/ -k 'not random_sequence'
-LONG.sequences-1 := tests/brokerdemo/cli/test_witness.py -k random_sequence
-LONG.sequences-2 := $(LONG.sequences-1)
+LONG.sequences := tests/brokerdemo/cli/test_witness.py -k random_sequence
 LONG.cluster := tests/brokerdemo/cluster/
 LONG.exercises := tests/brokerdemo/exercise/
 LONG.upgrade := tests/upgrade/ -k 'not test_releases'
 LONG.last-release := tests/upgrade/test_releases.py -k 6fd3b7f9
 LONG.older-releases := tests/upgrade/test_releases.py -k 'not 6fd3b7f9'
-LONG.seeds-1 := tests/simulation/test_simulation.py -k 1000_seeds
-LONG.seeds-2 := tests/simulation/test_simulation.py -k 'not 1000_seeds and not 200_seeds'
+LONG.seeds-1 := tests/simulation/test_simulation.py -k 'not later_seeds and not 200_seeds'
+LONG.seeds-2 := tests/simulation/test_simulation.py -k later_seeds
 LONG.broker-breakages := tests/simulation/test_simulation.py -k '200_seeds and not servers'
 LONG.server-breakages := tests/simulation/test_simulation.py -k '200_seeds and servers'
 LONG.recipe-seeds := tests/simulation/test_recipe_histories.py -k 2000_seeds
 LONG.recipe-breakages := tests/simulation/test_recipe_histories.py -k 200_seeds
 LONG.rest = tests/ $(patsubst %,--deselect=%,$(sort $(filter tests/%,$(foreach part,$(LONG_PARTS:rest=),$(LONG.$(part))))))
 LONG_WORKERS = $(shell $(PYTHON) -c 'import os; print(os.cpu_count() or 1)')
-test-long-sequences-1: export SEQUENCES = 0:100
-test-long-sequences-2: export SEQUENCES = 100:200
 # A sequence mostly waits, and the simulation uses all cores by itself.
-test-long-sequences-%: LONG_WORKERS = $(WORKERS)
+test-long-sequences: LONG_WORKERS = $(WORKERS)
 test-long-seeds-%: LONG_WORKERS = 0
 test-long-recipe-seeds: LONG_WORKERS = 0
 test-long-%-breakages: LONG_WORKERS = 0
+
+long-parts:  ## print all parts as JSON, for the nightly workflow
+	@$(PYTHON) -c 'import json, sys; print(json.dumps(sys.argv[1:]))' $(LONG_PARTS) $(NIGHTLY_PARTS)
 
 test-long-scenarios: $(STAMP)
 	@$(COMPILE)
 	$(PYTEST) -n $(LONG_WORKERS) scenarios/
 
 test-long-%: $(STAMP)
-	$(if $(LONG.$*),,$(error there is no part $*; choose from $(LONG_PARTS)))
+	$(if $(LONG.$*),,$(error there is no part $*; choose from $(LONG_PARTS) $(NIGHTLY_PARTS)))
 	@$(COMPILE)
-	$(PYTEST) -n $(LONG_WORKERS) --maxschedchunk 1 -m long -o faulthandler_timeout=0 $(LONG.$*)
+	$(PYTEST) -n $(LONG_WORKERS) --maxschedchunk 1 -m long $(LONG.$*)
 
 simulate: $(STAMP)  ## run the real brokers in a deterministic simulation, once for each of the SEEDS
 	@$(COMPILE)

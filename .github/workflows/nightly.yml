@@ -6,29 +6,21 @@ on:
   workflow_dispatch:
 
 jobs:
+  list:
+    runs-on: ubuntu-latest
+    outputs:
+      parts: ${{ steps.make.outputs.parts }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: make
+        run: echo "parts=$(make long-parts)" >> "$GITHUB_OUTPUT"
+
   long:
+    needs: list
     strategy:
       fail-fast: false
-      matrix: # LONG_PARTS in the Makefile
-        part:
-          - scenarios
-          - explore
-          - explore-bugs
-          - explore-healthy
-          - certify-corpus
-          - commands
-          - sequences-1
-          - sequences-2
-          - cluster
-          - exercises
-          - upgrade
-          - last-release
-          - older-releases
-          - seeds-1
-          - seeds-2
-          - broker-breakages
-          - server-breakages
-          - rest
+      matrix:
+        part: ${{ fromJSON(needs.list.outputs.parts) }}
     runs-on: ubuntu-latest
     timeout-minutes: 60
     steps:

@@ -17,7 +17,6 @@ import trio
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
-from brokerdemo.cluster.processes import fork_server
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.explore.capacity import cpu_seconds_of
 from brokerdemo.explore.execution import Execution, Subject
@@ -159,7 +158,7 @@ class RunnerPool:
     async def _start_cluster(self) -> Cluster:
         options = replace(self._options, name=f"explore-{os.getpid()}-{len(self._stacks)}")
         self._stacks.append(stack := ExitStack())
-        name = await trio.to_thread.run_sync(stack.enter_context, fresh_cluster(options, fork_server.new_zygote))
+        name = await trio.to_thread.run_sync(stack.enter_context, fresh_cluster(options))
         cluster = Cluster(AsyncControlClient(state_dir.layout(name).socket_path))
         await prepare_cluster(cluster)
         await cluster.refresh()

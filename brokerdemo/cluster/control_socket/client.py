@@ -218,11 +218,6 @@ class Answers:
                     raise _failed(self._sock, error, self._verb, f"the connection broke during {self._verb}") from error
             self._on_silence()
 
-    def wait_closed(self) -> None:
-        """Wait until the supervisor closes the connection."""
-        while self._receive():
-            pass
-
     def close(self) -> None:
         self._sock.close()
 

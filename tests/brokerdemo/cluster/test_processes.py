@@ -155,7 +155,7 @@ def start(name):
     os.mkdir(name)
     os.chdir(name)
     os.environ["BROKERDEMO_HOME"] = os.path.abspath("home")
-    with fresh_cluster(UpOptions(name=name, base_port=0, brokers=1, topics=()), fork_server.new_zygote):
+    with fresh_cluster(UpOptions(name=name, base_port=0, brokers=1, topics=())):
         processes = state_dir.read_cluster_json(state_dir.layout(name))["processes"]
         pid, server = processes[0]["pid"], fork_server._shared._pid
         assert os.readlink(f"/proc/{pid}/cwd") == os.getcwd()
