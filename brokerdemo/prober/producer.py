@@ -7,9 +7,8 @@ whatever the configured load is.
 from typing import NamedTuple
 
 from brokerdemo.client.partitions import AskMetadata
-from brokerdemo.client.producer import RETRY_MIN_NS, Action, Due, Producer, Report, Send
+from brokerdemo.client.producer import RETRY_MIN_NS, Action, Producer, Report, Send
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.metadata import MetadataResponse
 from brokerdemo.kafka.api.produce import PartitionProduceResponse
 from brokerdemo.kafka.errors import ErrorCode
@@ -121,7 +120,7 @@ class ScheduledProducer(Producer):
     """
 
     def __init__(self, topic: str, partitions: int, schedule: Schedule, wall_clock_ns: int) -> None:
-        super().__init__(topic, partitions)
+        super().__init__(topic, partitions, keep_rejected=True)
         self.histories: list[AckedBatches] = []
         self.waits = Waits()
         self._gaps = Waits()
@@ -231,15 +230,10 @@ class ScheduledProducer(Producer):
             history.acknowledge(response.base_offset, batch.count, batch.checksum, batch.due_ns, now_ns)
             history.forget_before(response.log_start_offset)
             self.waits.add(batch.due_ns, now_ns)
-        was_current = partition.batch is batch
         super().produced(attempt, response, now_ns)
         if response is None and partition.leader == attempt.leader and attempt.leader.broker in self._crashed_ns:
             # Reconnecting is futile. A new leader ends this backoff.
             partition.retry_ns = self._crashed_ns[attempt.leader.broker] + FAILOVER_NS
-        if was_current and partition.batch is None and partition.producer is None:
-            # The batch has failed permanently. Queue its records again, with their original due time.
-            records = reversed([*record_batch.records(batch.data)])
-            partition.due.extendleft(Due(batch.due_ns, record) for record in records)
 
     def acks(self, since_ns: int, now_ns: int) -> list[list[Ack]]:
         """Return each partition's batches acknowledged since `since_ns`, as `AckedBatches.acks` does.
