@@ -36,9 +36,20 @@ def degraded(partitions: Collection["PartitionStatus"]) -> tuple[int, int]:
     return under, sum(1 for one in partitions if one["leader"] < 0)
 
 
+def _topics_as_model(status: "Status") -> State:
+    state = State()
+    for topic in [*status["topics"], *status.get("internal_topics", ())]:
+        min_isr = max((stored.get("min_isr", 1) for stored in topic["partitions"]), default=1)
+        state.applied[TOPIC_CONFIGS + topic["name"]] = {MIN_ISR: min_isr}
+        for stored in topic["partitions"]:
+            partition = Partition(started=dict.fromkeys(stored["isr"], stored["leader_epoch"])).with_json(stored)
+            state.partitions[TopicPartition(topic["name"], stored["partition"])] = partition
+    return state
+
+
 def as_model(status: "Status") -> State:
     """Return the model's state that a status shows, so that the model's rules apply."""
-    state, service, controller = State(), status["coordination"], status["controller"]
+    state, service, controller = _topics_as_model(status), status["coordination"], status["controller"]
     state.is_connected = service["state"] == "connected"
     state.controller = None if controller["id"] is None else Leadership(controller["id"], controller["epoch"] or 0)
     processes = {"live": Process.RUNNING, "paused": Process.PAUSED, "dead": Process.DEAD}
@@ -49,12 +60,6 @@ def as_model(status: "Status") -> State:
         epoch = None if broker["state"] == "dead" else broker["epoch"]
         state.brokers[broker["id"]] = Broker(process, epoch=epoch, is_fenced=broker.get("fenced", False))
     state.faults = {fault["fault"]: cast("FaultInjected", fault) for fault in status.get("faults", ())}
-    for topic in [*status["topics"], *status.get("internal_topics", ())]:
-        min_isr = max((stored.get("min_isr", 1) for stored in topic["partitions"]), default=1)
-        state.applied[TOPIC_CONFIGS + topic["name"]] = {MIN_ISR: min_isr}
-        for stored in topic["partitions"]:
-            partition = Partition(started=dict.fromkeys(stored["isr"], stored["leader_epoch"])).with_json(stored)
-            state.partitions[TopicPartition(topic["name"], stored["partition"])] = partition
     state.removed = frozenset(b for one in state.partitions.values() for b in one.replicas if b not in state.brokers)
     return state
 
@@ -103,7 +108,7 @@ def problems(status: "Status") -> list[str]:
 
 
 def under_replicated(status: "Status") -> list[str]:
-    return lines_of(conditions.under_replicated(as_model(status)))
+    return lines_of(conditions.under_replicated(_topics_as_model(status)))
 
 
 def waits(status: "Status") -> list[str]:

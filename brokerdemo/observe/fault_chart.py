@@ -126,6 +126,8 @@ def _controller(fault: FaultReport) -> tuple[str, bool]:
         return f"still broker {before['id']}, epoch {before['epoch']}", False
     if not now:
         return "not seen", False
+    if fault.get("external"):
+        return f"node {now['id']}{' stays' if now == before else ''}", times["controller"] != times["detected"]
     if now == before:
         return f"broker {now['id']} stays, epoch {now['epoch']}", False
     since = f"{before['epoch']} -> " if before else ""

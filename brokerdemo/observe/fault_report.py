@@ -212,6 +212,8 @@ class FaultReport(ClientReport, FaultDetails):
     """If the command hit several processes: the ids of all its faults, including this one."""
     last_check: NotRequired[ProberCheck]
     """The prober's latest check of this fault. Unlike the fields above, it may include the effects of later faults."""
+    external: NotRequired[bool]
+    """True on an external cluster. With ZooKeeper, its controller epochs only count the elections that were seen."""
     repair: NotRequired[list[str]]
     """From `kill`, `pause` and `timeline`: the commands that would now bring back the processes of that command."""
     degraded: NotRequired[Degraded | None]

@@ -123,6 +123,8 @@ def report_of(
         report["moments"] = _moments(fault, outages, ongoing, now_ns)
     if fault.next_faults:
         report["next_fault"] = {"fault": fault.next_faults[0].id, "ms": fault.ms(fault.next_faults[0].t0_ns)}
+    if state.is_external:
+        report["external"], report["repair"] = True, []  # its supervisor restores it
     if "for_ms" in injected:
         report["for_ms"] = injected["for_ms"]
     if "injected_with" in injected:

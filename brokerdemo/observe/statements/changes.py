@@ -90,11 +90,10 @@ def _of_broker(change: BrokerChange, *, is_external: bool) -> Iterator[Listed]:
     who, before, after, event = (change.broker,), change.before, change.after, change.evidence["event"]
     old_epoch, new_epoch = (None if broker is None else broker.epoch for broker in (before, after))
     has_new_epoch = new_epoch not in (None, old_epoch) and entities.UNKNOWN_EPOCH not in (old_epoch, new_epoch)
-    if change.is_loss or has_new_epoch:
-        if is_external:
-            yield t.ProcessChanged(who, ProcessStep.LISTED if has_new_epoch else ProcessStep.UNLISTED)
-        else:
-            yield t.ZnodeChanged((f"{znodes.WORKERS}/{change.broker}",), exists=has_new_epoch)
+    if is_external and (change.is_loss or event == "broker_registered"):
+        yield t.ProcessChanged(who, ProcessStep.UNLISTED if change.is_loss else ProcessStep.LISTED)
+    elif change.is_loss or has_new_epoch:
+        yield t.ZnodeChanged((f"{znodes.WORKERS}/{change.broker}",), exists=has_new_epoch)
     if after is None:
         yield t.ProcessChanged(who, ProcessStep.REMOVED)
     elif event == "process_started":

@@ -6,8 +6,10 @@ from typing import Any
 import pytest
 
 from brokerdemo.observe import waterfall
+from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.timeline import ROWS_MAX, lines_of, timeline_of
 from brokerdemo.observe.waterfall import bar
+from tests.brokerdemo.observe.recorded import load, text_of
 from tests.brokerdemo.observe.test_measurements import CHECK
 
 KILL: dict[str, Any] = {
@@ -155,3 +157,10 @@ def test_a_report_of_another_version_is_drawn() -> None:
     assert render({"stages_ms": {}})
     assert draw({"stages_ms": {}}).startswith("<svg")
     assert draw(json.loads(json.dumps({**KILL, "target": "<script>"}))).count("<script>") == 0
+
+
+def test_the_timeline_of_apache_kafka_has_only_what_its_metadata_shows() -> None:
+    text = text_of(ClusterModel(load("apache_kafka")), "f1")
+    assert "+7.71 s      broker 3 is no longer listed in the metadata" in text
+    assert "+10.7 s      broker 3 is listed in the metadata" in text
+    assert "/workers" not in text and "next:" not in text
