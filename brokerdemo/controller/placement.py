@@ -134,7 +134,7 @@ def plan_moves(
 
     Brokers that are neither live nor gone keep their replicas. With `rebalance`, the replicas on live brokers are
     spread evenly as well, except those of the `pinned` topics, which also keep their order. A replica stays on a gone
-    broker if no live broker can take it.
+    broker if no live broker can take it, and that broker stays the preferred leader if it was.
     """
     assert not gone & racks.keys(), "a broker that is gone is not live"
     keys = sorted(assignments)
@@ -165,8 +165,9 @@ def plan_moves(
     reordered = [_in_place(original[i], sets[i] | set(stuck[i])) for i in range(len(keys))]
     led = [i for i in range(len(keys)) if sets[i] & live]
     first = [next(b for b in reordered[i] if b in live) for i in led]
+    keeps_leader = [is_pinned[i] or (bool(stuck[i]) and not rebalance) for i in range(len(keys))]
     leaders = _Spread(
-        allowed=[frozenset({b} if is_pinned[i] else sets[i] & live) for i, b in zip(led, first, strict=True)],
+        allowed=[frozenset({b} if keeps_leader[i] else sets[i] & live) for i, b in zip(led, first, strict=True)],
         free=[frozenset({b}) for b in first],
         kept=[set() for _ in led],
         slots=[1] * len(led),
@@ -175,8 +176,8 @@ def plan_moves(
     ).solve(start=[{b} for b in first])
     for i, chosen in zip(led, leaders, strict=True):
         (leader,) = chosen
-        # A broker that is only temporarily down stays the preferred leader.
-        if original[i][0] in live or original[i][0] in gone:
+        # A broker that is down but keeps its replica stays the preferred leader, so that it leads when it returns.
+        if reordered[i][0] in live:
             reordered[i] = (leader, *(b for b in reordered[i] if b != leader))
 
     changed = {key: reordered[i] for i, key in enumerate(keys) if reordered[i] != original[i]}

@@ -194,3 +194,11 @@ def test_leaving_respects_racks(partitions: int, data: st.DataObject) -> None:
     after = {**before, **plan.assignments}
     assert plan.moves == plan.lower_bound
     assert all(len({racks[b] for b in r}) == 3 for r in after.values())
+
+
+@pytest.mark.parametrize("rebalance", [False, True])
+def test_a_lost_broker_stays_the_preferred_leader_where_it_keeps_its_replica(rebalance: bool) -> None:
+    orders = {("orders", number): replicas for number, replicas in enumerate(itertools.permutations((1, 2, 3)))}
+    scratch = {("scratch", broker): (broker,) for broker in (1, 2, 3)}
+    plan = plan_moves(orders | scratch, {1: "", 3: ""}, gone=frozenset({2}), rebalance=rebalance)
+    assert list(plan.assignments) == [("scratch", 2)]
