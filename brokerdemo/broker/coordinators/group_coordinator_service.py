@@ -64,7 +64,7 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
         super().__init__(OFFSETS_TOPIC, new_shard, replicas, timers, nursery)
         self._live = live
         self.topics = topics
-        self._metadata.removal_listeners.append(self._topic_removed)
+        self._metadata.removal_listeners.append(self._topics_removed)
         nursery.start_soon(self._remove_dead_groups)
 
     def _loaded(self, state: GroupMetadataManager) -> None:
@@ -255,9 +255,9 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
                     if lost and await self.topics.learn(lost):
                         self._forget(shard, [key for key in keys_of_offsets(shard, self.is_lost) if key.topic in lost])
 
-    def _topic_removed(self, topic: str, topic_id: bytes) -> None:
+    def _topics_removed(self, topic_ids: Mapping[str, bytes]) -> None:
         for shard in [log.state for log in self._logs.values()]:
-            self._forget(shard, keys_of_offsets(shard, lambda name, one: name == topic and one.topic_id == topic_id))
+            self._forget(shard, keys_of_offsets(shard, lambda name, one: one.topic_id == topic_ids.get(name)))
 
     def _forget(self, shard: GroupMetadataManager, keys: Sequence[Key]) -> None:
         if keys:

@@ -114,8 +114,8 @@ class MetadataCache:
         self.names: dict[bytes, str] = {}
         self.deleted_ms: dict[str, int] = {}
         """When this broker learned of each recent topic deletion. Some clients keep using a deleted topic's offsets."""
-        self.removal_listeners: list[Callable[[str, bytes], None]] = []
-        """Callbacks that receive the name and id of each deleted topic."""
+        self.removal_listeners: list[Callable[[Mapping[str, bytes]], None]] = []
+        """Callbacks that receive the ids of deleted topics, by name."""
         self._waiting = trio.lowlevel.ParkingLot()
         self._waiting_by_topic: dict[str, trio.lowlevel.ParkingLot] = {}
 
@@ -203,17 +203,19 @@ class MetadataCache:
             topic.partitions[number] = PartitionMetadata(assigned, state)
         self._notify_topic(name)
 
-    def remove_topic(self, name: str) -> None:
-        topic = self.topics.pop(name, None)
-        if topic is not None:
-            self.names.pop(topic.topic_id, None)
+    def remove_topic(self, *names: str) -> None:
+        """Remove the named topics. The listeners are called once for all of them."""
+        removed = {name: self.topics.pop(name).topic_id for name in names if name in self.topics}
+        for name, topic_id in removed.items():
+            self.names.pop(topic_id, None)
             self.deleted_ms.pop(name, None)  # keep the oldest deletion first
             self.deleted_ms[name] = wall_ms()
             if len(self.deleted_ms) > DELETED_KEPT:
                 del self.deleted_ms[next(iter(self.deleted_ms))]
-            for listener in self.removal_listeners:
-                listener(name, topic.topic_id)
             self._notify_topic(name)
+        if removed:
+            for listener in self.removal_listeners:
+                listener(removed)
 
     def put_state(self, name: str, number: int, state: PartitionState | None) -> None:
         topic = self.topics.get(name)

@@ -121,11 +121,10 @@ class MetadataWatch:
                 self._states.pop((name, number), None)
         deleted = [where for where in self._replicas.replicas if where[0] in names] if names else []
         for count, (topic, number) in enumerate(deleted, 1):
-            self._replicas.remove(topic, number)
+            self._replicas.remove(topic, number, along_with=names)
             if count % STEPS_PER_TURN == 0:
                 await trio.lowlevel.checkpoint()
-        for name in sorted(names):
-            self._cache.remove_topic(name)
+        self._cache.remove_topic(*sorted(names))
 
     async def _watch_topic(self, name: str, scope: trio.CancelScope) -> None:
         path = znodes.topic_path(name)

@@ -7,7 +7,7 @@ Kafka counterpart: ReplicaManager.
 """
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from pathlib import Path
 
 import trio
@@ -288,8 +288,8 @@ class ReplicaManager:
             if fetcher.broken:
                 self.metadata.set_reachable(fetcher.leader, False)
 
-    def remove(self, topic: str, number: int) -> None:
-        """Remove a replica and delete its log, after a reassignment or the deletion of its topic."""
+    def remove(self, topic: str, number: int, along_with: Container[str] = ()) -> None:
+        """Remove a replica and delete its log. `along_with` has the other topics that are being deleted."""
         replica = self.replicas.pop((topic, number), None)
         if replica is None:
             return
@@ -300,7 +300,7 @@ class ReplicaManager:
         self._notify_role(replica)
         self._acknowledge_and_notify(replica)
         try:
-            self.before_shortening(topic, number, replica.topic_id)
+            self.before_shortening(topic, number, replica.topic_id, along_with=along_with)
             replica.log.delete()
         except KafkaError as error:
             self.channel.log("error", "log_not_deleted", topic=topic, partition=number, reason=str(error))
@@ -480,15 +480,21 @@ class ReplicaManager:
             offsets = self._checkpointed | offsets  # some logs are not open yet
         self._store_checkpoint(offsets)
 
-    def before_shortening(self, topic: str, number: int, topic_id: bytes, end_offset: int = 0) -> None:
+    def before_shortening(
+        self, topic: str, number: int, topic_id: bytes, end_offset: int = 0, along_with: Container[str] = ()
+    ) -> None:
         """Make sure that the checkpoint has no high watermark beyond `end_offset` for a log that is about to end there.
 
         The next start would take it for a loss of data (`data_directory.py`). The whole topic is left out until the
-        next checkpoint, so that deleting thousands of its partitions costs one write. Raise `KafkaError` if that write
-        fails, which also stops the broker.
+        next checkpoint, as are the topics `along_with`, so that deleting thousands of logs costs one write. Raise
+        `KafkaError` if that write fails, which also stops the broker.
         """
         if any(self._checkpointed.get((topic, number, of), 0) > end_offset for of in (topic_id, b"")):
-            others = {key: offset for key, offset in self._checkpointed.items() if key[0] != topic}
+            others = {
+                key: offset
+                for key, offset in self._checkpointed.items()
+                if key[0] != topic and key[0] not in along_with
+            }
             if failure := self._store_checkpoint(others):
                 raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, failure)
             self._checkpoint_is_due.set()

@@ -1,6 +1,6 @@
 """The metadata watches: replies that are handled out of order, changes between sessions, and old servers."""
 
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -68,6 +68,21 @@ async def test_a_topic_that_was_recreated_between_two_sessions_loses_all_its_rep
     nursery.start_soon(watch_of(cluster, replicas).run)
     assert await cache.until(lambda: topic_id_bytes("new") in cache.names, 20)
     assert replicas.replicas == {}
+
+
+async def test_deleting_many_topics_takes_one_checkpoint_and_one_pass_over_the_offsets(cluster, replicas, nursery):
+    cache, assignment, state = replicas.metadata, ReplicaAssignment((1,)), znodes.PartitionState(1, 0, (1,), 1)
+    topic_ids = {name: topic_id_bytes(name) for name in "abcde"}
+    for name, topic_id in topic_ids.items():
+        cache.put_topic(name, topic_id, {0: assignment})
+        replicas.become_leader_or_follower(name, topic_id, 0, assignment, state, 0)
+    replicas._store_checkpoint({(name, 0, topic_id): 1 for name, topic_id in topic_ids.items()})
+    replicas._store_checkpoint = Mock(wraps=replicas._store_checkpoint)
+    cache.removal_listeners.append(listener := Mock())
+    nursery.start_soon(watch_of(cluster, replicas).run)
+    assert await cache.until_topic("a", lambda: not cache.topics, 20)
+    replicas._store_checkpoint.assert_called_once_with({})
+    listener.assert_called_once_with(topic_ids)
 
 
 async def test_a_replica_learns_a_topic_version_that_leaves_its_assignment_unchanged(cluster, replicas, nursery):
