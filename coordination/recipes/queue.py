@@ -14,7 +14,6 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
-from functools import partial
 from itertools import islice
 from typing import NamedTuple, Self
 
@@ -80,6 +79,14 @@ class _Listing:
         self.used_s = trio.current_time()
 
 
+class _Taken(NamedTuple):
+    """An item that was removed from the queue, and the parent in which it was found."""
+
+    name: str
+    value: bytes
+    parent: Stat
+
+
 class Queue:
     """A distributed FIFO queue that delivers each item to one consumer.
 
@@ -127,17 +134,11 @@ class Queue:
 
     async def poll(self) -> bytes | None:
         """Remove and return the first item, or return None if the queue is empty."""
-        while True:
-            item = await self._take_listed()
-            if item is not None:
-                return item
-            try:
-                # Let the read finish even if the caller is cancelled, so that a loop with short timeouts progresses.
-                names, parent = await uninterrupted(self._zk, partial(self._zk.children_with_stat, self._path))
-            except NoNodeError:
-                return None
-            if not self._list(names, parent):
-                return None
+        with suppress(NoSuchElement):
+            while True:
+                if (taken := await self._attempt()) is not None:
+                    return taken.value
+        return None
 
     async def take(self) -> bytes:
         """Remove and return the first item, waiting for one if the queue is empty.
@@ -150,10 +151,10 @@ class Queue:
         async with self._zk.watch_children_with_stat(self._path) as changes:
             while True:
                 children = await changes.read()
-                if children is None or not self._list(*children):
+                if children is None or not self._list(*children).names:
                     with trio.move_on_after(self._next_due_s(children[0] if children else [])):
                         await changes.wait()
-                elif (item := await self._take_listed()) is not None:
+                elif (item := await self.poll()) is not None:
                     return item
 
     async def items(self) -> list[bytes]:
@@ -179,59 +180,89 @@ class Queue:
         """Return the seconds until an item becomes available without any change to the znodes."""
         return math.inf
 
-    def _list(self, names: list[str], parent: Stat) -> bool:
-        """Replace the listing. Return True if it has an item."""
+    def _list(self, names: list[str], parent: Stat) -> _Listing:
+        """Replace the listing, and return the new one."""
         self._listing = _Listing(self._due(names), parent)
-        return bool(self._listing.names)
+        return self._listing
 
     async def _add(self, prefix: str, value: bytes) -> None:
         await _add(self._zk, paths.join(self._path, prefix), value)
 
-    async def _take_listed(self) -> bytes | None:
-        if (listing := self._listing) is None:
+    async def _attempt(self) -> _Taken | None:
+        """Try to remove one item. Return None if a rival was faster, and raise `NoSuchElement` if there is none.
+
+        An attempt takes several round trips. Only an outage lets a cancellation interrupt them, because a consumer
+        with a shorter timeout would never get an item.
+        """
+        await trio.lowlevel.checkpoint_if_cancelled()
+        scope = trio.CancelScope()
+
+        async def remove() -> _Taken | None:
+            with scope:
+                return await self._remove_first(await self._current_listing())
             return None
-        if listing.names and trio.current_time() > listing.used_s + AWAY_S:
-            parent = await uninterrupted(self._zk, partial(self._zk.exists, self._path))
-            if parent is None or parent.czxid != listing.parent.czxid:
-                listing.names.clear()
-            listing.used_s = trio.current_time()
-        while listing.names:
-            if listing.names[0] not in listing.values:
-                ahead = list(islice(listing.names, READ_AHEAD))
-                read = partial(values_below, self._zk, self._path, ahead)
-                listing.values = dict.fromkeys(ahead) | await uninterrupted(self._zk, read)
-                continue  # other tasks may have taken some of them
-            name = listing.names.popleft()
-            value = listing.values.pop(name)
-            if value is not None and await self._remove(listing, name, value):
-                listing.used_s = trio.current_time()
-                return value
-        return None
-
-    async def _remove(self, listing: _Listing, name: str, value: bytes) -> bool:
-        """Delete an item. Return False if another consumer took it first."""
-        path, same_parent = paths.join(self._path, name), Check(self._path, listing.parent.version)
-
-        async def put_back(_executed: Executed) -> None:
-            parent = await self._zk.exists(self._path)
-            if parent is not None and parent.czxid == listing.parent.czxid:
-                with suppress(BadVersionError, NodeExistsError, NoNodeError):
-                    await exactly_once(self._zk, [same_parent, Create(path, value)])
-                    return
-            await self._add(name[: -paths.SEQUENCE_DIGITS], value)  # a later offer would collide with its old name
 
         try:
-            await exactly_once(self._zk, [same_parent, Delete(path)], put_back)
+            return await uninterrupted(self._zk, remove, self._put_back)
+        finally:
+            scope.cancel()
+
+    async def _current_listing(self) -> _Listing:
+        """Return a listing that has an item, or raise `NoSuchElement`."""
+        listing = self._listing
+        if listing is not None and listing.names and trio.current_time() > listing.used_s + AWAY_S:
+            parent = await self._zk.exists(self._path)
+            if parent is None or parent.czxid != listing.parent.czxid:
+                listing.names.clear()
+        if listing is None or not listing.names:
+            with suppress(NoNodeError):
+                listing = self._list(*await self._zk.children_with_stat(self._path))
+        if listing is None or not listing.names:
+            raise NoSuchElement(self._path)
+        return listing
+
+    async def _remove_first(self, listing: _Listing) -> _Taken | None:
+        """Try to remove the first listed item that is not known to be gone."""
+        if listing.names[0] not in listing.values:
+            ahead = list(islice(listing.names, READ_AHEAD))
+            listing.values = dict.fromkeys(ahead) | await values_below(self._zk, self._path, ahead)
+        taken = None
+        while listing.names and listing.names[0] in listing.values:  # other tasks may have taken some of them
+            name = listing.names.popleft()
+            if (value := listing.values.pop(name)) is not None:
+                taken = await self._remove(listing, _Taken(name, value, listing.parent))
+                break
+        listing.used_s = trio.current_time()
+        return taken
+
+    async def _remove(self, listing: _Listing, item: _Taken) -> _Taken | None:
+        """Delete an item and return it, or None if another consumer took it first."""
+        path, same_parent = paths.join(self._path, item.name), Check(self._path, item.parent.version)
+        try:
+            await exactly_once(self._zk, [same_parent, Delete(path)], lambda _executed: self._put_back(item))
         except NoNodeError:
-            return False
+            return None
         except BadVersionError:
             listing.names.clear()
-            return False
+            return None
         except BaseException:
-            listing.names.appendleft(name)  # not removed, so it is still first
-            listing.values[name] = value
+            listing.names.appendleft(item.name)  # not removed, so it is still first
+            listing.values[item.name] = item.value
             raise
-        return True
+        return item
+
+    async def _put_back(self, item: _Taken | None) -> None:
+        """Undo a removal whose caller was cancelled."""
+        if item is None:
+            return
+        parent = await self._zk.exists(self._path)
+        if parent is not None and parent.czxid == item.parent.czxid:
+            create = Create(paths.join(self._path, item.name), item.value)
+            with suppress(BadVersionError, NodeExistsError, NoNodeError):
+                await exactly_once(self._zk, [Check(self._path, item.parent.version), create])
+                self._listing = None  # it may lack this item
+                return
+        await self._add(item.name[: -paths.SEQUENCE_DIGITS], item.value)  # a later offer would collide with its name
 
 
 class PriorityQueue(Queue):
@@ -254,12 +285,12 @@ class PriorityQueue(Queue):
         """
         await self._add(f"{PREFIX}{_priority_digits(priority)}-", value)
 
-    def _list(self, names: list[str], parent: Stat) -> bool:
+    def _list(self, names: list[str], parent: Stat) -> _Listing:
         return super()._list(self._due(names)[:1], parent)  # only the first: a newer item may outrank the second
 
-    async def _take_listed(self) -> bytes | None:
+    async def _attempt(self) -> _Taken | None:
         try:
-            return await super()._take_listed()
+            return await super()._attempt()
         finally:
             self._listing = None
 

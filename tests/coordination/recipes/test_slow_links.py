@@ -18,6 +18,7 @@ from coordination.recipes import (
     Lock,
     LockingQueue,
     MasterWorker,
+    PriorityQueue,
     Queue,
     SimpleLock,
 )
@@ -93,6 +94,19 @@ async def test_a_delay_queue_consumer_reads_again_after_a_rival_took_the_due_ite
             nursery.start_soon(take, far)
             nursery.start_soon(take, zk)
     assert taken == [b"first", b"next"]
+
+
+@pytest.mark.parametrize("kind", [Queue, PriorityQueue, DelayQueue])
+async def test_a_timeout_below_the_round_trip_gets_each_item(kind, zk: Client, far: Client, link: Link, path: str):
+    items, taken, queue = [b"1", b"2", b"3"], [], kind(far, path)
+    for item in items:
+        await kind(zk, path).offer(item)
+    link.delay_s = 0.01
+    for _ in range(10):
+        with trio.move_on_after(0.01):
+            taken.append(await queue.take())
+        await trio.sleep(0.005)  # other work
+    assert taken == items
 
 
 async def test_a_barrier_that_is_set_again_releases_its_waiters(zk: Client, far: Client, link: Link, path: str) -> None:

@@ -32,7 +32,9 @@ BREAKAGES = {
         },
     ),
     "cancelled-addition-stays": Breakage(COUNTER, {"stat.version)], undo)": "stat.version)])"}),
-    "cancelled-take-loses-item": Breakage(QUEUE, {"Delete(path)], put_back)": "Delete(path)])"}),
+    "cancelled-take-loses-item": Breakage(
+        QUEUE, {"if item is None:\n            return\n": "if True:\n            return\n"}
+    ),
     "cancelled-offer-stays": Breakage(QUEUE, {"sequence=True)], take_back)": "sequence=True)])"}),
     "cancelled-lock-keeps-znode": Breakage(BASE, {", lambda executed: own(executed)._take_back()": ""}),
     "cancelled-offer-removes-claimed-item": Breakage(QUEUE, {", *unclaimed(paths.name_of(executed.created))": ""}),
