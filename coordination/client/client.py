@@ -259,7 +259,8 @@ class Client:
         """Return the time before which the server cannot expire the session, on the `time.monotonic()` clock.
 
         It is one session timeout after the sending of the latest request or ping that has been answered, and minus
-        infinity once the session has ended.
+        infinity once the session has ended. In an ensemble it is a quarter of the timeout earlier, because a follower
+        answers before the leader has renewed the session.
         """
         return self._session.alive_until_s
 

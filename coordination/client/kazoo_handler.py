@@ -9,6 +9,8 @@ kazoo counterparts: SequentialThreadingHandler, ConnectionHandler.
 * A reply proves only that the session was alive when its request was sent, so the expiry counts from that time.
 * The client disconnects from a server that has not replied for 2/3 of the session timeout, even if writes still work.
 * A ping is sent after at most 2/3 of that read timeout, and at most 20 pings are sent per session timeout.
+* In an ensemble, the client pings more often and leaves a silent member sooner, so that it has reached another member
+  before the holders of locks must give up.
 * Requests, credentials and session passwords are never logged, and errors in the thread are not printed to stderr.
 """
 
@@ -17,6 +19,7 @@ kazoo counterparts: SequentialThreadingHandler, ConnectionHandler.
 
 import errno
 import logging
+import math
 import os
 import secrets
 import select
@@ -54,6 +57,13 @@ REQUESTS_PER_POLL = 32
 SILENCE = 2 / 3  # disconnect after this long without a reply (ZooKeeper: readTimeout)
 TICK = 1 / 6  # the longest that the connection thread blocks
 PING_GAP = 1 / 20  # the shortest time between two pings
+MEMBER_PING_GAP = 1 / 10  # in an ensemble, the longest time without a request or a ping
+MEMBER_SILENCE = 1 / 5  # try another member once a reply is this much later than usual
+# A follower answers at once, but reports the session to the leader only every half tick, and never if it hangs first.
+# The leader's last renewal can be half a tick or two ping gaps older, and a session timeout is at least two ticks.
+UNREPORTED = 1 / 4
+# A lower bound for MEMBER_SILENCE, because a healthy member on a busy machine can take a moment.
+MEMBER_SILENCE_MIN_S = 0.5
 # A lower bound for TICK, so that a tiny session timeout does not cause a busy loop.
 TICK_MIN_S = 0.010
 # The minimum timeout for a handshake or the rest of a frame, so that a tiny session timeout can be negotiated.
@@ -104,12 +114,14 @@ class KazooHandler:
     def __init__(self, session_timeout_ms: int, tls: ssl.SSLContext | None = None) -> None:
         self.session_timeout_s = session_timeout_ms / 1000
         self.host_count = 1
+        self.is_ensemble = False  # whether a reply has had a zxid with an epoch, which only an election assigns
         self.last_heard_s = time.monotonic()
         self.confirmed_s = self.last_heard_s  # when the latest request that has been answered was sent
         self.round_trip_s = 0.0  # how long its reply took
         self.crash: Exception | None = None
         self.last_failure = ""  # why the last connection attempt failed
         self.has_requests: Callable[[], bool] = lambda: False  # replaced by `KazooConnection`
+        self.send_ping: Callable[[], None] = lambda: None  # likewise
         self.is_program_hung: Callable[[], bool] = lambda: False
         self._tls = tls
         self._overdue_since_s: float | None = None  # when this thread noticed that the read timeout had passed
@@ -118,7 +130,8 @@ class KazooHandler:
         self._socket: BufferedSocket | None = None
         self._requests_since_poll = 0
         self._unanswered_since_s: deque[float] = deque()  # the send times of the requests and pings in flight
-        self._waiting_since_s = self._received_s = self.last_heard_s
+        self._waiting_since_s = self._received_s = self._sent_s = self.last_heard_s
+        self.left_silent_server_s = -math.inf
 
     # --- callable from any thread
 
@@ -212,6 +225,8 @@ class KazooHandler:
             return ([server, requests] if server.pending() else [requests]), [], []
         self._requests_since_poll = 0
         wait_s = 0.0 if server.pending() else self._bounded(timeout, True)
+        if self.is_ensemble:
+            wait_s = min(wait_s, self._ping_member())
         ready = self._poll(server, requests, wait_s)
         if server.pending() and server not in ready:
             ready.insert(0, server)
@@ -223,6 +238,25 @@ class KazooHandler:
         # check the clock.
         return [self], [], []
 
+    def _ping_member(self) -> float:
+        """Send a ping if one is due, and return the seconds until the next ping or the read timeout."""
+        gap_s = self.session_timeout_s * MEMBER_PING_GAP
+        if time.monotonic() >= self._sent_s + gap_s:
+            self.send_ping()
+        return max(min(self._sent_s + gap_s, self._read_deadline_s()) - time.monotonic(), TICK_MIN_S)
+
+    def _read_deadline_s(self) -> float:
+        """Return the time at which the client leaves this server, unless a reply arrives first."""
+        timeout_s = self.session_timeout_s
+        deadline_s = self.last_heard_s + timeout_s * SILENCE
+        if not (self.is_ensemble and self.host_count > 1 and self._unanswered_since_s):
+            return deadline_s
+        awaited_since_s = max(self._unanswered_since_s[0], self.confirmed_s + self.round_trip_s)
+        if awaited_since_s < self.left_silent_server_s + timeout_s:
+            return deadline_s  # the whole ensemble may be slow, and each move fails the requests in flight
+        patience_s = max(timeout_s * MEMBER_SILENCE, MEMBER_SILENCE_MIN_S) + 2 * self.round_trip_s
+        return min(deadline_s, awaited_since_s + patience_s)
+
     def _raise_if_silent(self, *, is_busy: bool) -> None:
         """Raise `ServerSilentError` if the server has not replied within the read timeout.
 
@@ -231,12 +265,12 @@ class KazooHandler:
         """
         now_s = time.monotonic()
         silent_s = now_s - self.last_heard_s
-        if silent_s < self.session_timeout_s * SILENCE:
+        if now_s < self._read_deadline_s():
             self._overdue_since_s = None
             return
         self._overdue_since_s = self._overdue_since_s or now_s
         if not is_busy or now_s - self._overdue_since_s >= self._bounded(None, True):
-            self._overdue_since_s = None
+            self._overdue_since_s, self.left_silent_server_s = None, now_s
             raise self.timeout_exception(f"nothing heard from the server for {silent_s:.3f} s")
 
     def _poll(self, server: BufferedSocket, requests: WakeupSocket | None, wait_s: float) -> list[Any]:
@@ -279,7 +313,8 @@ class KazooHandler:
 
     def note_request(self) -> None:
         """Record that a request or a ping is about to be sent."""
-        self._unanswered_since_s.append(time.monotonic())
+        self._sent_s = time.monotonic()
+        self._unanswered_since_s.append(self._sent_s)
 
     def note_answer(self) -> None:
         """Record that the most recently received bytes contained a reply, which proves that the server is alive."""
@@ -337,15 +372,22 @@ class KazooConnection(ConnectionHandler):
         super().__init__(client, client._conn_retry.copy(), logger=KazooLogger(), sasl_options=sasl)
         self._kazoo_handler = handler
         handler.has_requests = self._has_requests
+        handler.send_ping = lambda: self._send_ping(handler.session_timeout_s)
         self._callbacks = callbacks
         self._watches = watches
         self._has_authenticated = False
         self._last_ping_s = 0.0
         self._untrusted: set[str] = set()  # servers whose certificates are not trusted
+        self._last_tried: tuple[str, str, int] | None = None
+
+    def _expand_client_hosts(self) -> list[tuple[str, str, int]]:
+        """Return the addresses for a round of connection attempts, in which the one that has just failed is last."""
+        return sorted(super()._expand_client_hosts(), key=lambda address: address == self._last_tried)
 
     def _connect(self, host: str, hostip: str, port: int) -> Any:
         if self._kazoo_handler.is_program_hung():  # a handshake renews the session, as a ping does
             raise SessionExpiredError
+        self._last_tried = host, hostip, port
         try:
             silent_s = time.monotonic() - self._kazoo_handler.last_heard_s
             if self.client.last_zxid and silent_s > self._kazoo_handler.session_timeout_s:
@@ -401,6 +443,7 @@ class KazooConnection(ConnectionHandler):
     def _read_header(self, timeout: float) -> Any:
         header, buffer, offset = super()._read_header(timeout)
         if header.xid != WATCH_XID:
+            self._kazoo_handler.is_ensemble |= header.zxid >> 32 > 0
             self._kazoo_handler.note_answer()
         return header, buffer, offset
 

@@ -31,7 +31,14 @@ from kazoo.retry import KazooRetry
 
 from coordination import connect_string
 from coordination.client.connection_state import ConnectionState, ConnectionStateManager
-from coordination.client.kazoo_handler import SILENCE, CallbackQueue, KazooConnection, KazooHandler, KazooLogger
+from coordination.client.kazoo_handler import (
+    SILENCE,
+    UNREPORTED,
+    CallbackQueue,
+    KazooConnection,
+    KazooHandler,
+    KazooLogger,
+)
 from coordination.client.operations import EncodedRequest
 from coordination.client.watches import WatchTable
 from coordination.errors import (
@@ -172,7 +179,9 @@ class KazooSession:
     @property
     def alive_until_s(self) -> float:
         """The `time.monotonic()` before which the server cannot expire the session. It is past once that has ended."""
-        return -math.inf if self.is_over else self._handler.confirmed_s + self._handler.session_timeout_s
+        handler = self._handler
+        certain_share = 1 - UNREPORTED if handler.is_ensemble else 1
+        return -math.inf if self.is_over else handler.confirmed_s + certain_share * handler.session_timeout_s
 
     def patience_s(self, waited_s: float) -> float:
         """Return how much longer to wait for the server, after `waited_s`, before its silence counts as an outage.
@@ -247,7 +256,7 @@ class KazooSession:
         while self._held is not None:
             await self._held.wait()
         self.raise_if_over(path)
-        call = _Call(self._callbacks.post, path)
+        call, began_s = _Call(self._callbacks.post, path), time.monotonic()
         self._calls.add(call)
         try:
             self.kazoo._call(encoded, call)  # kazoo's thread sends it and passes the reply to `call.set`
@@ -255,7 +264,8 @@ class KazooSession:
             self._accepted_bytes = max(self._accepted_bytes, encoded.size_bytes)
             return answer
         except ConnectionLossError:
-            self._raise_if_too_large(encoded, path)
+            if self._handler.left_silent_server_s < began_s:  # otherwise the client has closed the connection
+                self._raise_if_too_large(encoded, path)
             raise
         except NoNodeError:
             await self._look_for_chroot(path)

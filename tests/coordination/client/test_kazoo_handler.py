@@ -54,8 +54,8 @@ async def requests_on(stream: trio.SocketStream) -> AsyncIterator[tuple[int, int
             unread = unread[end:]
 
 
-def reply(xid: int, error: int = 0, body: bytes = b"") -> bytes:
-    return struct.pack(">iiqi", 16 + len(body), xid, 0, error) + body
+def reply(xid: int, error: int = 0, body: bytes = b"", epoch: int = 0) -> bytes:
+    return struct.pack(">iiqi", 16 + len(body), xid, epoch << 32, error) + body
 
 
 async def test_pings_resume_after_a_lost_connection_has_emptied_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -98,6 +98,40 @@ async def test_a_busy_client_leaves_a_server_that_does_not_reply(traffic: str) -
                     if traffic == "requests":
                         await zk.exists("/a")
                     await trio.sleep_forever()
+
+
+@pytest.mark.parametrize(("epoch", "lifetime_s"), [(0, 40), (1, 30)])
+async def test_a_reply_from_an_ensemble_vouches_for_less_than_the_session_timeout(epoch, lifetime_s) -> None:
+    async def serve(stream: trio.SocketStream) -> None:
+        await grant(stream, 40_000)
+        async with aclosing(requests_on(stream)) as requests:
+            async for xid, _ in requests:
+                await stream.send_all(reply(xid, epoch=epoch))
+
+    async with serving(serve) as hosts, coordination.connect(hosts, close_timeout_ms=10) as zk:
+        began_s = time.monotonic()
+        await zk.delete("/a")
+        assert began_s <= zk.alive_until() - lifetime_s <= time.monotonic()
+
+
+async def test_a_client_leaves_only_the_first_of_several_slow_members_early() -> None:
+    async def commit_slowly(stream: trio.SocketStream) -> None:
+        await grant(stream, 3000)
+        async with aclosing(requests_on(stream)) as requests:
+            async for xid, opcode in requests:
+                await trio.sleep(1.2 if opcode == opcodes.DELETE else 0)
+                await stream.send_all(reply(xid, coordination.NoNodeError.code * (opcode == opcodes.EXISTS), epoch=1))
+
+    async with (
+        serving(commit_slowly) as first,
+        serving(commit_slowly) as second,
+        coordination.connect(f"{first},{second}", close_timeout_ms=10) as zk,
+    ):
+        await zk.exists("/a")
+        with pytest.raises(coordination.ConnectionLossError):
+            await zk.delete("/a")
+        await zk.exists("/a")
+        await zk.delete("/a")
 
 
 async def test_get_many_falls_back_to_single_reads() -> None:
@@ -251,7 +285,7 @@ def test_watch_events_do_not_count_as_replies(xid: int, counts: bool, monkeypatc
     monkeypatch.setattr(ConnectionHandler, "_read_header", lambda _self, _timeout: (ReplyHeader(xid, 1, 0), b"", 16))
     heard: list[None] = []
     connection = object.__new__(kazoo_handler.KazooConnection)
-    connection._kazoo_handler = SimpleNamespace(note_answer=lambda: heard.append(None))  # type: ignore[assignment]
+    connection._kazoo_handler = SimpleNamespace(is_ensemble=False, note_answer=lambda: heard.append(None))  # type: ignore[assignment]
     connection._read_header(1.0)
     assert heard == [None] * counts
 
