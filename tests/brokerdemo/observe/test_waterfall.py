@@ -163,4 +163,5 @@ def test_the_timeline_of_apache_kafka_has_only_what_its_metadata_shows() -> None
     text = text_of(ClusterModel(load("apache_kafka")), "f1")
     assert "+7.71 s      broker 3 is no longer listed in the metadata" in text
     assert "+10.7 s      broker 3 is listed in the metadata" in text
-    assert "/workers" not in text and "next:" not in text
+    assert "/workers" not in text
+    assert "next:" not in text
