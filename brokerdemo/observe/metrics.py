@@ -112,6 +112,9 @@ def of_fault(report: JSON) -> dict[str, Value]:
         "serve_ms": between("reassigned", "serving"),
         "recovery_ms": why if stages["serving"] is None else stages["serving"],
     }
+    has_new_controller = fault.get("new_controller") not in (None, fault.get("controller_before"))
+    if fault.get("detected_by") == "unknown" and has_new_controller and values["elect_ms"] == 0:
+        values["elect_ms"] = "the cluster does not show when the election began"
     first_ack_ms, waited_ms = stages.get("first_ack"), fault.get("unavailable_ms")
     values["first_ack_ms"] = _no_first_ack(fault, why) if first_ack_ms is None else first_ack_ms
     values["unavailable_ms"] = _no_wait(fault, why) if waited_ms is None else waited_ms
@@ -127,7 +130,7 @@ def of_moments(fault: "FaultReport") -> dict[str, Value]:
     if later := moments.get("later_outages"):
         writable_ms = later[-1][1]
     partitions = [name for outage in moments["outages"] for name in outage["partitions"]]
-    outage = f"{name_partitions(partitions)} took no writes" if partitions else "this moment had not been reached"
+    outage = f"{name_partitions(partitions)} had an outage" if partitions else "this moment had not been reached"
     unwritable = moments.get("not_measured", f"at the end, {outage}; wait with `await cluster.writable(fault)`")
     behind = "at the end, some replicas were not in sync; wait with `await cluster.replicated(fault)`"
     return {

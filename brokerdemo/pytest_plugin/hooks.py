@@ -63,6 +63,9 @@ class ScenarioItem(pytest.Item):
         for metric, samples in result.samples().items():
             self.user_properties.append((metric, [sample.value for sample in samples]))
         self.user_properties.append(("brokerdemo_result", str(result.directory / "result.json")))
+        notes = [*result.skipped_lines(), *(f"warning: {sentence}" for sentence in result.warnings())]
+        self.user_properties += [("brokerdemo_note", note) for note in notes]
+        summary.add(self.config, *(f"scenario {self.name}: {note.strip()}" for note in notes))
         if result.trouble:
             text = "\n".join(report.lines(result, lambda text, role: text))
             raise ScenarioFailed(f"{self.name}: {result.trouble.kind}\n{text}\nresults {result.directory}")

@@ -11,6 +11,7 @@ from brokerdemo.durations import NS_PER_MS, readable_ms
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.metrics import name_partitions
 from brokerdemo.observe.model.cluster_model import ClusterModel
+from brokerdemo.observe.model.outages import Cause
 from brokerdemo.scenario.thresholds import Threshold
 
 OUTAGES_SHOWN: Final = 3
@@ -26,6 +27,8 @@ class Outage(NamedTuple):
     partition: str
     is_over: bool = True
     """False if the scenario's function returned during the outage, at `ended_ms`."""
+    is_slow: bool = False
+    """True if only the prober shows it, with writes that waited for more than a second. They may have succeeded."""
 
     @property
     def length_ms(self) -> float:
@@ -35,11 +38,17 @@ class Outage(NamedTuple):
 def measure(events: Iterable[JSON], began_ns: int, ended_ns: int) -> list[Outage]:
     """Return the outages between two times. `events` must begin with the start of the cluster."""
     outages = ClusterModel(event for event in events if event["t_ns"] <= ended_ns).outages
-    intervals = [(key, one.began_ns, one.ended_ns, True) for key, one in outages.ended if one.ended_ns > began_ns]
-    intervals += [(key, one.began_ns, ended_ns, False) for key, one in outages.ongoing()]
+    intervals = [(key, one, one.ended_ns, True) for key, one in outages.ended if one.ended_ns > began_ns]
+    intervals += [(key, one, ended_ns, False) for key, one in outages.ongoing()]
     return [
-        Outage(max(0, from_ns - began_ns) / NS_PER_MS, (to_ns - began_ns) / NS_PER_MS, str(key), is_over)
-        for key, from_ns, to_ns, is_over in intervals
+        Outage(
+            max(0, one.began_ns - began_ns) / NS_PER_MS,
+            (to_ns - began_ns) / NS_PER_MS,
+            str(key),
+            is_over,
+            is_slow=one.cause is Cause.STALLED,
+        )
+        for key, one, to_ns, is_over in intervals
     ]
 
 
@@ -52,20 +61,26 @@ def warnings(by_run: Mapping[int, Sequence[Outage]], passed: Iterable[Threshold]
     found = [
         (number, max(group, key=lambda one: one.length_ms), {one.partition for one in group})
         for number, outages in by_run.items()
-        for group in _overlapping(one for one in outages if one.length_ms > lowest_ms)
+        for group in map(_clearest, _overlapping(one for one in outages if one.length_ms > lowest_ms))
     ]
     found.sort(key=lambda one: -one[1].length_ms)
     for number, longest, partitions in found[:OUTAGES_SHOWN]:
         exceeded = max((one for one in limits if one.limit < longest.length_ms), key=lambda one: one.limit)
-        had = "had an outage of" if len(partitions) == 1 else "had outages, the longest of"
+        effect = "kept writes waiting over 1 s during" if longest.is_slow else "took no writes for"
+        up_to = " up to" if len(partitions) > 1 else ""
         run = f" in run {number}" if len(by_run) > 1 else ""
         end = "" if longest.is_over else " until the scenario ended"
         yield (
-            f"{name_partitions(partitions)} {had} {readable_ms(longest.length_ms)}, from "
+            f"{name_partitions(partitions)} {effect}{up_to} {readable_ms(longest.length_ms)}, from "
             f"+{readable_ms(longest.began_ms)}{run}{end}, although {exceeded.metric} {exceeded.expr} passed"
         )
     if len(found) > OUTAGES_SHOWN:
         yield f"{len(found)} outages in all lasted longer than {readable_ms(lowest_ms)}"
+
+
+def _clearest(outages: list[Outage]) -> list[Outage]:
+    """Leave out the prober's slow writes if the state shows an outage at the same time."""
+    return [one for one in outages if not one.is_slow] or outages
 
 
 def _overlapping(outages: Iterable[Outage]) -> list[list[Outage]]:

@@ -14,7 +14,7 @@ from brokerdemo.harness.observation.waiting import Event, NotInTime
 from brokerdemo.observe import metrics
 from brokerdemo.observe.event_types import RecordsChecked
 from brokerdemo.observe.fault_report import FaultReport
-from brokerdemo.scenario import run_warnings
+from brokerdemo.scenario import hidden_outages, run_warnings
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.report import Run, Trouble
 from brokerdemo.scenario.scenario_cluster import LAST_CHECK_WITHIN_MS, ScenarioCluster
@@ -53,7 +53,7 @@ class Measurement:
         self._run.trouble = self._run.trouble or Trouble("could_not_run", "heal", message)
 
     async def _measure(self) -> None:
-        run, cluster = self._run, self._cluster
+        run, cluster, ended_ns = self._run, self._cluster, time.monotonic_ns()
         story, heals_ns = await cluster.events(since=self._since), list(cluster._heals_ns)
         injected = [event["fault"] for event in story if event["event"] == "fault_injected"]
         # Take the moments before the cluster is healed. Otherwise our own repairs would count as the recovery.
@@ -71,6 +71,8 @@ class Measurement:
             counts = dict.fromkeys(counts, "the run had more events than the supervisor keeps")
         self._note(counts, "")
         run.faults += [await cluster.timeline(fault) for fault in injected]
+        if any(self._scenario.kind_of(one.metric) == "ms" for one in self._scenario.thresholds):
+            run.outages = hidden_outages.measure(await cluster.events(since=0), self._since_ns, ended_ns)
         if run.trouble is None:
             healed = [fault for fault in run.faults if unhealed[fault["fault"]]["healed_ms"] is not None]
             run.warnings += run_warnings.of_faults(list(unhealed.values()), cluster.awaited, self._scenario.thresholds)
