@@ -5,7 +5,7 @@ import os
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
@@ -116,7 +116,7 @@ class Clusters:
         state_dir.pin(name)
         check_names(more)
         if n == 0 and not more.get("broker_ids"):
-            raise ValueError("n=0: a cluster needs a broker; the `zookeeper` fixture has an ensemble without brokers")
+            raise ValueError("0 brokers cannot be started; the `zookeeper` fixture has an ensemble without brokers")
         described = options_of({
             "n": n, "session_timeout": session_timeout, "topics": topics, "certificates": certificates, "seed": seed,
             "tls": tls, "sasl": sasl, "host": host, "advertise": advertise, "kafka_version": kafka_version, **more,
@@ -132,7 +132,7 @@ class Clusters:
             brokers = Brokers(name, seed)
             brokers.isolate, brokers._load_per_s = isolate, described.load_per_s
             if settings and (rejected := run_in_real_time(brokers.aio.config.set, "cluster", settings).rejected):
-                raise ValueError(f"settings: {rejected[0]['key']}={rejected[0]['value']}: {rejected[0]['reason']}")
+                raise ValueError(f"{rejected[0]['key']}={rejected[0]['value']}: {rejected[0]['reason']}")
             brokers.steady()  # `up` does not wait for full ISRs
             return brokers, stack.pop_all()
 
@@ -186,7 +186,7 @@ class ExternalClusters(Clusters):
         if unapplied:
             self._warn(f"{describe(unapplied)} cannot be applied to an external cluster; tests use it as it is")
         if self._brokers is None:
-            self._brokers = self._supervise(shape.get("seed", 42))
+            self._brokers = self._supervise(shape.get("seed", 42), is_dedicated=shape.get("isolate", self._isolate))
             self.undone = self._brokers.undone
         elif shape.get("seed") != self._brokers.shape.get("seed"):
             self._brokers.aio.random.seed(shape.get("seed", 42))
@@ -212,15 +212,19 @@ class ExternalClusters(Clusters):
     def for_session(self, **shape: Any) -> "Brokers":
         return self.get(**shape)
 
-    def _supervise(self, seed: int) -> "ExternalBrokers":
+    def _supervise(self, seed: int, *, is_dedicated: bool) -> "ExternalBrokers":
         from brokerdemo.external.supervisor import Needs, supervised
         from brokerdemo.harness.fixtures.external_brokers import ExternalBrokers, one_at_a_time
+        from brokerdemo.observe.events import some
 
         name = f"pytest-external-{os.getpid()}"
         state_dir.pin(name)
         with one_at_a_time(self._options):
-            self._stack.enter_context(supervised(self._options, Needs(), name, seed))
-        return ExternalBrokers(name, seed, self._options)
+            self._stack.enter_context(supervised(self._options, Needs(owns_new_topics=is_dedicated), name, seed))
+        brokers = ExternalBrokers(name, seed, self._options)
+        if topics := cast("list[str]", brokers.view().status.get("unreplicated_topics")):
+            self._warn(f"these topics have one replica, and are offline while its broker is down: {some(topics)}")
+        return brokers
 
     def clean_up(self, brokers: "Brokers") -> str:
         return brokers.clean_up()

@@ -14,6 +14,7 @@ Pytest loads this module wherever brokerdemo is installed, so it imports the har
 fixture. The `Brokers` class is in `brokerdemo.harness.fixtures.synchronous_cluster`.
 """
 
+import inspect
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from functools import cache, partial
@@ -151,46 +152,54 @@ def _broker_clusters(request: pytest.FixtureRequest) -> Iterator["Clusters"]:
 
 def _shape_of(marker: pytest.Mark | None, defaults: Mapping[str, Any]) -> dict[str, Any]:
     """Return the arguments of a test's marker, with their defaults. Fail the test if the marker has unknown ones."""
-    from brokerdemo.harness.control.cluster_arguments import check_names
-
     if marker and marker.args:
         pytest.fail(f"@pytest.mark.brokers takes named arguments: brokers(n={marker.args[0]!r})", pytrace=False)
     shape: dict[str, Any] = {}
-    with _naming_the_marker():
-        for given in (defaults, marker.kwargs if marker else {}):
-            check_names(given, others=("settings", "isolate"))
-            if "n" in given and "brokers" in given:
-                raise ValueError("takes either n or brokers, which mean the same")
-            shape |= {"n" if name == "brokers" else name: value for name, value in given.items()}
-        try:
-            dict(shape.get("settings") or {})
-        except (TypeError, ValueError):
-            raise ValueError("settings: give names and values, as in {'min.insync.replicas': '2'}") from None
+    for given in (defaults, marker.kwargs if marker else {}):
+        if mistake := _wrong_name(given):
+            pytest.fail(mistake, pytrace=False)
+        shape |= {"n" if name == "brokers" else name: value for name, value in given.items()}
+    try:
+        dict(shape.get("settings") or {})
+    except (TypeError, ValueError):
+        mistake = "@pytest.mark.brokers(settings=...): give names and values, as in {'min.insync.replicas': '2'}"
+        raise pytest.fail.Exception(mistake, pytrace=False) from None
     return shape
 
 
+def _wrong_name(arguments: Mapping[str, Any]) -> str:
+    """Return a message if the marker does not take arguments with these names, and otherwise an empty string."""
+    from brokerdemo.harness.control.cluster_arguments import check_names
+
+    _self, *own, _more = inspect.signature(Clusters.start).parameters
+    try:
+        check_names(arguments, others=own)
+    except ValueError as error:
+        return f"@pytest.mark.brokers {error}"
+    return "@pytest.mark.brokers takes either n or brokers" if arguments.keys() >= {"n", "brokers"} else ""
+
+
 @contextmanager
-def _naming_the_marker() -> Iterator[None]:
-    """Turn a ValueError about an argument into a failure of the test, with a one-line message."""
+def _naming_the_marker(shape: Mapping[str, Any]) -> Iterator[None]:
+    """Turn an error in the start of a cluster into a failure of the test that names the marker's arguments."""
+    from brokerdemo.harness.control.cluster_arguments import InvalidArguments, describe
+
     try:
         yield
-    except ValueError as error:
-        raise pytest.fail.Exception(f"@pytest.mark.brokers {error}", pytrace=False) from None
+    except InvalidArguments as error:
+        raise pytest.fail.Exception(f"@pytest.mark.brokers({error.named}): {error.reason}", pytrace=False) from None
+    except (ClusterError, TypeError, ValueError) as error:
+        is_of_machine = isinstance(error, ClusterError) and error.code == Code.ENVIRONMENT
+        message = str(error) if is_of_machine else f"@pytest.mark.brokers({describe(shape)}): {error}"
+        raise pytest.fail.Exception(message, pytrace=False) from None
 
 
 def _cluster_of(shape: Mapping[str, Any], clusters: "Clusters", *, uses_session: bool) -> "Brokers":
     """Return the cluster that has these marker arguments. Fail the test with a short message if they are invalid."""
     require_trio()
     require_sockets(unix=True)
-    from brokerdemo.harness.control.cluster_arguments import describe
-
-    try:
-        with stable_home(), _naming_the_marker():
-            return clusters.for_session(**shape) if uses_session else clusters.get(**shape)
-    except (ClusterError, TypeError) as error:
-        is_of_machine = isinstance(error, ClusterError) and error.code == Code.ENVIRONMENT
-        message = str(error) if is_of_machine else f"@pytest.mark.brokers({describe(shape)}): {error}"
-        raise pytest.fail.Exception(message, pytrace=False) from None
+    with stable_home(), _naming_the_marker(shape):
+        return clusters.for_session(**shape) if uses_session else clusters.get(**shape)
 
 
 def _one_test(found: "Brokers", clusters: "Clusters") -> Iterator["Brokers"]:
@@ -241,8 +250,10 @@ def zookeeper(request: pytest.FixtureRequest, _zookeeper_server: ZooKeeper) -> I
         from brokerdemo.harness.control.cluster_arguments import options_of
 
         shape = _shape_of(marker, {})
-        with _naming_the_marker():
+        with _naming_the_marker(shape):
             options = options_of({name: shape[name] for name in ("coordination", "observers") if name in shape})
         service = request.getfixturevalue("_zookeeper_ensembles")(options.coordination, options.observers)
+    elif marker and (mistake := _wrong_name(marker.kwargs)):
+        summary.warn_now(request.config, mistake)  # perhaps a misspelt `coordination`; the test may not need it
     with service.for_test() as own:
         yield own

@@ -294,7 +294,7 @@ class Cluster(ClusterObserver):
     async def add_broker(self, *, within: str = "20s") -> int:
         """Start a broker with a new id and a new port, and wait until it is registered.
 
-        It gets its share of the replicas after `reassign.delay.ms`, or when `remove_broker` drains another broker.
+        About a second later, it starts to get its share of the replicas. `steady` waits for that.
 
         Returns:
             The id of the new broker.

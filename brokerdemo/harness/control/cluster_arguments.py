@@ -22,9 +22,17 @@ FIELDS: Final = {
 _WITH_ALIASES: Final = {"n": "brokers", **FIELDS}
 
 
+class InvalidArguments(ValueError):
+    """An argument has an invalid value, or several conflict. `named` shows them as in a call."""
+
+    def __init__(self, arguments: Mapping[str, Any], reason: str) -> None:
+        self.named, self.reason = describe(arguments), reason
+        super().__init__(f"{self.named}: {reason}")
+
+
 def check_names(arguments: Collection[str], others: Collection[str] = ()) -> None:
     """Raise ValueError unless each argument describes a cluster, or is one of the caller's `others`."""
-    known = [*_WITH_ALIASES, *others]
+    known = dict.fromkeys([*others, *_WITH_ALIASES])
     for name in arguments:
         if name in CHOSEN_BY_HARNESS:
             raise ValueError(f"has no argument {name!r}: that option of `up` does not apply to a temporary cluster")
@@ -36,14 +44,14 @@ def options_of(arguments: Mapping[str, Any]) -> UpOptions:
     """Return the options of a cluster on free ports. Arguments that are not options of `up` are left to the caller.
 
     Raises:
-        ValueError: If a value is invalid, or conflicts with another. The message begins with those arguments.
+        InvalidArguments: If a value is invalid, or conflicts with another.
     """
     values = {name: _parse(name, value) for name, value in arguments.items() if name in _WITH_ALIASES}
     result = _combine(values)
     if isinstance(result, UpOptions):
         return result
     involved = [name for name in values if _combine({k: v for k, v in values.items() if k != name}) != result]
-    raise ValueError(f"{describe({name: arguments[name] for name in involved or values})}: {result}")
+    raise InvalidArguments({name: arguments[name] for name in involved or values}, result)
 
 
 def describe(arguments: Mapping[str, Any]) -> str:
@@ -76,7 +84,7 @@ def _parse(name: str, value: Any) -> Any:
             raise ValueError("give the names of the racks, as in ['a', 'b', 'c']")
         return option.read(",".join(map(str, value)) if isinstance(value, list | tuple | range) else str(value))
     except (ValueError, ClusterError) as error:
-        raise ValueError(f"{describe({name: value})}: {_reason(error)}") from None
+        raise InvalidArguments({name: value}, _reason(error)) from None
 
 
 def _topics(topics: Any) -> tuple[TopicSpec, ...]:

@@ -133,7 +133,7 @@ class ZooKeeper:
             injector.members.revive(self._select("all"))
 
     def members(self) -> dict[int, str]:
-        """Return each member's state by id: `leader`, `follower`, `observer`, `looking`, `paused` or `dead`."""
+        """Return each member's state by id: its role, or else `looking`, `read-only`, `paused` or `dead`."""
         return self._require_members().states()
 
     def leader(self, *, within: str = "10s") -> int:

@@ -25,7 +25,7 @@ class Members:
         self._paused: set[int] = set()
 
     def states(self) -> dict[int, str]:
-        """Return each member's role, or else `dead`, `paused` or `looking`."""
+        """Return each member's role, or else `dead`, `paused`, `looking` or `read-only`."""
         return {member: self._fault_of(member) or one.mode() or "looking" for member, one in self._processes.items()}
 
     def _fault_of(self, member: int) -> str:
@@ -55,8 +55,9 @@ class Members:
         def elected() -> int | None:
             states = self.states()
             leaders = [member for member, state in states.items() if state in _LEADING]
+            is_settled = {"looking", "read-only"}.isdisjoint(states.values())
             # A leader that has been replaced during a pause, or has lost its quorum, keeps its role for a moment.
-            return leaders[0] if len(leaders) == 1 and "looking" not in states.values() and self.has_quorum else None
+            return leaders[0] if len(leaders) == 1 and is_settled and self.has_quorum else None
 
         return poll(elected, "a leader of the ensemble", within, self)
 
@@ -130,9 +131,9 @@ def poll(result_of: Callable[[], _T | None], what: str, within: str, members: Me
 @contextmanager
 def running(voters: int, observers: int) -> Iterator[tuple[str, Members]]:
     """Run an ensemble with the time limits of `brokerdemo up`, and yield its connect string and its members."""
-    limits = {"initLimit": str(INIT_TICKS), "syncLimit": str(SYNC_TICKS)}
+    settings = {"initLimit": str(INIT_TICKS), "syncLimit": str(SYNC_TICKS), "readonlymode.enabled": "true"}
     with apache.ensemble(
-        voters, observers=observers, tick_time_ms=TICK_MS, settings=limits, program=server.member_command
+        voters, observers=observers, tick_time_ms=TICK_MS, settings=settings, program=server.member_command
     ) as ensemble:
         yield ensemble.connect, Members(ensemble.members, voters)
         ensemble.kill()  # its data is deleted next

@@ -183,9 +183,9 @@ def test_the_zookeeper_option_selects_the_server_of_the_fixture(project: Path) -
     (project / "pyproject.toml").write_text("")
     with zookeeper_server() as server:
         test = f"def test_shop(zookeeper): assert zookeeper.direct_hosts.startswith('{server.hosts}/')"
-        (project / "test_shop.py").write_text(test)
+        (project / "test_shop.py").write_text(f"{test}\ndef test_failover(zookeeper): zookeeper.kill('leader')")
         code, out = run(project, *PLAIN, f"--zookeeper={server.hosts}")
-    assert (code, "1 passed" in out) == (0, True), out
+    assert (code, "1 passed, 1 skipped" in out) == (0, True), out
 
 
 EXPLORED = """
@@ -224,6 +224,51 @@ def test_any_test_can_be_explored_and_the_marker_has_a_setup_and_accepted_points
     assert "FAILED test_shop.py::test_without_a_marker" in out
     assert "the test fails at Produce#1:after:drop" in out
     assert "the setup failed\nno database" in out
+
+
+EXPLORE_ARGUMENTS = """
+import collections
+import pytest
+from confluent_kafka import Producer
+
+pytestmark = pytest.mark.brokers(n=1, session_timeout="8s", topics={"payments": (1, 1)})
+runs = collections.Counter()
+
+def write(brokers, client="shop"):
+    offsets = []
+    producer = Producer({"bootstrap.servers": brokers.bootstrap, "client.id": client, "log_level": 0})
+    producer.produce("payments", b"paid", on_delivery=lambda _, record: offsets.append(record.offset()))
+    producer.flush()
+    return offsets[0]
+
+@pytest.mark.explore(at="Produce#1:after:kill_client")
+def test_a_killed_service_is_restarted(brokers):
+    runs["service"] += 1
+    service = brokers.service(["sh", "-c", "echo started; exec sleep 600"])
+    brokers.until(lambda: service.output)
+    write(brokers)
+    brokers.until(lambda: service.output.count("started") == min(2, runs["service"]))
+
+@pytest.mark.explore(at="Produce#1:after:drop", client="shop")
+def test_other_clients_get_no_fault(brokers):
+    assert write(brokers, "other") == 0
+    write(brokers)
+
+@pytest.mark.explore(at=["Produce#1:after:drop", "Produce#1:before:drop"], first=True, strict=True)
+def test_fails(brokers):
+    runs["failing"] += 1
+    assert write(brokers) == 0
+
+def test_the_first_failure_ends_the_exploration_and_is_not_repeated():
+    assert runs["failing"] == 2
+"""
+
+
+def test_the_explore_marker_restarts_a_service_and_its_arguments_take_effect(project: Path) -> None:
+    (project / "pyproject.toml").write_text("")
+    (project / "test_shop.py").write_text(EXPLORE_ARGUMENTS)
+    _, out = run(project, *PLAIN)
+    assert ("1 failed, 3 passed" in out, "FAILED test_shop.py::test_fails" in out) == (True, True), out
 
 
 WITHOUT_EVIDENCE = """

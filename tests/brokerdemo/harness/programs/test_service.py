@@ -52,11 +52,13 @@ def test_a_service_that_has_ended_by_itself(brokers, tmp_path, ended_by, next_ca
         service.start()
         brokers.until(lambda: service.output == "ready\n" * 2, within="60s")
         assert (service.exit_code, service.stop()) == (None, -signal.SIGTERM)
-        return
-    if next_call != "exit_code":
-        getattr(service, next_call)()
-    brokers.until(lambda: service.exit_code is not None, within="60s")
-    assert read_properties(service) == running | {"exit_code": exit_code}
+    else:
+        if next_call != "exit_code":
+            getattr(service, next_call)()
+        brokers.until(lambda: service.exit_code is not None, within="60s")
+        assert read_properties(service) == running | {"exit_code": exit_code}
+    crashes = service._take_crashes()  # the plugin would warn of them
+    assert ["exit code 3\n| ready" in crash for crash in crashes] == [True] * (ended_by == "crash")
 
 
 def methods_of(cls):
@@ -113,6 +115,7 @@ def test_every_method_of_the_brokers_works_beside_a_service(brokers, tmp_path, h
     spy.terminate(2)
     spy.kill_together(1, 3)
     spy.heal(within=within)
+    spy.remove_broker(spy.add_broker(within=within))
     spy.steady(within=within)
 
     called_by_the_plugin = {"keep", "begin_test", "stop_services", "explain", "clean_up"}

@@ -15,9 +15,9 @@ def connect(zookeeper):
     """A function that starts a client. The client's `states` are the changes of its state."""
     clients = []
 
-    def connect(timeout=10):
+    def connect(timeout=10, **options):
         retry = {"max_tries": -1, "max_delay": 0.2}
-        client = KazooClient(zookeeper.hosts, timeout, connection_retry=retry, command_retry=retry)
+        client = KazooClient(zookeeper.hosts, timeout, connection_retry=retry, command_retry=retry, **options)
         clients.append(client)
         client.start()
         client.states = []
@@ -127,3 +127,10 @@ def test_a_session_survives_restarts(zookeeper, connect, roles):
         zookeeper.restart(target)
         assert client.retry(client.exists, "/mine")
     assert (sorted(zookeeper.members().values()), "SUSPENDED" in client.states) == (roles, True)
+
+
+def test_a_new_client_can_read_without_a_quorum(zookeeper, connect):
+    zookeeper.kill_together("follower", "follower")
+    zookeeper.until(lambda: "read-only" in zookeeper.members().values())
+    client = connect(read_only=True)
+    assert (client.get_children("/"), client.client_state) == ([], "CONNECTED_RO")
