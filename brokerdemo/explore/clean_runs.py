@@ -17,7 +17,7 @@ from brokerdemo.judge.content import masked
 from brokerdemo.judge.expectations import Comparison, Expectation, compare_commits, outputs_in
 from brokerdemo.judge.matching import Match, Matching, TopicRecord, UnknownFieldError
 from brokerdemo.judge.reference import BY_CHECK, BY_COUNTING, Reference
-from brokerdemo.kafka.request_faults import Point
+from brokerdemo.kafka.request_faults import CONTROLLER_REQUESTS, Point
 from brokerdemo.observe.events import some
 
 PROBE_SAMPLE = 1
@@ -294,6 +294,10 @@ class CleanRuns:
     def uses_kafka(self) -> bool:
         """False once the clean runs have shown that the program uses only ZooKeeper."""
         return not self.zookeeper.tree or any(run.kafka.history.requests for run in self._runs)
+
+    @property
+    def uses_controller(self) -> bool:
+        return any(entry.api in CONTROLLER_REQUESTS for run in self._runs for entry in run.kafka.history.requests)
 
     @property
     def uses_transactions(self) -> bool:

@@ -141,9 +141,20 @@ def _not_tried(exploration: Exploration) -> list[str]:
         items.append(f"a second instance ({clean.baseline.runs_alone})")
     if clean.would_use_transactions_v2 and exploration.cluster.kafka_version < 4:
         items.append("Kafka 4's transaction protocol (--kafka-version 4)")
-    if clean.uses_transactions and not any(point.error == EXPIRED_ID for point in exploration.points):
-        items.append("an expired transactional id (transactional.id.expiration.ms)")
-    return [*items, "pairs of faults"]
+    return [*items, *_faults_without_points(exploration), "pairs of faults"]
+
+
+def _faults_without_points(exploration: Exploration) -> Iterator[str]:
+    """Yield the faults that could strike this program, but for which `explore` derives no point."""
+    clean, errors = exploration.clean, {point.error for point in exploration.points}
+    if clean.uses_transactions and EXPIRED_ID not in errors:
+        yield "an expired transactional id (transactional.id.expiration.ms)"
+    if clean.uses_kafka and exploration.cluster.sasl and "SASL_AUTHENTICATION_FAILED" not in errors:
+        yield "a failed authentication (SASL_AUTHENTICATION_FAILED)"
+    if clean.uses_controller and "NOT_CONTROLLER" not in errors:
+        yield "a change of the controller at an admin request (NOT_CONTROLLER)"
+    if clean.uses_kafka:
+        yield "the closing of all idle connections (connections.max.idle.ms)"
 
 
 def _options_not_applied(exploration: Exploration) -> Iterator[str]:

@@ -127,6 +127,9 @@ def portability_warnings(history: ProgramHistory) -> list[Advice]:
         if 0 < (timeout_ms := entry.session_timeout_ms) < KAFKA_SESSION_TIMEOUT_MS_MIN:
             why = f"the group {entry.group} uses {timeout_ms}; Apache Kafka rejects less than 6000 by default"
             warnings[entry.group] = Advice("session.timeout.ms", f"{why} (group.min.session.timeout.ms)")
+        if entry.repeats_nonce:
+            why = f"the client {entry.client_id} repeats its nonce in SCRAM, which Apache Kafka 4 rejects"
+            warnings[entry.client_id, entry.api] = Advice("", f"{why}; use librdkafka 2.6.1 or later")
         for name, value, spelling in entry.misspelled:
             warnings[name, value] = Advice(name, f"Apache Kafka rejects the value {value}; write {spelling}")
         for batch in entry.batches:

@@ -2,8 +2,19 @@
 
 from typing import Any
 
-from brokerdemo.kafka.api import fetch, group_membership, group_offsets, list_offsets, metadata, produce, transactions
+from brokerdemo.kafka.api import (
+    fetch,
+    group_membership,
+    group_offsets,
+    list_offsets,
+    metadata,
+    produce,
+    reassignments,
+    topics,
+    transactions,
+)
 from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.sasl import SaslAuthenticateRequest
 from brokerdemo.kafka.server_connection import Request
 
 
@@ -34,7 +45,31 @@ def error_response(request: Request, error: ErrorCode) -> Any:
             return response(error_code=error, protocol_name="", leader="", member_id=body.member_id, members=[])
         case group_membership.SyncGroupRequest():
             return response(error_code=error, assignment=b"")
-    return response(error_code=error)
+        case SaslAuthenticateRequest():
+            return response(error_code=error, error_message="Authentication failed (an injected fault)", auth_bytes=b"")
+    return _admin_response(request, error) or response(error_code=error)
+
+
+def _admin_response(request: Request, error: ErrorCode) -> Any:
+    """Return the response that rejects one of the `CONTROLLER_REQUESTS`, or None for any other request."""
+    body, response = request.body, request.api.response
+    failure: dict[str, Any] = {"error_code": error, "error_message": error.message}
+    match body:
+        case topics.CreateTopicsRequest():
+            return response(topics=[topics.CreatableTopicResult(name=one.name, **failure) for one in body.topics])
+        case topics.DeleteTopicsRequest():
+            result = topics.DeletableTopicResult
+            return response(responses=[result(name=t.name, topic_id=t.topic_id, **failure) for t in body.all_topics])
+        case topics.CreatePartitionsRequest():
+            return response(results=[topics.CreatePartitionsTopicResult(name=t.name, **failure) for t in body.topics])
+        case reassignments.ElectLeadersRequest():
+            results = [_election_topic(topic, error) for topic in body.topic_partitions or ()]
+            return response(error_code=error, replica_election_results=results)
+        case reassignments.AlterPartitionReassignmentsRequest():
+            return response(responses=[], **failure)
+        case reassignments.ListPartitionReassignmentsRequest():
+            return response(topics=[], **failure)
+    return None
 
 
 def reject_metadata(topic: metadata.MetadataResponseTopic, error: ErrorCode) -> None:
@@ -83,7 +118,7 @@ def _offset_fetch_group(
 ) -> group_offsets.OffsetFetchResponseGroup:
     # Before version 2 the response has no error code of its own, so each partition carries it.
     is_of_partitions = version < 2 or error is ErrorCode.UNSTABLE_OFFSET_COMMIT
-    topics = [
+    results = [
         group_offsets.OffsetFetchResponseTopic(
             name=topic.name,
             partitions=[
@@ -94,7 +129,7 @@ def _offset_fetch_group(
         for topic in (group.topics or () if is_of_partitions else ())
     ]
     error = ErrorCode.NONE if error is ErrorCode.UNSTABLE_OFFSET_COMMIT else error
-    return group_offsets.OffsetFetchResponseGroup(group_id=group.group_id, topics=topics, error_code=error)
+    return group_offsets.OffsetFetchResponseGroup(group_id=group.group_id, topics=results, error_code=error)
 
 
 def _added_topic(
@@ -105,3 +140,8 @@ def _added_topic(
         for index in topic.partitions
     ]
     return transactions.AddPartitionsToTxnTopicResult(name=topic.name, results_by_partition=partitions)
+
+
+def _election_topic(topic: reassignments.TopicPartitions, error: ErrorCode) -> reassignments.ReplicaElectionResult:
+    partitions = [reassignments.PartitionResult(partition_id=index, error_code=error) for index in topic.partitions]
+    return reassignments.ReplicaElectionResult(topic=topic.topic, partition_result=partitions)

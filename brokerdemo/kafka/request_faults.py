@@ -83,7 +83,7 @@ class LegalErrors(NamedTuple):
     after: tuple[str, ...] = ()
     """Transient errors of a request that took effect."""
     lasting: tuple[str, ...] = ()
-    """Errors that persist across retries. The request had no effect."""
+    """Errors that persist across retries, or that clients do not retry. The request had no effect."""
 
 
 _MOVED = ("NOT_COORDINATOR", "COORDINATOR_NOT_AVAILABLE")
@@ -97,6 +97,12 @@ STALE_EPOCH: Final = "STALE_MEMBER_EPOCH"
 EXPIRED_ID: Final = "INVALID_PRODUCER_ID_MAPPING"
 IMPLICIT_ADDS: Final = ("Produce", "TxnOffsetCommit")
 """The requests that add their partitions to a transaction in version 2 of the transaction protocol."""
+CONTROLLER_REQUESTS: Final = (
+    "CreateTopics", "DeleteTopics", "CreatePartitions", "ElectLeaders", "AlterPartitionReassignments",
+    "ListPartitionReassignments",
+)  # fmt: skip
+"""The admin requests that only the controller serves in Kafka's ZooKeeper mode. Here, every broker does."""
+AUTHENTICATE: Final = "SaslAuthenticate"
 _TOPIC, _GROUP = "TOPIC_AUTHORIZATION_FAILED", "GROUP_AUTHORIZATION_FAILED"
 _TRANSACTIONAL_ID = "TRANSACTIONAL_ID_AUTHORIZATION_FAILED"
 
@@ -124,8 +130,9 @@ LEGAL_ERRORS: Final[Mapping[str, LegalErrors]] = {
         (*_TRANSACTION, "ILLEGAL_GENERATION", _UNKNOWN), _MOVED, (_TRANSACTIONAL_ID, _GROUP, _TOPIC)
     ),
     "EndTxn": LegalErrors(_TRANSACTION, _MOVED, (_TRANSACTIONAL_ID,)),
-    # These requests support connection and process faults, but no injected errors.
-    **dict.fromkeys(("OffsetForLeaderEpoch", "CreateTopics", "DeleteTopics"), LegalErrors()),
+    **dict.fromkeys(CONTROLLER_REQUESTS, LegalErrors(("NOT_CONTROLLER",))),
+    AUTHENTICATE: LegalErrors(lasting=("SASL_AUTHENTICATION_FAILED",)),
+    "OffsetForLeaderEpoch": LegalErrors(),  # only connection and process faults
 }
 """The APIs that faults can be injected into, each with the errors of Kafka that can be injected there."""
 
@@ -190,6 +197,10 @@ class Point:
             raise ValueError(f"{self.action} cannot strike {self.request}, only {', '.join(_ONLY_AT[self.action])}")
         if (self.action, self.after) not in _SENTENCES:
             raise ValueError(f"{self.action} happens {'before' if self.after else 'after'} the request takes effect")
+        if self.request == AUTHENTICATE and self.action is Action.THROTTLE:
+            raise ValueError(f"throttle cannot strike {AUTHENTICATE}, whose response has no throttle time; use delay")
+        if self.request == AUTHENTICATE and self.topic:
+            raise ValueError(f"topic={self.topic!r} is not valid: {AUTHENTICATE} names no topic; select a client id")
         if self.action in (Action.DELAY, Action.THROTTLE) and not self.ms:
             raise ValueError(f"{self.action} needs a duration, such as {self.action}=3s")
         if self.ms and self.action not in _TIMED:
@@ -203,11 +214,12 @@ class Point:
         legal = LEGAL_ERRORS[self.request]
         allowed = legal.after if self.after else legal.before + legal.lasting
         if self.error not in allowed:
-            hint = (
-                ". Errors such as UNKNOWN_MEMBER_ID come from changing a state, with expel or expire"
-                if self.error in ErrorCode.__members__
-                else ""
-            )
+            requests = [name for name, errors in LEGAL_ERRORS.items() if self.error in errors.before + errors.lasting]
+            hint = ""
+            if requests:
+                hint = f". It can be injected before {', '.join(requests)}"
+            elif self.error in ErrorCode.__members__:
+                hint = ". Errors such as UNKNOWN_MEMBER_ID come from changing a state, with expel or expire"
             raise ValueError(
                 f"{self.error} cannot be injected {self._when} {self.request} takes effect; "
                 f"the legal errors there are: {', '.join(allowed) or 'none'}{hint}"
@@ -365,6 +377,10 @@ class Rule:
     def __post_init__(self) -> None:
         if self.point.request == INPUT:
             raise ValueError(f"{self.point} is no fault at a request: only `explore --at` can feed odd input")
+        if self.group and (self.point.request == AUTHENTICATE or self.point.error == "NOT_CONTROLLER"):
+            raise ValueError(
+                f"group={self.group!r} is not valid: {self.point.request} names no group; select a client id"
+            )
         if self.times < 1:
             raise ValueError(f"times={self.times!r} is not valid: a fault strikes at least once")
 

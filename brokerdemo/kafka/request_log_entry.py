@@ -106,6 +106,8 @@ class LogEntry:
 
     misspelled: tuple[tuple[str, str, str], ...] = ()
     """The name, the value and Kafka's spelling of each setting in an admin request that only Kafka would reject."""
+    repeats_nonce: bool = False
+    """True if the final SCRAM message of a SaslAuthenticate request had the client's nonce twice."""
 
     @classmethod
     def parse(cls, fields: Mapping[str, Any]) -> Self:

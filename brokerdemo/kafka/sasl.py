@@ -80,6 +80,8 @@ class Exchange:
     def __init__(self, mechanism: str, passwords: Passwords, nonce: str, salt_key: bytes) -> None:
         self.mechanism = mechanism
         self.user = ""
+        self.has_repeated_nonce = False
+        """True if the client has sent its SCRAM nonce twice, which Apache Kafka 4 rejects."""
         self._passwords = passwords
         self._nonce = nonce
         self._salt_key = salt_key
@@ -135,7 +137,7 @@ class Exchange:
         proof, signature = _scram(salted, f"{self._first},{found[1]}".encode(), digest)
         if not hmac.compare_digest(proof, _bytes(found[4])) or not password:
             raise _wrong()
-        self.user = self._claimed
+        self.user, self.has_repeated_nonce = self._claimed, found[3] != self._nonce
         return f"v={_text(signature)}"
 
 

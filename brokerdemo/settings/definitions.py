@@ -91,6 +91,11 @@ ADVERTISED_LISTENERS = SETTINGS.define(
     "advertised.listeners", "", Validator(lambda text: format_endpoints(parse_endpoints(text)), ConfigType.STRING),
     (BROKER,), "The addresses for clients, as NAME://HOST:PORT,... A listener left out keeps its startup address.",
 )  # fmt: skip
+# Kafka's default is ten minutes.
+CONNECTIONS_MAX_IDLE_MS = SETTINGS.define(
+    "connections.max.idle.ms", -1, integer(-1, INT64_MAX), (CLUSTER, BROKER),
+    "Close a client's connection when it has had no request in progress for this long; -1 keeps it open.",
+)  # fmt: skip
 
 AUTO_CREATE_TOPICS = SETTINGS.define(
     "auto.create.topics.enable", True, boolean, (CLUSTER,),

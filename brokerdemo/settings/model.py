@@ -19,7 +19,7 @@ from brokerdemo import znodes
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.configs import ConfigType
 from brokerdemo.kafka.schema import INT32_MAX, INT64_MAX
-from brokerdemo.settings.unsupported import is_unsupported
+from brokerdemo.settings.unsupported import EQUIVALENT_SETTINGS, equivalent_of, is_unsupported
 
 T = TypeVar("T")
 N = TypeVar("N", int, float)
@@ -126,26 +126,36 @@ class ConfigDef:
         rejected: list[Rejected] = []
         for name, text in config.items():
             setting = self._settings.get(name)
-            if setting is None and is_unsupported(name):
-                kind = name.removeprefix("group.").partition(".")[0]
-                reason = f"{kind} groups are" if kind in ("share", "streams") else "this setting of Apache Kafka is"
-                rejected.append(Rejected(name, text, f"{reason} not supported"))
-            elif setting is None:
-                near = self.nearest(name, scope)
-                reason = "there is no such setting" + (f"; did you mean {near}?" if near else "")
-                rejected.append(Rejected(name, text, reason, near))
-            elif not setting.scopes:
-                reason = "it is read-only, because brokerdemo configures how its brokers start; leave it out"
-                rejected.append(Rejected(name, text, reason))
-            elif scope not in setting.scopes:
-                where = f"for a {scope}, only for a {' or '.join(sorted(setting.scopes))}"
-                rejected.append(Rejected(name, text, f"it cannot be set {where}"))
-            else:
-                try:
-                    values[name] = setting.parse(text)
-                except ValueError as error:
-                    rejected.append(Rejected(name, text, str(error), name))
+            if setting is None or scope not in setting.scopes:
+                rejected.append(Rejected(name, text, *self._why_not_settable(name, scope)))
+                continue
+            try:
+                values[name] = setting.parse(text)
+            except ValueError as error:
+                rejected.append(Rejected(name, text, str(error), name))
         return values, rejected
+
+    def _why_not_settable(self, name: str, scope: str) -> tuple[str, str]:
+        """Return why `scope` has no setting `name`, and the name to use there instead, if there is one."""
+        setting = self._settings.get(name)
+        instead = f"; use {equivalent}" if (equivalent := equivalent_of(name)) else ""
+        if setting is None and is_unsupported(name):
+            kind = name.removeprefix("group.").partition(".")[0]
+            subject = f"{kind} groups are" if kind in ("share", "streams") else "this setting of Apache Kafka is"
+            ours = EQUIVALENT_SETTINGS.get(name, "")
+            return f"{subject} not supported{instead}", ours if ours and scope in self[ours].scopes else ""
+        if setting is None:
+            near = self.nearest(name, scope)
+            return "there is no such setting" + (f"; did you mean {near}?" if near else ""), near
+        if not setting.scopes:
+            advice = instead or "; leave it out"
+            return f"it is read-only, because brokerdemo configures how its brokers start{advice}", ""
+        reason = f"it cannot be set for a {scope}, only for a {' or '.join(sorted(setting.scopes))}"
+        default_name = COARSER_UNITS[name][0] if name in COARSER_UNITS else setting.broker_setting
+        for synonym in self._settings.values():
+            if synonym.broker_setting == default_name and scope in synonym.scopes:
+                return f"{reason}; use {synonym.name}", synonym.name
+        return reason, ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,6 @@
-"""Recognizes the settings of Apache Kafka 3.9 and 4.3 that do not exist here, so that they are not taken for typos."""
+"""Recognizes the settings of Apache Kafka 3.9 and 4.3 that do not exist here, and names their equivalents."""
+
+from fnmatch import fnmatchcase
 
 _PREFIXES = """
     alter.log.dirs. controller. delegation.token. group.coordinator. group.share. group.streams. internal.
@@ -8,7 +10,7 @@ _PREFIXES = """
 _NAMES = """
     add.partitions.to.txn.retry.backoff.max.ms add.partitions.to.txn.retry.backoff.ms alter.config.policy.class.name
     broker.heartbeat.interval.ms broker.id.generation.enable broker.session.timeout.ms client.quota.callback.class
-    config.providers connection.failed.authentication.delay.ms connections.max.idle.ms connections.max.reauth.ms
+    config.providers connection.failed.authentication.delay.ms connections.max.reauth.ms
     control.plane.listener.name controlled.shutdown.max.retries controlled.shutdown.retry.backoff.ms cordoned.log.dirs
     create.topic.policy.class.name delete.records.purgatory.purge.interval.requests early.start.listeners
     fetch.max.bytes fetch.purgatory.purge.interval.requests follower.fetch.last.tiered.offset.enable
@@ -33,6 +35,41 @@ _NAMES = """
     transaction.state.log.load.buffer.size transaction.state.log.segment.bytes transaction.two.phase.commit.enable
     unclean.leader.election.interval.ms
 """
+
+EQUIVALENT_SETTINGS = {
+    "broker.heartbeat.interval.ms": "session.timeout.ms",
+    "broker.session.timeout.ms": "session.timeout.ms",
+    "group.consumer.max.heartbeat.interval.ms": "group.consumer.heartbeat.interval.ms",
+    "group.consumer.max.session.timeout.ms": "group.consumer.session.timeout.ms",
+    "leader.imbalance.per.broker.percentage": "auto.leader.rebalance.enable",
+    "unclean.leader.election.interval.ms": "unclean.leader.election.enable",
+    "zookeeper.session.timeout.ms": "session.timeout.ms",
+}
+"""For a setting of Kafka, the cluster setting that controls the same behaviour here."""
+_EQUIVALENTS = {
+    "`up --session-timeout`": "broker.session.timeout.ms zookeeper.session.timeout.ms",
+    "`up --sasl`": "sasl.* listener.name.*.sasl.*",
+    "`up --tls`": "ssl.* listener.name.*.ssl.*",
+    "`up --tls` or `up --sasl`": "listener.security.protocol.map",
+    "`up --host`, `--base-port` and `--advertise`": "listeners",
+    "`up --broker-ids`": "broker.id broker.id.generation.enable node.id reserved.broker.max.id",
+    "`up --data`": "log.dir log.dirs metadata.log.dir",
+    "`up --connect`": "zookeeper.connect",
+    "`up --coordination`": "controller.quorum.voters controller.quorum.bootstrap.servers",
+    "`up --kafka-version`": "inter.broker.protocol.version metadata.version",
+    "segment.bytes of the topic __consumer_offsets": "offsets.topic.segment.bytes",
+    "segment.bytes of the topic __transaction_state": "transaction.state.log.segment.bytes",
+    "the request fault `throttle`": "quota.*",
+}
+
+
+def equivalent_of(name: str) -> str:
+    """Return the settings and options that replace an unsupported or read-only setting, as text; or ""."""
+    equivalents = [EQUIVALENT_SETTINGS[name]] if name in EQUIVALENT_SETTINGS else []
+    equivalents += [
+        ours for ours, names in _EQUIVALENTS.items() if any(fnmatchcase(name, one) for one in names.split())
+    ]
+    return " or ".join(equivalents)
 
 
 def is_unsupported(name: str) -> bool:

@@ -1,5 +1,6 @@
 """Each kind of request fault, injected into a real cluster and observed through librdkafka."""
 
+import asyncio
 import json
 import subprocess
 import sys
@@ -8,10 +9,12 @@ from contextlib import ExitStack, closing
 from functools import partial
 
 import pytest
+from aiokafka.conn import create_conn
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
 from brokerdemo.broker.coordinators.transaction_coordinator_service import EXPIRY_INTERVAL_S
+from brokerdemo.errors import ClusterError
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.observation.topic_reader import committed_offsets, committed_records
 from brokerdemo.scenario import NotStruck
@@ -349,3 +352,38 @@ def test_the_shell_arms_lists_shows_and_heals_a_fault(brokers, run_command):
     assert run("heal").stdout == f"healed: {spare['fault']}\n"
     refused = run("on", "Produce:before:PRODUCER_FENCED")
     assert (refused.returncode, "NOT_ENOUGH_REPLICAS" in refused.stderr) == (2, True)
+
+
+def test_an_admin_request_that_gets_not_controller_has_no_effect(brokers):
+    admin = AdminClient({"bootstrap.servers": brokers.bootstrap, "log_level": 0})
+    calls = {
+        "CreateTopics": partial(admin.create_topics, [NewTopic("moved", 1)]),
+        "CreatePartitions": partial(admin.create_partitions, [NewPartitions("moved", 2)]),
+        "DeleteTopics": partial(admin.delete_topics, ["moved"]),
+    }
+    for request, call in calls.items():
+        with brokers.on(request, topic="moved").error("NOT_CONTROLLER"):
+            assert call()["moved"].exception().args[0].code() == KafkaError.NOT_CONTROLLER
+        call()["moved"].result()  # each of them would fail if it were a repetition
+
+
+def test_an_authentication_fault_needs_sasl(brokers):
+    with pytest.raises(ClusterError, match="SaslAuthenticate") as caught, brokers.on("SaslAuthenticate").drop_request():
+        pass
+    assert "without sasl" in caught.value.why
+
+
+def test_a_broker_closes_an_idle_connection(brokers):
+    async def seconds_until_closed():
+        closed, began_s = asyncio.Event(), time.monotonic()
+        connection = await create_conn(*addresses(brokers)[0], on_close=lambda *_: closed.set())
+        await asyncio.wait_for(closed.wait(), PATIENCE_S)
+        assert not connection.connected()
+        return time.monotonic() - began_s
+
+    topic = brokers.topic("idle", partitions=1)
+    brokers.configure("cluster", {"connections.max.idle.ms": "300"})
+    assert asyncio.run(seconds_until_closed()) >= 0.3
+    with brokers.on("Produce").delay("600ms"):  # a connection that awaits a response is not idle
+        assert send(producer(brokers), topic, b"a") == [None]
+    assert stored(brokers, topic) == [b"a"]

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import shutil
 import ssl
 import subprocess
@@ -102,11 +103,27 @@ def test_a_wrong_password_is_rejected(brokers: Brokers, wrong: dict[str, str]) -
     assert "wrong user or password" in str(errors)
 
 
+@pytest.mark.parametrize(("mechanism", "nth"), [("PLAIN", 1), ("SCRAM-SHA-256", 2)])
+def test_an_injected_authentication_failure_passes(brokers: Brokers, mechanism: str, nth: int) -> None:
+    errors: list[Any] = []
+    settings: dict[str, Any] = {**brokers.secure_settings, "sasl.mechanism": mechanism, "log_level": 0}
+    with brokers.watch() as watched, brokers.on("SaslAuthenticate", nth=nth).error("SASL_AUTHENTICATION_FAILED"):
+        producer = Producer({**settings, "error_cb": errors.append})
+        producer.produce("demo", b"x")
+        assert producer.flush(PATIENCE_S) == 0
+    assert "_AUTHENTICATION" in [error.name() for error in errors]
+    assert not watched.warnings
+
+
 @pytest.mark.skipif(not shutil.which("kcat"), reason="needs kcat")
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256"])
 def test_kcat_authenticates(brokers: Brokers, mechanism: str) -> None:
     """kcat usually has a librdkafka before 2.6.1, which needs SaslHandshake 0 to be listed and repeats its nonce."""
     settings = {**brokers.secure_settings, "sasl.mechanism": mechanism}
     options = [word for name, value in settings.items() for word in ("-X", f"{name}={value}")]
-    listed = subprocess.run(["kcat", *options, "-L", "-m", str(PATIENCE_S)], capture_output=True, text=True)
+    with brokers.watch() as watched:
+        listed = subprocess.run(["kcat", *options, "-L", "-m", str(PATIENCE_S)], capture_output=True, text=True)
     assert (listed.returncode, "3 brokers" in listed.stdout) == (0, True), listed.stderr
+    version = re.search(r"librdkafka (\d+)\.(\d+)\.(\d+)", subprocess.check_output(["kcat", "-V"], text=True))
+    repeats_nonce = mechanism != "PLAIN" and tuple(map(int, version.groups())) <= (2, 6, 0)
+    assert ["repeats its nonce" in str(warning) for warning in watched.warnings] == [True] * repeats_nonce

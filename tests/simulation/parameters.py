@@ -114,6 +114,8 @@ class Parameters:
             settings["log.flush.interval.ms"] = 200
         if rng.random() < 0.2:
             settings[ID_EXPIRATION] = int(1000 * session_s)
+        if rng.random() < 0.2:
+            settings["connections.max.idle.ms"] = int(1000 * session_s)
         return cls(
             brokers=rng.choice((3, 3, 4, 4, 5)),
             session_s=session_s,

@@ -22,6 +22,7 @@ import trio
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.serving.request_log import RequestLog
 from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.kafka.frames import Chunk
 from brokerdemo.kafka.server_connection import Answer, Event, Request, ServerConnection, Violation
 from brokerdemo.listeners import PLAINTEXT
@@ -156,6 +157,9 @@ class Connection:
         self._discards_requests = False
         self._muted_until_s = 0.0
         self._held: list[Event] | None = None
+        self._active_s = monotonic()  # when bytes were last received or sent
+        self._client_id: str | None = None
+        self._is_broker = False
         self.requests = 0
         """The number of requests received so far."""
         self.is_open = True
@@ -210,6 +214,15 @@ class Connection:
     def is_idle(self) -> bool:
         return not self._pending_responses and not self._unsent
 
+    @property
+    def idle_s(self) -> float:
+        """The idle time that counts toward `connections.max.idle.ms`.
+
+        It is 0 for the cluster's own connections, because a broker takes a closed one for the death of its peer.
+        """
+        is_exempt = not self.is_idle or self._is_broker or is_internal_client(self._client_id)
+        return 0.0 if is_exempt else monotonic() - self._active_s
+
     def start_soon(self, task: Callable[[], Awaitable[None]], request: Request) -> None:
         """Run a task for a request. If it raises an exception, only this connection is closed."""
         self._nursery.start_soon(self._answer_later, request, task())
@@ -224,7 +237,8 @@ class Connection:
             if self._muted_until_s:
                 await trio.sleep_until(self._muted_until_s)
                 self._muted_until_s = 0.0
-            yield_at_s = monotonic() + TURN_MAX_S
+            self._active_s = monotonic()
+            yield_at_s = self._active_s + TURN_MAX_S
             # The rest of a large frame has usually arrived already, so try a second read.
             for event in self._receive() or self._receive():
                 if monotonic() > yield_at_s:
@@ -274,13 +288,17 @@ class Connection:
         try:
             if self._apis.request_log is not None:
                 request = self._apis.request_log.logged(request, self._address, self._protocol.client_software)
-            pending = self._begin_response(request)
-            if (serve := REQUEST_FAULTS.serve) is None:
-                self._call_handler(request, pending)
-            else:
-                serve(self._apis, request, pending, partial(self._call_handler, request, pending))
+            self._dispatch(request, self._call_handler)
         except Exception as error:
             self._failed(request, error)
+
+    def _dispatch(self, request: Request, handler: Callable[[Request, PendingResponse], None]) -> None:
+        """Call `handler`, or let the armed request faults decide whether and when it runs."""
+        pending, self._client_id = self._begin_response(request), request.client_id
+        if (serve := REQUEST_FAULTS.serve) is None:
+            handler(request, pending)
+        else:
+            serve(self._apis, request, pending, partial(handler, request, pending))
 
     def _call_handler(self, request: Request, pending: PendingResponse) -> None:
         try:
@@ -311,6 +329,7 @@ class Connection:
         client would use them to ask another broker for the new leader. If that broker does not know of the death yet,
         it names the old leader, and librdkafka asks again only after 0.3 s or more.
         """
+        self._is_broker = True
         if self._socket.fileno() < BROKER_FDS_FROM and self._socket.held is None:
             try:
                 higher = fcntl.fcntl(self._socket, fcntl.F_DUPFD_CLOEXEC, BROKER_FDS_FROM)
@@ -332,7 +351,7 @@ class Connection:
             self._send()
 
     def _send(self) -> None:
-        unsent = self._unsent
+        unsent, self._active_s = self._unsent, monotonic()
         try:
             while unsent:
                 sent = self._send_some(unsent[0], len(unsent) > 1)

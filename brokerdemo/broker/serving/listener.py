@@ -4,10 +4,13 @@ Kafka counterpart: SocketServer.
 """
 
 import errno
+import math
 import socket
+from collections.abc import Awaitable, Callable
 
 import trio
 
+from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.serving.connection import HANDLERS, Connection
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.serving.request_handlers import (  # noqa: F401 - each module adds its functions to HANDLERS
@@ -27,8 +30,9 @@ from brokerdemo.broker.serving.request_handlers import (  # noqa: F401 - each mo
 )
 from brokerdemo.broker.serving.sasl_tls_connection import SecureConnection, Security
 from brokerdemo.kafka.server_connection import ServedApis, ServerConnection
+from brokerdemo.settings.definitions import CONNECTIONS_MAX_IDLE_MS
 from coordination.connect_string import host_and_port
-from coordination.faults.sockets import accept, network
+from coordination.faults.sockets import TcpSocket, accept, network
 from coordination.ports import check_free
 
 BACKLOG = 1024
@@ -36,6 +40,8 @@ BACKLOG = 1024
 GONE = (errno.ECONNABORTED, errno.EPROTO)
 FULL = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 FULL_PAUSE_S = 0.1
+# The shortest time between two searches for idle connections, each of which visits all connections.
+IDLE_CHECK_MIN_S = 0.05
 
 SERVED = ServedApis(HANDLERS)
 
@@ -59,13 +65,41 @@ def port_of(listeners: list[socket.socket]) -> int:
 
 async def serve(name: str, sockets: list[socket.socket], apis: KafkaApis, security: Security | None = None) -> None:
     """Accept the connections of one listener until cancelled, then close them. Pass `security` for the secure port."""
+    connections: set[Connection] = set()
+
+    async def run(client: TcpSocket, address: str) -> None:
+        if security is None:
+            connection = Connection(
+                client, address, apis, ServerConnection(SERVED, features=apis.features), nursery, name
+            )
+        else:
+            connection = SecureConnection(client, address, security, nursery, name)
+        connections.add(connection)
+        await connection.run()
+        connections.remove(connection)
+
     async with trio.open_nursery() as nursery:
+        nursery.start_soon(_close_idle, connections, apis.live)
         for listener in sockets:
-            nursery.start_soon(_accept, name, listener, apis, security, nursery)
+            nursery.start_soon(_accept, listener, apis, run, nursery)
+
+
+async def _close_idle(connections: set[Connection], live: LiveSettings) -> None:
+    """Close each connection once it has been idle for `connections.max.idle.ms`. Run until cancelled."""
+    while True:
+        limit_ms = live.present.get(CONNECTIONS_MAX_IDLE_MS)
+        wait_s = limit_ms / 1000 if limit_ms >= 0 else math.inf
+        for connection in connections if limit_ms >= 0 else ():
+            if (idle_s := connection.idle_s) > limit_ms / 1000:
+                connection.end(f"idle for longer than {CONNECTIONS_MAX_IDLE_MS.name}={limit_ms}")
+            else:
+                wait_s = min(wait_s, limit_ms / 1000 - idle_s)
+        with trio.move_on_after(max(wait_s, IDLE_CHECK_MIN_S)):
+            await live.changed.wait()
 
 
 async def _accept(
-    name: str, listener: socket.socket, apis: KafkaApis, security: Security | None, nursery: trio.Nursery
+    listener: socket.socket, apis: KafkaApis, run: Callable[[TcpSocket, str], Awaitable[None]], nursery: trio.Nursery
 ) -> None:
     with listener:
         while True:
@@ -81,10 +115,4 @@ async def _accept(
                 elif error.errno not in GONE:
                     raise
                 continue
-            connection = network.accepted(client, *address[:2])
-            who = f"{address[0]}:{address[1]}"
-            if security is None:
-                protocol = ServerConnection(SERVED, features=apis.features)
-                nursery.start_soon(Connection(connection, who, apis, protocol, nursery, name).run)
-            else:
-                nursery.start_soon(SecureConnection(connection, who, security, nursery, name).run)
+            nursery.start_soon(run, network.accepted(client, *address[:2]), f"{address[0]}:{address[1]}")

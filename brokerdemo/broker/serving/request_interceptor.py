@@ -38,6 +38,7 @@ from brokerdemo.kafka.api.produce import (
     ProduceRequest,
     ProduceResponse,
 )
+from brokerdemo.kafka.api.reassignments import ElectLeadersRequest
 from brokerdemo.kafka.error_responses import error_response, reject_metadata
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.request_faults import (
@@ -132,6 +133,8 @@ def _facts(apis: KafkaApis, request: Request) -> RequestFacts:
     match body:
         case ProduceRequest():
             topics = body.topic_data
+        case ElectLeadersRequest():
+            topics = body.topic_partitions or []
         case OffsetFetchRequest():
             groups = [group.group_id for group in body.all_groups]
             topics = [topic for group in body.all_groups for topic in group.topics or ()]
@@ -299,6 +302,9 @@ class _Strike:
             self.serve()
         elif error is ErrorCode.FENCED_LEADER_EPOCH:
             self.pending.connection.start_soon(self._serve_after_election, self.request)
+        elif error is ErrorCode.SASL_AUTHENTICATION_FAILED:
+            respond()
+            self.pending.connection.end()
         elif point.request == "Metadata":
             self.pending.intercept = self._reject_topics
             self.serve()

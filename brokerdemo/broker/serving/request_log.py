@@ -103,6 +103,11 @@ class RequestLog:
         """Log that an injected request fault has been triggered by this request."""
         self._write({"t_ns": time.monotonic_ns(), **self._request_fields(request, client), "struck": str(point)})
 
+    def repeated_nonce(self, request: Request, client: str, software: str) -> None:
+        """Log that a client has authenticated with a repeated SCRAM nonce. Other authentications are not logged."""
+        now_ns, fields = time.monotonic_ns(), self._request_fields(request, client)
+        self._write({"t_ns": now_ns, "asked_ns": now_ns, **fields, "software": software, "repeats_nonce": True})
+
     def _request_fields(self, request: Request, client: str) -> Fields:
         fields = {
             "broker": self._broker_id,

@@ -12,7 +12,7 @@ from typing import Any
 
 import trio
 
-from brokerdemo.broker.serving.connection import HANDLERS, Connection
+from brokerdemo.broker.serving.connection import HANDLERS, Connection, PendingResponse
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.frames import FRAME_BYTES_MAX
@@ -167,7 +167,10 @@ class SecureConnection(Connection):
         elif request.api is SASL_HANDSHAKE:
             self._begin_exchange(request)
         elif request.api is SASL_AUTHENTICATE:
-            self._authenticate(request)
+            try:
+                self._dispatch(request, self._authenticate)
+            except Exception as error:
+                self._failed(request, error)
         elif self._known:
             super()._handle(request)
         else:
@@ -183,8 +186,8 @@ class SecureConnection(Connection):
             self._exchange = Exchange(mechanism, self._security.password, nonce, self._security.salt_key)
         self._begin_response(request).answer(SaslHandshakeResponse(error_code=error, mechanisms=MECHANISMS))
 
-    def _authenticate(self, request: Request) -> None:
-        pending, exchange = self._begin_response(request), self._exchange
+    def _authenticate(self, request: Request, pending: PendingResponse) -> None:
+        exchange = self._exchange
         if exchange is None:
             error = ErrorCode.ILLEGAL_SASL_STATE
             pending.answer(SaslAuthenticateResponse(error_code=error, error_message=error.message, auth_bytes=b""))
@@ -200,4 +203,6 @@ class SecureConnection(Connection):
         if exchange.user:
             self._known, self._exchange = True, None
             self._protocol.frames.frame_bytes_max = FRAME_BYTES_MAX
+            if exchange.has_repeated_nonce and self._apis.request_log is not None:
+                self._apis.request_log.repeated_nonce(request, self.address, self.client_software)
         pending.answer(answer)

@@ -8,7 +8,7 @@ from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.replies import ActiveFault, FaultsReply
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.kafka.request_faults import Point, Rule
+from brokerdemo.kafka.request_faults import AUTHENTICATE, Point, Rule
 
 
 async def on(context: ClusterContext, request: Request) -> ActiveFault:
@@ -18,6 +18,9 @@ async def on(context: ClusterContext, request: Request) -> ActiveFault:
         rule = Rule(point, request.text("group", ""), request.text("client", ""), request.whole("times", 1))
     except ValueError as error:
         raise ClusterError(Code.USAGE, str(error), "", "brokerdemo on --help") from None
+    if point.request == AUTHENTICATE and not context.options.sasl:
+        why = "the cluster was started without sasl, so no client authenticates"
+        raise ClusterError(Code.USAGE, f"no fault can strike {AUTHENTICATE}", why, "brokerdemo up --sasl alice:secret")
     pid = request.whole("pid", least=2, most=(1 << 31) - 1)
     if pid is not None:
         try:

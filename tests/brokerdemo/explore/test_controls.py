@@ -6,6 +6,7 @@ import pytest
 import trio
 import trio.testing
 
+from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import ClusterError
 from brokerdemo.explore import report
@@ -42,7 +43,7 @@ class SimulatedPool:
 async def calibrated(work, *, command="app", control_fails=True, **options):
     plan = Plan(inputs=ORDERS, partitions=1, within_ns=15 * NS_PER_S, **options)
     subject, clean = Subject(command=command, plan=plan, check="check" * plan.has_check), CleanRuns(plan)
-    exploration = Exploration(subject=subject, clean=clean, cluster=None, directory=None)
+    exploration = Exploration(subject=subject, clean=clean, cluster=UpOptions(), directory=None)
     pool = SimulatedPool(subject, clean, work, control_fails)
     await Controls(pool, clean, exploration.notes).establish_baseline()
     return exploration, pool

@@ -4,6 +4,7 @@ from itertools import chain, repeat
 
 import pytest
 
+from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.explore import failure_details
 from brokerdemo.explore.execution import Subject
 from brokerdemo.explore.exploration import Exploration, _Explorer
@@ -65,7 +66,9 @@ async def explored(tmp_path, program, delays_s, *, are_chosen=False):
         skip = range(12) if program is sink else ()
         clean, simulation = clean_runs(lambda one: one.work(skip=skip), has_check=program is sink), Service
     subject, delays_s, waits_s = Subject(command="app", plan=clean.plan), chain(delays_s, repeat(delays_s[-1])), []
-    exploration = Exploration(subject=subject, clean=clean, cluster=None, directory=tmp_path, are_chosen=are_chosen)
+    exploration = Exploration(
+        subject=subject, clean=clean, cluster=UpOptions(), directory=tmp_path, are_chosen=are_chosen
+    )
     exploration.spare_s = 0
     explorer = _Explorer(exploration, lambda _: None)
 

@@ -8,6 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import Code
 from brokerdemo.explore import capacity, exploration, runner_pool
@@ -97,7 +98,7 @@ def explored(monkeypatch, tmp_path):
     def explore(*, has_setup, options=(), **database):
         plan = Plan(inputs=ORDERS, partitions=1, within_ns=15 * NS_PER_S, has_check=has_setup, has_setup=has_setup)
         result = Exploration(
-            subject=Subject(command="app", plan=plan, setup="setup" * has_setup), clean=CleanRuns(plan), cluster=None,
+            subject=Subject(command="app", plan=plan, setup="setup" * has_setup), clean=CleanRuns(plan), cluster=UpOptions(),
             directory=tmp_path, jobs=USUAL_JOBS, cores=2, **dict(options),
         )  # fmt: skip
         explorer = exploration._Explorer(result, lambda _: None)

@@ -54,6 +54,9 @@ def test_the_text_and_the_line_for_a_test_name_the_same_point(text):
         ("Heartbeat:before:COORDINATOR_LOAD_IN_PROGRESS", "cannot be injected"),
         ("Produce:before:expel", "only OffsetCommit"),
         ("EndTxn:after:expire", "happens before"),
+        ("Produce:before:NOT_CONTROLLER", "can be injected before CreateTopics"),
+        ("SaslAuthenticate:after:throttle=1s", "throttle cannot strike"),
+        ("SaslAuthenticate:before:drop@orders", "topic='orders' is not valid"),
         ("Fetch:after:delay", "needs a duration"),
         ("Fetch:after:drop=1s", "has no duration"),
     ],
@@ -88,6 +91,12 @@ def test_a_rule_watches_an_internal_client_only_by_name():
     clients = ["shop", "broker-ui", "brokerdemo", "prober", "broker-2", "brokerdemo-admin"]
     assert [name for name in clients if Rule(point).watches(name)] == ["shop", "broker-ui", "brokerdemo"]
     assert Rule(point, client="prober").watches("prober")
+
+
+@pytest.mark.parametrize("text", ["SaslAuthenticate:before:drop", "CreateTopics:before:NOT_CONTROLLER"])
+def test_a_group_is_rejected_for_a_request_that_names_none(text):
+    with pytest.raises(ValueError, match="group='billing' is not valid"):
+        Rule(Point.parse(text), group="billing")
 
 
 def error_codes(message):

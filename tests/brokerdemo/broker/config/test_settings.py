@@ -158,6 +158,14 @@ BAD = [
     (CLUSTER, "broker.rack", "a", "cannot be set for a cluster, only for a broker", ""),
     (BROKER, "broker.rack", "a\nb", "printable", "broker.rack"),
     (CLUSTER, "reasign.delay.ms", "1", "did you mean reassign.delay.ms?", "reassign.delay.ms"),
+    (CLUSTER, "zookeeper.session.timeout.ms", "1", "or `up --session-timeout`", "session.timeout.ms"),
+    (BROKER, "broker.session.timeout.ms", "1", "use session.timeout.ms", "session.timeout.ms"),
+    (TOPIC, "broker.session.timeout.ms", "1", "use session.timeout.ms", ""),
+    (CLUSTER, "sasl.enabled.mechanisms", "PLAIN", "use `up --sasl`", ""),
+    (CLUSTER, "log.dirs", "/data", "use `up --data`", ""),
+    (CLUSTER, "cleanup.policy", "compact", "use log.cleanup.policy", "log.cleanup.policy"),
+    (TOPIC, "log.retention.hours", "1", "use retention.ms", "retention.ms"),
+    (CLUSTER, "connections.max.idle.ms", "-2", "use -1", "connections.max.idle.ms"),
     (CLUSTER, "qqq", "1", "no such setting", ""),
 ]
 
