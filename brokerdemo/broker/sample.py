@@ -2,12 +2,12 @@
 
 import heapq
 import time
-from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from brokerdemo.broker.coordinators.group_coordinator_service import GroupCoordinatorService
 from brokerdemo.broker.replicas.replica import Replica
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
+from brokerdemo.broker.timers import monotonic_ms
 from brokerdemo.coordinator.group.group_metadata_manager import AnyGroup, GroupMetadataManager
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.events import partition_name
@@ -16,14 +16,23 @@ from brokerdemo.observe.samples import EPOCHS_MAX
 if TYPE_CHECKING:
     from brokerdemo.observe.samples import BrokerSample, GroupSample, LogSample
 
+OVERDUE_SHARE: Final = 0.4
+OVERDUE_MS: Final = 7_000
+"""A heartbeat is overdue after that share of the session timeout, or this time. Stock clients send one every 3-5 s."""
+
 
 def sample_of(apis: KafkaApis, logs_max: int | None = None) -> "BrokerSample":
     """Return a sample. If it cannot have all logs, it has the first `logs_max` that hold records."""
     broker = apis.channel.broker_id
-    replicas: Iterable[Replica] = (one for one in apis.replica_manager.replicas.values() if one.topic not in OWN_TOPICS)
+    replicas = [one for one in apis.replica_manager.replicas.values() if one.topic not in OWN_TOPICS]
     if logs_max is not None:
         replicas = heapq.nsmallest(logs_max, replicas, key=lambda one: (not one.log.log_end_offset, one.where))
     logs = {partition_name(*replica.where): _log_of(replica) for replica in replicas}
+    stable = {
+        partition_name(*one.where): offset
+        for one in replicas
+        if (offset := one.log.last_stable_offset(one.partition.high_watermark)) < one.partition.high_watermark
+    }
     groups = {
         group.group_id: _group_of(broker, apis.groups, shard, group)
         for shard in apis.groups.shards
@@ -31,7 +40,7 @@ def sample_of(apis: KafkaApis, logs_max: int | None = None) -> "BrokerSample":
         for group in shard.groups.values()
     }
     return {
-        "logs": {"broker": broker, "t_ns": time.monotonic_ns(), "partitions": logs},
+        "logs": {"broker": broker, "t_ns": time.monotonic_ns(), "partitions": logs, "stable": stable},
         "groups": groups if apis.may_serve() else None,
         "writes": apis.producer_activity.collect(),
     }
@@ -41,6 +50,13 @@ def _log_of(replica: Replica) -> "LogSample":
     log = replica.log
     epochs: list[tuple[int, int]] = [*log.leader_epochs.entries[-EPOCHS_MAX:]]
     return log.log_start_offset, log.log_end_offset, replica.partition.high_watermark, epochs
+
+
+def _if_overdue(expires_ms: int, timeout_ms: int) -> tuple[int, int] | None:
+    left_ms = expires_ms - monotonic_ms()
+    if timeout_ms - left_ms <= min(OVERDUE_SHARE * timeout_ms, OVERDUE_MS):
+        return None
+    return int(time.monotonic() * 1000) + left_ms, timeout_ms  # trio's clock differs between processes
 
 
 def _group_of(
@@ -56,6 +72,7 @@ def _group_of(
                 "member_id": member_id,
                 "client_id": member.client_id,
                 "partitions": [partition_name(*key) for key in sorted(group.partitions_of(member))],
+                "session": _if_overdue(*group.session_of(member)),
             }
             for member_id, member in group.members.items()
         ],
