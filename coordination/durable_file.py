@@ -33,9 +33,9 @@ datasync = getattr(os, "fdatasync", fsync)
 
 def write_at(fd: int, data: bytes, position: int) -> None:
     """Write all of `data` at `position`. A full disk first causes a short write, and the error only on the next one."""
-    written = os.pwrite(fd, data, position)
-    while written < len(data):
-        with disk.writing:
+    with disk.writing:
+        written = os.pwrite(fd, data, position)
+        while written < len(data):
             written += os.pwrite(fd, data[written:], position + written)
 
 

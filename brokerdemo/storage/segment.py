@@ -368,10 +368,6 @@ class Segment:
                 break
         return end
 
-    def offset_at(self, position: int) -> int:
-        """Return the base offset of the batch at `position`."""
-        return next(self.headers(position, self.size_bytes))[1].base_offset
-
     def position_before_timestamp(self, timestamp_ms: int) -> int:
         """Return a position before which every record is older than `timestamp_ms`."""
         self._load_indexes()
