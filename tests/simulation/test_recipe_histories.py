@@ -4,7 +4,7 @@ import pytest
 
 from tests.simulation.__main__ import RECIPES
 from tests.simulation.recipes.breakages import BREAKAGES
-from tests.simulation.test_simulation import run_passing, simulate
+from tests.simulation.test_simulation import find_breakage, run_passing, simulate
 
 
 @pytest.mark.timeout(600)  # it is CPU-bound, so a busy machine slows it down
@@ -23,5 +23,5 @@ def test_2000_seeds_pass_and_reach_every_rare_situation() -> None:
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("name", BREAKAGES)
-def test_the_breakage_is_found_within_200_seeds(name: str) -> None:
-    assert " FAILED " in simulate("1-200", "--first", "--only", RECIPES, "--breakage", name).stdout
+def test_the_breakage_is_found_within_200_seeds(cache: pytest.Cache, name: str) -> None:
+    find_breakage(cache, RECIPES, name)

@@ -1,5 +1,6 @@
 """Runs the simulation in a subprocess, because it replaces the clock and the sockets of the process that it runs in."""
 
+import re
 import shlex
 import subprocess
 import sys
@@ -21,10 +22,10 @@ def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
 @pytest.mark.parametrize("kind", [BROKERS, SERVERS])
 def test_some_seeds_pass_and_one_replays_exactly_whatever_ran_before_it(kind: str) -> None:
     seeds = [str(seed) for seed in range(1, 100) if kind_of(seed) == kind][:2]
-    run = simulate(f"1-{seeds[-1]}", "--only", kind, "--jobs", "1")
+    run = simulate(",".join(reversed(seeds)), "--only", kind, "--jobs", "1")
     assert run.returncode == 0, run.stdout + run.stderr
     other, second = run.stdout.splitlines()
-    assert simulate(seeds[1]).stdout.splitlines() == [second]
+    assert simulate(seeds[0]).stdout.splitlines() == [second]
     assert other.split()[3] != second.split()[3], "the checksums of different histories are equal"
 
 
@@ -45,6 +46,16 @@ def test_the_breakage_still_applies_to_the_source(name: str) -> None:
         source = (ROOT / f"{breakage.module.replace('.', '/')}.py").read_text()
         assert breakage.apply_to(source) != source
         breakage = breakage.also
+
+
+def find_breakage(cache: pytest.Cache, kind: str, name: str) -> None:
+    """Check that one of 200 seeds finds a breakage. Try the seed that last found it first."""
+    key = f"breakages/{kind}/{name}"
+    seeds = sorted(range(1, 201), key=cache.get(key, 1).__ne__)
+    run = simulate(",".join(map(str, seeds)), "--first", "--only", kind, "--breakage", name)
+    failure = re.search(r"^seed (\d+) FAILED ", run.stdout, re.MULTILINE)
+    assert failure, run.stdout + run.stderr
+    cache.set(key, int(failure[1]))
 
 
 def run_passing(seeds: str, kind: str) -> set[str]:
@@ -77,8 +88,8 @@ def test_the_later_seeds_pass(kind: str) -> None:
     [(BROKERS, name) for name in breakages.BREAKAGES if name not in breakages.FOUND_BY_TEST]
     + [(SERVERS, name) for name in server_breakages.BREAKAGES],
 )
-def test_the_breakage_is_found_within_200_seeds(kind: str, name: str) -> None:
-    assert " FAILED " in simulate("1-200", "--first", "--only", kind, "--breakage", name).stdout
+def test_the_breakage_is_found_within_200_seeds(cache: pytest.Cache, kind: str, name: str) -> None:
+    find_breakage(cache, kind, name)
 
 
 @pytest.mark.long
