@@ -311,8 +311,7 @@ class Client:
 
         A server reads the timeout only when a client connects, so the client reconnects to the same session. Ephemeral
         znodes are kept, other calls wait meanwhile, and the state stays CONNECTED. In an ensemble, the previous server
-        may
-        report the old timeout to the leader once more; the new timeout then applies from the next ping.
+        may report the old timeout to the leader once more; the new timeout then applies from the next ping.
 
         Args:
             session_timeout_ms: The timeout to request, for this session and for later ones.

@@ -212,8 +212,7 @@ class EncodedRequest:
     """A kazoo request that has already been serialized in the calling task.
 
     kazoo normally serializes requests in its connection thread, where a bad argument would end the session for the
-    whole
-    program. kazoo registers no watcher for this request; `WatchTable` tracks all watches instead.
+    whole program. kazoo registers no watcher for this request; `WatchTable` tracks all watches instead.
     """
 
     __slots__ = ("_body", "deserialize", "size_bytes", "type", "was_sent")

@@ -72,9 +72,8 @@ class WatchTable:
 
     A server stores watches per session and path, not per iterator. Up to ZooKeeper 3.8 it even stores only one kind per
     path: setting a watch replaces the others, and removing one removes all. The iterators of a path therefore share
-    their
-    watches, and no one-shot watch is set while the path has a persistent one. The last iterator that needs a watch
-    removes it, and the remaining iterators then read again to set the watches they need.
+    their watches, and no one-shot watch is set while the path has a persistent one. The last iterator that needs a
+    watch removes it, and the remaining iterators then read again to set the watches they need.
     """
 
     def __init__(self, send: Callable[..., object], servers: ConnectString) -> None:
@@ -310,8 +309,7 @@ class TreeWatch:
     """An async context manager and iterator over a persistent watch, created by `Client.watch_tree`.
 
     Each item is the set of paths that may have changed since the previous item. The first item, and the first after
-    each
-    reconnect, is None: anything may have changed, and the caller should read everything again.
+    each reconnect, is None: anything may have changed, and the caller should read everything again.
 
     One persistent watch covers a whole subtree, whereas one-shot watches would take two per znode and a request after
     every change. ZooKeeper counterparts: AddWatchMode.PERSISTENT and PERSISTENT_RECURSIVE (3.6 and later).

@@ -16,9 +16,8 @@ class PersistentNode(Block):
     """Keeps a znode in existence while the `async with` block runs, and deletes it on exit.
 
     The znode exists when the block starts, and is recreated if it is deleted or the session is lost. At the start of
-    each
-    session it replaces any existing znode at `path`, which is usually a leftover from before this process restarted.
-    Curator counterpart: PersistentNode.
+    each session it replaces any existing znode at `path`, which is usually a leftover from before this process
+    restarted. Curator counterpart: PersistentNode.
 
     Args:
         zk: The client.
