@@ -1,22 +1,26 @@
 """Generates the archives of data that released versions have stored, and reads such data back for comparison.
 
-    python tests/upgrade/stored_data.py 41f4bd1 8e2d3b9 d5367be 34d4b522 3aa574fe c7aea2b5 9cb20d55 6fd3b7f9
+    python tests/upgrade/stored_data.py 41f4bd1 8e2d3b9 d5367be 34d4b522 3aa574fe c7aea2b5 9cb20d55 6fd3b7f9 32000754
 
 runs each of these commits, stores data with it, and writes these files to tests/upgrade/stored/:
 
     COMMIT-down.tar.xz                   its data directory after `brokerdemo down`
     COMMIT-kill.tar.xz                   the same after SIGKILL to all of its processes at once
     COMMIT-down.json, COMMIT-kill.json   the znodes and records that clients could read before the stop
+    COMMIT-recording.json.xz             the event log of a failover and its report, if the commit records samples
 """
 
 import json
+import lzma
 import os
 import shutil
 import signal
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +30,7 @@ from kazoo.security import make_digest_acl
 
 ROOT = Path(__file__).resolve().parents[2]
 STORED = Path(__file__).with_name("stored")
+ID_EXPIRATION = "transactional.id.expiration.ms"
 Run = Callable[..., str]
 """A function that runs `brokerdemo` with the given arguments and returns its output."""
 
@@ -47,6 +52,31 @@ def fill(run: Run, addresses: dict[str, str]) -> None:
     zk.close()
     if "records" in addresses:
         _write_records(addresses["records"])
+
+
+def _expire_an_id(run: Run, bootstrap: str) -> None:
+    """Let a transactional id expire, so that its coordinator's log has a tombstone."""
+    from confluent_kafka import Producer
+
+    Producer({"bootstrap.servers": bootstrap, "transactional.id": "expired"}).init_transactions(30)
+    assert "expired" in producer_ids(bootstrap)
+    run("config", "set", "cluster", f"{ID_EXPIRATION}=1")
+    deadline = time.monotonic() + 30
+    while producer_ids(bootstrap):
+        assert time.monotonic() < deadline, "the transactional id did not expire"
+    run("config", "set", "cluster", f"{ID_EXPIRATION}=-1")
+
+
+def _record_a_failover(run: Run, home: Path) -> dict[str, Any]:
+    """Kill the leader of a partition with 30 records, of which a group has read 20. Return the recording."""
+    run("up", "-n", "3", "-d", "--base-port", "auto", "--topic", "none")
+    _write_records(addresses_of(run, records=True)["records"])
+    OPEN_TRANSACTIONS.clear()
+    run("kill", "leader:orders/0")
+    run("restart", "dead")
+    run("down")
+    events = (home / "clusters" / "default" / "events.ndjson").read_text()
+    return {"events": events, "report": json.loads(run("timeline", "f1", "--json"))}
 
 
 def _write_records(bootstrap: str) -> None:
@@ -97,11 +127,27 @@ OPEN_TRANSACTIONS: list[Any] = []
 
 
 def found(addresses: dict[str, str]) -> dict[str, Any]:
-    """Return all znodes, records and committed offsets that clients can read, as JSON values."""
+    """Return all znodes, records, committed offsets and transactional ids that clients can read, as JSON values."""
     result: dict[str, Any] = {"znodes": dict(_znodes(addresses["coordination"]))}
     if "records" in addresses:
         result |= _records(addresses["records"])
+    if ID_EXPIRATION in result["znodes"]["settings"]:
+        result["producer ids"] = producer_ids(addresses["records"])
     return json.loads(json.dumps(result))
+
+
+def producer_ids(bootstrap: str) -> dict[str, int]:
+    """Return the producer id of each transactional id, once all coordinators have loaded their logs."""
+    from kafka import KafkaAdminClient
+    from kafka.errors import CoordinatorLoadInProgressError
+
+    deadline = time.monotonic() + 30
+    with closing(KafkaAdminClient(bootstrap_servers=bootstrap)) as admin:
+        while time.monotonic() < deadline:
+            with suppress(CoordinatorLoadInProgressError):
+                listings = admin.list_transactions().values()
+                return {entry.transactional_id: entry.producer_id for listing in listings for entry in listing}
+    raise TimeoutError("a transaction coordinator is still loading its log")
 
 
 def _znodes(connect: str) -> Iterator[tuple[str, Any]]:
@@ -197,6 +243,8 @@ def store(commit: str) -> None:
             data = Path(scratch, "data")
             run("up", "-n", "2", "-d", "--base-port", "auto", "--data", str(data), "--topic", "none")
             addresses = addresses_of(run, records=(source / "brokerdemo" / "kafka").exists())
+            if ID_EXPIRATION in run("config", "get"):
+                _expire_an_id(run, addresses["records"])
             fill(run, addresses)
             (STORED / f"{commit}-{end}.json").write_text(json.dumps(found(addresses), indent=1) + "\n")
             if end == "down":
@@ -206,6 +254,9 @@ def store(commit: str) -> None:
             OPEN_TRANSACTIONS.clear()
             subprocess.run(["tar", "-cSJf", str(STORED / f"{commit}-{end}.tar.xz"), "-C", scratch, "data"], check=True)
             shutil.rmtree(data)
+        if (source / "brokerdemo" / "observe" / "samples.py").exists():
+            recording = json.dumps(_record_a_failover(run, home))
+            (STORED / f"{commit}-recording.json.xz").write_bytes(lzma.compress(recording.encode()))
 
 
 def _kill_all(home: Path) -> None:

@@ -1,6 +1,8 @@
 """The current version reads all data that each release has stored, after a clean stop and after a crash."""
 
 import json
+import lzma
+import re
 import tarfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,7 +14,7 @@ from .stored_data import STORED, Run, addresses_of, found
 
 ARCHIVES = sorted(path.name.partition(".")[0] for path in STORED.glob("*.tar.xz"))
 # `make test` opens the oldest znodes, the last broker directory that needs a migration, and the newest data.
-QUICK = ("41f4bd1-kill", "d5367be-kill", "6fd3b7f9-kill")
+QUICK = ("41f4bd1-kill", "d5367be-kill", "32000754-kill")
 
 
 @pytest.fixture
@@ -43,3 +45,24 @@ def test_all_stored_data_is_readable(stored: str, run: Run, tmp_path: Path) -> N
     # Force a controller election: a controller that cannot parse the stored state would crash.
     run("kill", "controller")
     assert json.loads(run("status", "--json"))["controller"]
+
+
+@pytest.mark.parametrize("stored", sorted(path.name for path in STORED.glob("*-recording.json.xz")))
+def test_a_recording_keeps_its_times_and_samples(stored: str, run: Run, tmp_path: Path) -> None:
+    recording = json.loads(lzma.decompress((STORED / stored).read_bytes()))
+    cluster = tmp_path / "home" / "clusters" / "default"
+    cluster.mkdir(parents=True)
+    (cluster / "events.ndjson").write_text(recording["events"])
+    assert len(run("events").splitlines()) == len(recording["events"].splitlines())
+    assert "WRITABLE" in run("timeline", "f1").upper()
+
+    report, released = json.loads(run("timeline", "f1", "--json")), recording["report"]
+    assert report.keys() >= released.keys()
+    assert report["stages_ms"] == released["stages_ms"]
+    for moment in ("writable_ms", "replicated_ms"):
+        assert report["moments"][moment] == released["moments"][moment]
+
+    page = json.loads(re.search(r'id="recording">(.*?)</script>', run("timeline", "--html", "-"))[1])
+    shown = page["replays"]["f1"]["before"]
+    assert [log[:3] for key, log in shown.items() if key.startswith("log orders/0 ")] == [[0, 30, 30]] * 2
+    assert shown["group shop"]["offsets"] == {"orders/0": 20}
