@@ -180,10 +180,9 @@ def rewrite(path: _Path, text: str, *, legacy: str = WINDOWS, like: _Path | None
     """Replace a user's file atomically and durably, keeping its encoding, BOM, line endings, mode and owner.
 
     `text` must use `\\n` line endings. If `path` is a symbolic link, its target is replaced. With `like`, the
-    properties
-    are copied from that file instead, as for a backup. The text is written as UTF-8 if there is no file to copy from,
-    or
-    if the legacy encoding cannot represent it. Raises `OSError`, or `TextFileError` if the old file cannot be read.
+    properties are copied from that file instead, as for a backup. The text is written as UTF-8 if there is no file to
+    copy from, or if the legacy encoding cannot represent it. Raises `OSError`, or `TextFileError` if the old file
+    cannot be read.
     """
     model = like or path
     if not os.path.exists(model):

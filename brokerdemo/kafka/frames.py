@@ -122,8 +122,8 @@ def framed(header: bytes, chunks: list[Chunk], slices: list[int]) -> list[Chunk]
     """Assemble a frame from a header and a message's chunks: a single bytes object, unless it contains log slices.
 
     `slices` holds the indexes of the log slices in `chunks`, as returned by a compiled writer. No piece of the result
-    is
-    empty: all but the last are sent with MSG_MORE, and the kernel would hold one back for 200 ms if nothing followed.
+    is empty: all but the last are sent with MSG_MORE, and the kernel would hold one back for 200 ms if nothing
+    followed.
     """
     size = SIZE.pack(len(header) + sum(map(len, chunks)))
     chunks = [size, header, *chunks]

@@ -55,10 +55,8 @@ def parse_address(text: str) -> bytes | None:
     """Parse an IP address into 4 or 16 bytes. Return None if `text` is not a valid address.
 
     This accepts the same input as ZooKeeper's Java parser. An IPv4 address has four decimal numbers up to 255, which
-    may
-    have leading zeros, a sign, and digits of any script. An IPv6 address has eight groups or one `::`, and neither a
-    zone
-    nor an embedded IPv4 address.
+    may have leading zeros, a sign, and digits of any script. An IPv6 address has eight groups or one `::`, and neither
+    a zone nor an embedded IPv4 address.
     """
     if ":" in text:
         return _parse_ipv6(text)
@@ -285,8 +283,7 @@ class AccessControl:
         """Return whether `acl` grants any of `perms` to any of `identities`.
 
         As in ZooKeeper, an empty ACL grants everything. For digest ACLs the time is linear in the number of entries
-        plus
-        identities, rather than their product.
+        plus identities, rather than their product.
         """
         if acl is OPEN_ACL or self.skip or not acl:
             return True

@@ -197,8 +197,7 @@ def context_of_file(path: str) -> "ssl.SSLContext | None":
     """Build an SSLContext from a zkCli `-client-configuration` file.
 
     Return None unless the file sets `zookeeper.client.secure=true`. Raise ValueError or OSError if the file, or one
-    that
-    it refers to, is invalid.
+    that it refers to, is invalid.
     """
     from coordination import tls
 

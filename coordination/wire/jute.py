@@ -94,8 +94,7 @@ def get_string_and_buffer(buf: bytes, pos: int, end: int) -> tuple[str, bytes | 
     """Read a string followed by a buffer: the path and data that most records start with.
 
     The common case is inlined, because this runs for each request and for millions of log records. Nulls and errors
-    fall
-    back to the ordinary readers.
+    fall back to the ordinary readers.
     """
     text_at = pos + 4
     if text_at <= end:
@@ -181,8 +180,7 @@ class FrameBuffer:
     ZooKeeper counterpart: the length handling of NIOServerCnxn (`jute.maxbuffer`).
 
     A negative or oversized length is rejected before any of the frame is buffered. An incomplete frame is kept as a
-    list
-    of pieces and joined once, so a peer that sends one byte at a time costs linear rather than quadratic time.
+    list of pieces and joined once, so a peer that sends one byte at a time costs linear rather than quadratic time.
     """
 
     __slots__ = ("_have", "_needed", "_pieces", "frame_bytes_max")

@@ -184,8 +184,7 @@ class Reconfig:
     """A request to change the ensemble's membership.
 
     It has either `joining` and `leaving`, or `new_members`, each as a comma-separated list. `from_config` is the
-    expected
-    configuration version, or -1 for any.
+    expected configuration version, or -1 for any.
     """
 
     xid: int
