@@ -1,6 +1,7 @@
 """The basic demonstration: `produce`, `consume` and `consume -g` keep running on a default cluster while it fails."""
 
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -234,7 +235,7 @@ def test_restart_after_the_death_of_all_brokers_and_an_interrupted_down(run, sta
     alone = cli("restart 1")
     assert (alone.code, "broker 1 restarted" in alone.out, "in sync" in alone.out) == (5, True, False)
     with ControlClient.find().request(verbs.down()) as steps:
-        next(iter(steps))
-    assert logs.end() == 0
+        steps._sock.shutdown(socket.SHUT_RD)  # the supervisor fails to send its progress before it sees an EOF
+        assert logs.end() == 0
     assert not state_dir.running()
     assert sorted(logs.out) == sorted(run("logs --grep registered").lines)
