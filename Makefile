@@ -124,7 +124,7 @@ reference: $(STAMP)  ## regenerate docs/reference.md and the generated tables of
 pictures: $(STAMP)  ## regenerate the screenshots of the dashboard in docs/ (needs Chromium)
 	$(BIN)/python -m docs.pictures
 
-peers: $(STAMP)  ## run the tests against Apache ZooKeeper (skipped without Java and Maven)
+peers: $(STAMP)  ## run the tests against Apache ZooKeeper and Kafka (skipped without Java and Maven)
 	$(PYTEST) -m peers tests/
 
 dist: $(STAMP)  ## build a wheel and an sdist in dist/, and run a scenario with each in a new virtual environment

@@ -13,7 +13,7 @@ from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.health import waits
 from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.errors import ClusterError
-from brokerdemo.observe.events import JSON, describe_given_up
+from brokerdemo.observe.events import JSON, describe_given_up, some
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import Status
@@ -74,7 +74,11 @@ def restart(
         screen.emit(found, schema="brokerdemo.restart/1")
         return
     if not found["restarted"]:
-        screen.out("no broker is dead")
+        listed = opt.client().call(verbs.status())["brokers"]
+        remote = [f"broker {one['id']}" for one in listed if one["state"] == "dead" and not one.get("local", True)]
+        screen.out(
+            f"no broker of this host is dead; dead on other hosts: {some(remote)}" if remote else "no broker is dead"
+        )
     _print_restarted(restarted)
 
 
@@ -86,7 +90,8 @@ def _say_wait(answer: JSON) -> None:
 def _print_restarted(restarted: Iterable[JSON]) -> None:
     for one in sorted(restarted, key=lambda one: one.get("broker", 0)):
         name = f"broker {one['broker']}" if "broker" in one else one["process"]
-        parts = [f"pid {one['pid']}"] + [
+        parts = [f"pid {one['pid']}"] if "pid" in one else []  # the brokers of an external cluster have none
+        parts += [
             f"{label} after {one[key]:.0f} ms"
             for key, label in (("ready_ms", "answers"), ("registered_ms", "registered"), ("in_sync_ms", "in sync"))
             if one.get(key) is not None

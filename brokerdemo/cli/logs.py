@@ -125,7 +125,8 @@ class _Reader:
         for target in self._targets:
             if not any(_is_named(process, target) for process in processes):
                 known = ", ".join(sorted(process.removeprefix("broker ") for process in processes))
-                raise ClusterError(Code.NOT_FOUND, f"{target!r} has no log", f"there are {known}", "brokerdemo logs 1")
+                why = f"there are {known}; the log of a broker on another host is on that host"
+                raise ClusterError(Code.NOT_FOUND, f"{target!r} has no log", why, "brokerdemo logs 1")
 
     def new_lines(self, *, unfinished: bool) -> Iterator[_Line]:
         """Yield the lines written since the last call. `unfinished` includes a last line that has no newline yet."""

@@ -167,6 +167,7 @@ class ClusterContext:
             coordination=tuple(server.name for server in self.coordination_servers),
             coordination_leader=coordination_leader[0] if coordination_leader else None,
             coordinators=coordinators,
+            remote=frozenset(self.remote_brokers.seen),
         )
 
     async def _coordinators(self, names: set[str]) -> dict[str, int]:
