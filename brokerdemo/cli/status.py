@@ -159,7 +159,21 @@ def _lines(found: "Status", *, wide: bool) -> list[str]:
         lines += _partition_lines(partitions)
     if problems := health.problems(found):
         lines += ["", *(paint(screen.typeable(f"! {text}"), "warn") for text in problems)]
-    return lines + _moves(found)
+    return lines + _moves(found) + _next_steps(found)
+
+
+def _next_steps(found: "Status") -> list[str]:
+    """Suggest the commands that repair this host's processes, except those that `_moves` has suggested."""
+    faults = found.get("faults", ())
+    timed = {fault["target"] for fault in faults if "left_ms" in fault}
+    covered = {due["broker"] for due in found.get("replica_moves_due", ()) if due["reason"] == "broker_lost"}
+    members = found["coordination"].get("members") or {}
+    states: dict[int | str, str] = {name: "paused" for name, one in members.items() if one["state"] == "paused"}
+    for broker in found["brokers"]:
+        if broker.get("local", True) and broker["id"] not in covered and "resumes_in_ms" not in broker:
+            states[broker["id"]] = broker["state"]
+    commands = health.repairs({fault["target"] for fault in faults} - covered - timed, states, faults)
+    return [screen.typeable(f"  next: {'     '.join(commands)}")] if commands else []
 
 
 def _external_lines(found: "ExternalStatus", *, wide: bool) -> list[str]:

@@ -110,7 +110,8 @@ def test_status_names_the_brokers_that_a_partition_waits_for(fake: Fake, cli: Cl
     fake.answers["status"] = lambda request: (
         STATUS | {"brokers": brokers, "topics": [{"name": "t", "partitions": partitions}]}
     )
-    assert cli("status").lines[-2:] == [
+    assert cli("status").lines[-3:] == [
         "! t/0, t/1 are offline, waiting for brokers 2,3, which may have records that no live broker has",
         "!   to continue without those records: brokerdemo elect --unclean t/0",
+        "  next: brokerdemo restart 2,3",
     ]
