@@ -43,7 +43,6 @@ from brokerdemo.kafka.api.topics import (
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 
 POLL_S = 0.05
-_SET_BY_HAND = (ConfigSource.TOPIC, ConfigSource.BROKER, ConfigSource.ALL_BROKERS)
 _SOURCES = {"topic": ConfigSource.TOPIC, "broker": ConfigSource.BROKER, "group": ConfigSource.GROUP}
 
 
@@ -135,11 +134,9 @@ class Administration(AdminClient):
 
     async def settings(self, scope: str, *, by_hand: bool = True) -> dict[str, str]:
         """Return the settings that were explicitly set for a scope. With `by_hand=False`, return all effective ones."""
-        return {
-            one.name: one.value or ""
-            for one in await self._describe_configs(scope)
-            if not one.is_sensitive and (not by_hand or one.config_source in _SET_BY_HAND)
-        }
+        if by_hand:
+            return {key: value for key, value in (await self.own_settings(scope)).items() if value is not None}
+        return {one.name: one.value or "" for one in await self._describe_configs(scope) if not one.is_sensitive}
 
     async def own_settings(self, scope: str) -> dict[str, str | None]:
         """Return the settings of a scope, without inherited ones. Kafka hides secret and unknown ones, as None."""

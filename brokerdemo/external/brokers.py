@@ -3,7 +3,7 @@
 Times count from just before a command is run, so they include the command's start-up.
 """
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Container, Iterable
 from contextlib import suppress
 from functools import partial
 
@@ -43,7 +43,7 @@ class BrokerControl:
         """The brokers whose restart has begun and not finished, also if it has failed or was interrupted."""
         self._started: set[int] = set()
         """Those of `_restarting` whose restart command has succeeded."""
-        self._disturbed: set[int] = set()
+        self._returned: set[int] = set()
         self._options = options
         self._observer = observer
         self._metadata = observer.metadata
@@ -111,7 +111,7 @@ class BrokerControl:
 
     def _note_running(self, broker: int) -> None:
         """End the fault of a broker that runs again."""
-        self._disturbed.add(broker)
+        self._returned.add(broker)
         was_away = broker in self._metadata.away
         self._metadata.away.discard(broker)
         if (pause := self.paused.pop(broker, None)) is not None:
@@ -173,16 +173,17 @@ class BrokerControl:
         in_sync_ms = round((trio.current_time() - began) * 1000, 1)
         self._restarting.discard(broker)
         self._started.discard(broker)
-        await self.await_all_replicas()  # so that the next fault endangers nobody's records
+        await self.await_replicas()  # so that the next fault endangers nobody's records
         return {"broker": broker, "registered_ms": registered_ms, "in_sync_ms": in_sync_ms}
 
-    async def await_all_replicas(self) -> None:
-        """Wait until the running brokers that the run had stopped are in sync with the leaders of all topics."""
+    async def await_replicas(self, ignored_topics: Container[str] = ()) -> None:
+        """Read all topics, and wait until the brokers that the run has brought back are in sync with their leaders."""
 
         def have_caught_up() -> bool:
-            running = self._disturbed - set(self.unrestored())
-            led = (p for p in self._metadata.state.partitions.values() if p.leader >= 0)
-            return all(running.intersection(p.replicas).issubset(p.isr) for p in led)
+            running = self._metadata.live - set(self.unrestored())
+            returned, partitions = self._returned & running, self._metadata.state.partitions.items()
+            led = (p for key, p in partitions if p.leader in running and key.topic not in ignored_topics)
+            return all(returned.intersection(p.replicas).issubset(p.isr) for p in led)
 
         await self._observer.refresh(all_topics=True)
         await self._observer.until(have_caught_up, "the replicas of all topics to be in sync")

@@ -59,7 +59,12 @@ class ExternalOptions:
 
     @property
     def client_settings(self) -> dict[str, str]:
-        return ClientConfig.read(self.client_config).settings
+        """The settings of `client_config` for librdkafka, which rejects Java's `sasl.jaas.config`."""
+        settings = ClientConfig.read(self.client_config).settings
+        if settings.pop("sasl.jaas.config", None) is not None:
+            login = self.login
+            settings |= {"sasl.username": login.user, "sasl.password": login.password}
+        return settings
 
     @property
     def login(self) -> Login:

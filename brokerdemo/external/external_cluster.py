@@ -139,7 +139,7 @@ class ExternalCluster:
                 await attempt(f"broker {broker} is not back", partial(brokers.restart, broker), restart)
 
         await for_all(brokers.unrestored(), bring_back)
-        await attempt("replicas are out of sync", brokers.await_all_replicas)
+        await attempt("replicas are out of sync", brokers.await_replicas)
         for scope, settings in resources.replaced.items():
             repairs = [
                 self._command("config", *(("unset", scope, key) if value is None else ("set", scope, f"{key}={value}")))
@@ -210,7 +210,8 @@ class ExternalCluster:
 
     async def _prepare_fault(self, request: Request) -> None:
         """Bring the state up to date, and count the topics that the targets name among the run's."""
-        await self._observer.refresh(all_topics=True)
+        # A scenario may hit its own topics while a replica is catching up, but nobody else's.
+        await self._brokers.await_replicas(ignored_topics=self._metadata.followed)
         for part in targets.parse(request.targets()):
             if part.excluded:
                 continue

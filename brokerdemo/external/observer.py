@@ -81,7 +81,9 @@ class Observer:
             raise ClusterError(Code.NOT_FOUND, what, why, "--bootstrap HOST:PORT")
         self._to_controllers = self._connections.another(self._nursery)
         with trio.move_on_after(FIRST_ANSWER_WITHIN_S):
-            await self._ask_quorum(min(self.metadata.live))
+            for broker in sorted(self.metadata.live):
+                if self.metadata.state.controller is None:  # a broker that has just started may not know it yet
+                    await self._ask_quorum(broker)
 
     async def _why_not(self) -> str:
         with trio.move_on_after(ANSWER_WITHIN_S):

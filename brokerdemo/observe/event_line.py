@@ -31,7 +31,8 @@ def sentence(event: JSON) -> str:
     typed = cast("Event", event)
     try:
         return (
-            _about_faults(typed)
+            _about_metadata(typed)
+            or _about_faults(typed)
             or _about_brokers(typed)
             or _about_partitions(typed)
             or _about_clients(typed)
@@ -126,6 +127,24 @@ def _outages(outages: list["Outage"]) -> str:
     from brokerdemo.observe.statements import conditions, wording  # slow to import
 
     return "; ".join(map(wording.say, conditions.of_outages(outages)))
+
+
+def _about_metadata(event: "Event") -> str:
+    """Describe an event of an external cluster, if the usual sentence would name something that only we have."""
+    if event.get("source") != "metadata":
+        return ""
+    match event["event"]:
+        case "broker_registered":
+            return f"broker {event['broker']} is listed in the metadata"
+        case "broker_lost":
+            return f"broker {event['broker']} is no longer listed in the metadata"
+        case "controller_elected":
+            return f"node {event['broker']} is the controller"
+        case "assignment_written":
+            return f"new metadata for {_partitions(event['partitions'])}"
+        case "config_applied":
+            return f"topic {event['znode'].rpartition('/')[2]} has {_pairs(event['changed'])}"
+    return ""
 
 
 def _about_faults(e: "Event") -> str | None:

@@ -68,6 +68,7 @@ async def settings(cluster):
     await cluster.configure("topic:payments", {"retention.ms": "7200000", "segment.ms": "7200000"})
     await cluster.configure("broker:2", {"log.retention.ms": "172800000"})
     assert await cluster.config.in_force("topic:payments", "retention.ms") == "7200000"
+    assert await cluster.config.get("topic:scratch") == {}, "inherited settings are not the topic's own"
 """
 
 

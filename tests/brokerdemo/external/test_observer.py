@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from bench.kafka_peer import SASL_CLIENT
 from brokerdemo.errors import ClusterError
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.external.metadata import StateFromMetadata
@@ -14,6 +15,7 @@ from brokerdemo.kafka.api.metadata import (
     MetadataResponsePartition,
     MetadataResponseTopic,
 )
+from brokerdemo.observe.event_line import sentence
 from brokerdemo.observe.model.cluster_model import ClusterModel
 
 
@@ -76,6 +78,24 @@ def test_the_election_of_a_controller_is_no_later_than_the_removal_of_its_predec
     seen.apply(answer([2, 3], 2, 1, [2, 3]), 8)
     assert seen.controller_is(2, 2, 31)["t_ns"] == 8
     assert seen.controller_is(3, 3, 50)["t_ns"] == 50
+
+
+def test_events_name_no_znode():
+    seen, _model = following("t")
+    events = [seen.controller_is(101, 1, 1), *seen.apply(answer([2, 3, 4], 2, 1, [2, 3]), 2)]
+    assert [sentence(event) for event in events[:4]] == [
+        "node 101 is the controller",
+        "broker 1 is no longer listed in the metadata",
+        "broker 4 is listed in the metadata",
+        "new metadata for t/0",
+    ]
+
+
+def test_a_jaas_login_is_converted_for_librdkafka(tmp_path):
+    (tmp_path / "client.properties").write_text(SASL_CLIENT)
+    settings = ExternalOptions(bootstrap="h:1", client_config=str(tmp_path / "client.properties")).client_settings
+    assert (settings["sasl.username"], settings["sasl.password"]) == ("tester", "for-tests")
+    assert "sasl.jaas.config" not in settings
 
 
 def test_a_killed_broker_is_back_once_it_is_listed_again():
