@@ -26,6 +26,7 @@ DOCS = Path(__file__).parent
 RUNS = 5
 WARM_S = 3.0  # the first writes after a start are slow
 TRAFFIC_S = 8.0
+OUTCOME_S = 2.0  # for the samples that show the producer's gap
 SIZE = {"width": 1280, "height": 720}
 
 
@@ -45,8 +46,11 @@ def record(home: str, target: str, coordination: int, *, traffic: bool = False) 
         cluster.call("await", event={"event": "first_ack"}, since=0)
         if traffic:
             cluster.call("traffic", action="start", target="all")
-        time.sleep(TRAFFIC_S if traffic else WARM_S)
+            time.sleep(TRAFFIC_S)
+            cluster.call("sample")  # a producer's rate needs two samples
+        time.sleep(WARM_S)
         cluster.call("kill", targets=target)
+        time.sleep(OUTCOME_S if traffic else 0)
         fault = cluster.call("timeline", fault="last")
         events = state_dir.recorded_events(state_dir.layout(name))
     page = Path(tempfile.mkdtemp(dir=home)) / "report.html"
@@ -69,7 +73,7 @@ def main() -> None:
         for theme in ("light", "dark"):
             page = browser.new_page(viewport=SIZE, color_scheme=theme, reduced_motion="reduce")
             page.goto(with_traffic.page.as_uri())
-            page.evaluate("player.seek(player.captioned.find((step) => step.event === 'first_ack').at_s)")
+            page.evaluate("player.seek(player.captioned.find((step) => step.label === 'producer').at_s)")
             page.screenshot(path=DOCS / f"dashboard-{theme}.png")
         page = browser.new_page(viewport=SIZE, color_scheme="light", reduced_motion="reduce")
         page.goto(election.page.as_uri())

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from brokerdemo.dashboard.traffic import longest_gap
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe.event_types import Event
 from brokerdemo.observe.events import is_internal
@@ -27,7 +28,7 @@ TITLE_MAX: Final = 56
 _LABELS: Final[Mapping[object, str]] = {
     t.FaultBegan: "fault", t.FaultHealed: "healed", t.ZnodeChanged: "znode", t.ControllerElected: "controller",
     t.RoleChanged: "election", t.LeaderChanged: "leaders", t.Truncated: "truncated", t.MovesDue: "delay",
-    t.FirstAck: "first record", t.RecordsChecked: "check", t.Rebalanced: "rebalance",
+    t.FirstAck: "first record", t.RecordsChecked: "check", t.Rebalanced: "rebalance", t.ProducerGap: "producer",
     ProcessStep.EXITED: "exit", ProcessStep.FENCED: "fenced", ProcessStep.RESUMED: "resumed",
     ReplicaStep.LEADS: "serving", ReplicaStep.ADDED: "copy", ReplicaStep.LEFT_ISR: "ISR",
     ReplicaStep.JOINED_ISR: "in sync", ReplicaStep.REMOVED: "moved", WritesStep.ALL_RESUMED: "writes",
@@ -62,6 +63,10 @@ def captions_of(
     """Return the captions for the events of a replay, by the `id` of the event. `history` has their changes."""
     changes = [one for one in observed_in(history, state) if one.evidence["t_ns"] >= reports[0]["t_ns"]]
     selected = [(events[0], opening(reports)), *_of_changes(reports, changes, state), *_of_events(reports, events)]
+    samples = (event for event in events if event["event"] == "brokers_sampled")
+    if gaps := [(one, gap) for one in samples if (gap := longest_gap(one["producers"], reports[0]["fault"]))]:
+        selected = [pair for pair in selected if not _is_success_of_prober(pair[1])]
+        selected.append(next(pair for pair in gaps if pair[1] == gaps[-1][1]))
     position = {id(event): number for number, event in enumerate(events)}
     captions: dict[int, list[Caption]] = {}
     shown: set[object] = set()
@@ -79,6 +84,13 @@ def captions_of(
     return captions
 
 
+def _is_success_of_prober(statement: t.Statement) -> bool:
+    match statement:
+        case t.FirstAck() | t.RecordsChecked(lost=0, unreadable=0, acks=None):
+            return True
+    return False
+
+
 def _of_changes(
     reports: Sequence[FaultReport], changes: Sequence[Observed], state: State
 ) -> Iterator[tuple[Event, t.Statement]]:
@@ -86,6 +98,7 @@ def _of_changes(
     own, is_unsafe = {report["fault"] for report in reports}, bool(state.started and state.started.get("unsafe"))
     cut_off = {report["target"] for report in reports if report["kind"] == "cut"}
     replaced: dict[str, int] = {}  # the partitions whose new leader does not serve yet, with their old leader
+    deposed: set[int] = set()
     shows_outage = False
     for _, statement, event in changes:
         match statement:
@@ -107,10 +120,13 @@ def _of_changes(
                 shows_outage = True
             case t.LeaderChanged() | t.ReplicaChanged() | t.Truncated() if is_internal(statement.subjects[0]):
                 continue
-            case t.ReplicaChanged(_, broker, ReplicaStep.LEFT_ISR) if broker in replaced.values():
+            case t.ReplicaChanged(_, broker, ReplicaStep.LEFT_ISR) if broker in deposed:
                 continue
+            case t.ReplicaChanged(_, broker, ReplicaStep.JOINED_ISR):
+                deposed.discard(broker)
             case t.LeaderChanged(names, old):
                 replaced |= dict.fromkeys(names, old)
+                deposed.add(old)
             case t.ReplicaChanged(names, broker, ReplicaStep.LEADS):
                 if not (old_leaders := {name: replaced.pop(name) for name in names if name in replaced}):
                     continue

@@ -1,29 +1,23 @@
 """Collects the events that follow one command's faults, and derives their summary and their replay.
 
-A replay has one or more parts, called acts. The page plays each act as soon as it is complete:
-
-    failover      until the prober has checked its records. If partitions take no writes, it can be played after the
-                  prober's first check, and grows until clients can write again.
-    return        a broker that was replaced while it was paused or cut off is back, and has registered again.
-    truncation    such a broker, or one that was restarted, has removed records that the new leader lacks.
-    reassignment  the replicas of a broker that stayed away have moved to other brokers.
-    client        another client than the prober has reported what it has lost.
-
-A replay ends at the latest when the next fault begins.
+A replay is complete, and can be played, once the failover is over and the prober has checked its records. It keeps
+growing until the fault has ended and all replicas are in sync again, or until the next fault begins.
 """
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Any, Final
 
 from brokerdemo.dashboard.captions import opening, title_of
 from brokerdemo.dashboard.page_state import PageState, Values
-from brokerdemo.dashboard.quiz import questions
+from brokerdemo.dashboard.quiz import Clients, questions
 from brokerdemo.dashboard.replay import Frame, frames_of, steps
 from brokerdemo.dashboard.sample_values import SampleValues
+from brokerdemo.dashboard.traffic import has_writers, longest_gap
 from brokerdemo.durations import NS_PER_S, readable_ms
 from brokerdemo.internal_topics import OWN_TOPICS, PROBER_TOPIC
 from brokerdemo.observe.event_types import Event
-from brokerdemo.observe.events import some
+from brokerdemo.observe.events import partition_of, some
 from brokerdemo.observe.fault_kinds import GRACEFUL, kind_of, processes_name
 from brokerdemo.observe.fault_report import STAGES, FaultReport
 from brokerdemo.observe.model.cluster_model import ClusterModel
@@ -38,14 +32,7 @@ from brokerdemo.observe.statements.wording import say, sentence
 EVENTS_PER_FAULT_MAX: Final = 5_000
 NAMED_FAULTS_MAX: Final = 100
 OUTCOME_WITHIN_NS: Final = 2 * NS_PER_S
-_FIRST_EVENTS: Final = {
-    "failover": "fault_injected",
-    "return": "fault_healed",
-    "truncation": "log_truncated",
-    "reassignment": "replica_moves_scheduled",
-    "client": "client_checked",
-}
-"""The event with which each act begins."""
+"""For how long after the recovery a replay continues, so that it has a sample of the outcome."""
 _OUTCOMES: Final = {
     Verdict.WAS_SLOW: "slow writes", Verdict.IS_SLOW: "slow writes", Verdict.NO_OUTAGE: "no outage",
     Verdict.NO_OUTAGE_SO_FAR: "no outage so far", Verdict.NO_FAILOVER: "no failover",
@@ -66,52 +53,52 @@ class FaultRecord:
         self._before = before
         self._sampled = sampled
         self._events: list[Event] = [injected, *injected.get("earlier", ())]
-        self._end_ns: int | None = None
-        """The time at which the replay ends, unless another act follows; None while it is growing."""
-        self._acts: list[str] = []
-        """The acts that are complete, in the order in which they ended."""
+        self._complete_ns: int | None = None
+        self._over_ns: int | None = None
+        """Since when the faults have ended, and all replicas are in sync."""
         self._awaits_prober = "probed" in injected or bool(injected.get("conditions", {}).get("writes_per_s"))
         self._awaits_check = faults[0].has_moments
         self._is_followed = False
-        self._healed: set[int | str] = set()
-        self._returned: set[int] = set()
         self._client: t.RecordsChecked | None = None
+        self._gap: t.ProducerGap | None = None
+        self.truncations: dict[int, t.Truncated] = {}
+        """What each broker has truncated of users' partitions before the next fault."""
+        self._truncated = Counter[tuple[str, int]]()
+        """The number of those records by partition and first offset, because several replicas may have had them."""
 
     def feed(self, event: Event) -> bool:
-        """Add an event that the model has applied to the replay. Return True if it has completed an act."""
-        is_own, acts = event.get("fault") in self._ids, len(self._acts)
-        is_check = is_own and event["event"] in ("records_checked", "client_checked")
-        if is_check or not (self._is_followed or len(self._events) >= EVENTS_PER_FAULT_MAX):
-            self._events.append(event)
-        if event["event"] == "fault_injected" and not is_own:
+        """Add an event that the model has applied. Return True if it may have changed the summary."""
+        is_own, before = event.get("fault") in self._ids, (self._complete_ns, self._over_ns, self._gap)
+        if event["event"] in ("fault_injected", "cluster_stopping") and not is_own and not self._is_followed:
             self._is_followed = True
-            self._end_ns = event["t_ns"] if self._end_ns is None else self._end_ns
-            self._events = self._shown_events()
-        elif not self._is_followed:
+            if event["event"] == "fault_injected" and self._model.latest[0].incident is self._faults[0].incident:
+                self._events.append(event)  # the last caption names the fault that overlaps
+        is_late = self._over_ns is not None and event["t_ns"] > self._over_ns + OUTCOME_WITHIN_NS
+        is_open = not (self._is_followed or is_late)
+        is_check = is_own and event["event"] in ("records_checked", "client_checked")
+        if is_check or (is_open and len(self._events) < EVENTS_PER_FAULT_MAX):
+            self._events.append(event)
+        if is_open:
             self._follow(event, is_own=is_own)
-        if event["event"] == "client_checked" and is_own:
-            at_ms = self._faults[0].ms(event["t_ns"])
-            self._client = t.RecordsChecked(at_ms, event["acked"], event["lost"], acks=event["acks"])
-            self._complete("client")
-        if self._end_ns is not None and (is_check or len(self._acts) > acts or self._is_truncation(event)):
-            self._end_ns = max(self._end_ns, event["t_ns"])
-        return len(self._acts) > acts
-
-    def _is_truncation(self, event: Event) -> bool:
-        """Return True if a target has truncated the log of a user's partition, before any later fault."""
-        if event["event"] != "log_truncated" or event["topic"] in OWN_TOPICS or self._is_followed:
-            return False
-        return any(fault.target == event["broker"] for fault in self._faults)
-
-    def _complete(self, act: str) -> None:
-        if act not in self._acts:
-            self._acts.append(act)
+        match event["event"]:
+            case "client_checked" if is_own:
+                at_ms = self._faults[0].ms(event["t_ns"])
+                self._client = t.RecordsChecked(at_ms, event["acked"], event["lost"], acks=event["acks"])
+                return True
+            case "log_truncated" if event["topic"] not in OWN_TOPICS and not self._is_followed:
+                names, broker, records = self.truncations.get(event["broker"], ((), event["broker"], 0))
+                name, count = partition_of(event), event["to_offset"] - event["from_offset"]
+                self._truncated |= Counter({(name, event["from_offset"]): count})
+                self.truncations[broker] = t.Truncated(tuple(sorted({*names, name})), broker, records + count)
+                return True
+            case "brokers_sampled" if not self._is_followed:
+                self._gap = longest_gap(event["producers"], self.id)
+        return before != (self._complete_ns, self._over_ns, self._gap)
 
     def _follow(self, event: Event, *, is_own: bool) -> None:
         # A cut of several brokers may cost only some of them their session.
         awaited = [one for one in self._faults if one.detected_by or not kind_of(one.injected).part] or self._faults
         is_settled = all(fault.settled for fault in awaited)
-        returning = {one.target for one in self._faults if isinstance(one.target, int) and _will_return(one)}
         match event["event"]:
             case "records_checked" if is_own and is_settled:
                 self._awaits_prober = False
@@ -119,37 +106,12 @@ class FaultRecord:
                 self._awaits_prober = False
             case "partitions_checked" if is_settled:
                 self._awaits_check = False  # the verdict must know whether clients can write
-            case "fault_healed" if is_own:
-                self._healed.add(event["target"])
-            case "broker_registered" if event["broker"] in returning & self._healed:
-                self._returned.add(event["broker"])
-            case "log_truncated" if self._acts and self._is_truncation(event):
-                self._complete("truncation")
-            case "replica_moves_finished" if self._acts:
-                started = [one.replica_moves for one in self._faults if one.replica_moves.started_ns]
-                if started and all(moves.finished_ns for moves in started):
-                    self._complete("reassignment")
         is_writable = all(fault.moments.writable_ns is not None or not fault.has_moments for fault in self._faults)
         if is_settled and not self._awaits_prober and (is_writable or not self._awaits_check):
-            self._complete("failover")
-            if returning and returning <= self._returned:
-                self._complete("return")
-            is_away = any(fault.is_lasting or fault.target in self._healed for fault in self._faults)
-            awaits_return = is_away and not returning <= self._returned
-            if self._end_ns is None and is_writable and not awaits_return and all(one.recovered for one in awaited):
-                self._end_ns = self._model.now_ns
-
-    def _shown_events(self) -> list[Event]:
-        """Return the events up to the end of the replay, and the next sample with its ISRs, which shows the outcome."""
-        if (end_ns := self._end_ns) is None:
-            return list(self._events)
-        later = (one["t_ns"] for one in self._events if one["event"] == "brokers_sampled" and one["t_ns"] > end_ns)
-        sampled_ns = next((t_ns for t_ns in later if t_ns - end_ns < OUTCOME_WITHIN_NS), end_ns)
-        return [
-            event
-            for event in self._events
-            if event["t_ns"] <= (sampled_ns if event["event"] in ("brokers_sampled", "isr_changed") else end_ns)
-        ]
+            self._complete_ns = self._complete_ns or self._model.now_ns
+        has_ended = self._complete_ns and is_writable and not any(fault.is_lasting for fault in self._faults)
+        is_over = has_ended and self._model.outages.is_replicated
+        self._over_ns = (self._over_ns or self._model.now_ns) if is_over else None
 
     def _reports(self) -> list[FaultReport]:
         return [self._model.report(fault) for fault in self._faults]
@@ -164,13 +126,19 @@ class FaultRecord:
         stages = _stages(reports, recovery)
         outcome = _OUTCOMES.get(recovery.verdict) or readable_ms(recovery.ms or 0)
         obstacle = next(measurements.pending(reports), None) if recovery.ms is None else None
-        related = obstacle or measurements.longest_wait(reports)
+        related = obstacle or self._gap or measurements.longest_wait(reports)
+        truncated = self._truncated.total()
+        clients = Clients(self._gap, truncated if truncated or self._over_ns else None)
+        serving_ms = measurements.stage_ms(reports, "serving") or measurements.stage_ms(reports, "detected")
+        complete_ms = self._complete_ns and self._faults[0].ms(self._complete_ns)
         return {
             "kind": first["kind"],
             "name": _name(reports),
             "outcome": outcome,
             "lost": max((check.lost for check in checks if not check.unreadable), default=None),
             "harm": "; ".join(say(harm) for harm in harms if harm),
+            "truncated": truncated,
+            "truncations": "; ".join(map(say, self.truncations.values())),
             "happened": title_of(opening(reports)),
             "target": first["target"],
             "faults": [fault.id for fault in self._faults],
@@ -179,20 +147,19 @@ class FaultRecord:
             "recovered": all(report["recovered"] for report in reports),
             "moments": _moments(reports, recovery, outcome) if "moments" in first else [],
             "verdict": {"title": title_of(recovery), "detail": sentence(say(related)) if related else ""},
-            "complete": bool(self._acts) or self._is_followed,
-            "acts": len(self._acts),
-            "questions": questions(reports, self._before),
+            "complete": self._complete_ns is not None or self._is_followed,
+            "failover_ms": serving_ms and complete_ms and max(serving_ms, complete_ms),
+            "questions": questions(reports, self._before, clients if has_writers(self._sampled.values) else None),
             "stages": stages,
         }
 
     def frames(self) -> list[Frame]:
-        return list(frames_of(self._faults, self._reports(), self._before, self._sampled, self._shown_events()))
+        return list(frames_of(self._faults, self._reports(), self._before, self._sampled, self._events))
 
     def replay(self) -> dict[str, Any]:
-        """Return the replay as JSON for the page. `acts_at_s` has the playback time at which each act begins."""
+        """Return the replay as JSON for the page."""
         checks = [one for one in self._events if one["event"] == "records_checked" and one.get("fault") in self._ids]
         played, wait = steps(self._faults, self.frames()), measurements.longest_wait(self._reports())
-        first_at_s = {step["event"]: step["at_s"] for step in reversed(played) if step["title"]}
         return {
             "fault": self.id,
             "t0_ms": round(self._faults[0].t0_ns / 1e6, 3),
@@ -201,13 +168,7 @@ class FaultRecord:
             "waited_ms": wait.ms if wait else None,
             "before": PageState(self._before).values | self._sampled.values,
             "steps": played,
-            "acts_at_s": [first_at_s.get(_FIRST_EVENTS[act], 0.0) for act in self._acts],
         }
-
-
-def _will_return(fault: Fault) -> bool:
-    """Return True if a broker was replaced while it was paused or cut off, so that its return will be an act."""
-    return fault.injected["kind"] in ("pause", "cut") and fault.detected_by is not None
 
 
 def _name(reports: Sequence[FaultReport]) -> str:

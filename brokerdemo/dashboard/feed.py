@@ -10,10 +10,7 @@ import trio
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
-from brokerdemo.cluster.replies import Status
-from brokerdemo.dashboard.headline import headline
-from brokerdemo.dashboard.recording import Recording
-from brokerdemo.dashboard.sample_values import SampleValues
+from brokerdemo.dashboard.live_view import LiveView
 from brokerdemo.errors import ClusterError
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.event_types import Ack, Event
@@ -77,9 +74,7 @@ class Feed:
     def __init__(self, cluster: str) -> None:
         self.place = state_dir.layout(cluster)
         self.client = AsyncControlClient(self.place.socket_path)
-        self.recording = Recording()
-        self._status: Status | None = None
-        self._sampled = SampleValues()
+        self.view = LiveView()
         self._viewers: set[Viewer] = set()
         self._has_viewers = trio.Event()
         self._has_event = trio.Event()
@@ -98,12 +93,11 @@ class Feed:
             self._viewers.discard(viewer)
             if not self._viewers:
                 self._has_viewers = trio.Event()
-                self._status, self._sampled = None, SampleValues()  # they are not polled any more
+                self.view.forget_polled()
 
     def _values(self) -> dict[str, Any]:
-        values = self.recording.values
         buttons = {name: kind.button for name, kind in KINDS.items() if kind.button}
-        return {**values, **self._sampled.values, "headline": headline(values, self._status), "fault_kinds": buttons}
+        return {**self.view.values, **self.view.summary(time.monotonic_ns()), "fault_kinds": buttons}
 
     def _notify(self, **message: Any) -> None:
         for viewer in self._viewers:
@@ -111,18 +105,18 @@ class Feed:
 
     async def run(self, *, until_down: bool = False) -> None:
         """Follow the cluster until cancelled. With `until_down`, return once the cluster has stopped."""
-        self.recording = Recording(state_dir.recorded_events(self.place))
+        self.view = LiveView(state_dir.recorded_events(self.place))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._count_acks)
             nursery.start_soon(self._poll_status)
             nursery.start_soon(self._poll_samples)
             while True:
                 while await self._is_up():
-                    self.recording = Recording(state_dir.recorded_events(self.place))
+                    self.view = LiveView(state_dir.recorded_events(self.place))
                     with suppress(ClusterError):  # the cluster is stopped, or this reader fell behind
                         await self._follow()
-                self._status, self._sampled = None, SampleValues()
-                if self.recording.stopped():
+                self.view.forget_polled()
+                if self.view.recording.stopped():
                     self._notify(values=self._values())
                 if until_down:
                     await trio.sleep(2 * COALESCE_S)  # give open pages time to receive the final state
@@ -141,17 +135,15 @@ class Feed:
         return True
 
     async def _follow(self) -> None:
-        async with self.client.request(verbs.events(follow=True, since=self.recording.last_seq)) as answers:
+        async with self.client.request(verbs.events(follow=True, since=self.view.recording.last_seq)) as answers:
             self._notify(values=self._values())
             async for answer in answers:
                 event: Event = answer["event"]
-                changes = self.recording.apply(event)
+                changes = self.view.apply(event)
                 self._has_event.set()
-                if self._viewers and event["event"] != "brokers_sampled":  # the polled samples are complete
-                    changes |= self._sampled.apply(event)
                 if changes and self._viewers:
                     if "cluster" in changes:
-                        changes["headline"] = headline(changes, self._status)
+                        changes |= self.view.summary(time.monotonic_ns())
                     causes = {key: event["event"] for key in changes if key.startswith("znode ")}
                     self._notify(changes=changes, causes=causes)
 
@@ -166,8 +158,8 @@ class Feed:
             with suppress(ClusterError), trio.move_on_after(STATUS_WITHIN_S):
                 status = await self.client.call(verbs.status())
             if self._viewers:
-                self._status = status
-                self._notify(changes={"headline": headline(self.recording.values, status)})
+                self.view.status = status
+                self._notify(changes=self.view.summary(time.monotonic_ns()))
             pause_s = PAUSE_PER_STATUS * (trio.current_time() - began_s)
             await trio.sleep(min(max(pause_s, STATUS_EVERY_S), STATUS_EVERY_MAX_S))
             with trio.move_on_after(QUIET_STATUS_SLOWER * (self._poll_every_s - SAMPLE_EVERY_S)):
@@ -182,7 +174,7 @@ class Feed:
                 sample = await self.client.call(verbs.sample())
                 size = sum(len(logs["partitions"]) for logs in sample["logs"])
                 size += sum(len(group["offsets"]) for group in sample["groups"].values())
-                if self._viewers and (changes := self._sampled.replace(sample, began_ns, sample["demo_clients"])):
+                if self._viewers and (changes := self.view.add_sample(sample, began_ns, time.monotonic_ns())):
                     self._notify(changes=changes)
             is_busy = time.monotonic_ns() - began_ns > BUSY_AFTER_NS
             self._poll_every_s = max(SAMPLE_EVERY_S, size * PAUSE_PER_VALUE_S * (2 if is_busy else 1))
@@ -196,7 +188,7 @@ class Feed:
             partitions: list[list[Ack]] = []
             with suppress(ClusterError):
                 partitions = (await self.client.call(verbs.acks(since_ns=since_ns)))["partitions"]
-            prober = self._status.get("prober") if self._status else None
+            prober = self.view.status.get("prober") if self.view.status else None
             topic = prober["topic"] if prober else PROBER_TOPIC
             self._notify(acks={"since_ms": since_ns / 1e6, "topic": topic, "partitions": partitions})
             await trio.sleep(self._poll_every_s)

@@ -1,19 +1,25 @@
-"""The headline of the live page. It says what `brokerdemo status` says, from the same reply and the same code."""
+"""The headline of the live page: the most important statement, and the problems that `brokerdemo status` lists."""
 
 import textwrap
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, TypedDict
 
 from brokerdemo.cluster import health
 from brokerdemo.cluster.replies import Status
-from brokerdemo.observe.fault_kinds import listed
+from brokerdemo.dashboard.captions import title_of
+from brokerdemo.dashboard.traffic import has_writers
 from brokerdemo.observe.statements import conditions
 from brokerdemo.observe.statements import types as t
-from brokerdemo.observe.statements.wording import sentence
-from brokerdemo.plurals import noun_for, plural
+from brokerdemo.observe.statements.wording import explain, sentence
+from brokerdemo.plurals import plural
 
 DETAIL_MAX: Final = 150
 """The number of characters that fit into two lines of the projector view."""
+_PRECEDENCE: Final = (
+    t.MemberSilent, t.Copying, t.MemberExpired, t.OwnerChanged, t.Truncated, t.ReplicaChanged, t.WatermarkWaits,
+    t.TransactionOpen,
+)  # fmt: skip
+"""What can be the title while all partitions take writes."""
 _NOT_UP: Final = {
     None: ("There is no cluster.", "Start one: brokerdemo up"),
     "starting": ("The cluster starts.", ""),
@@ -27,27 +33,25 @@ class Headline(TypedDict):
 
     title: str
     detail: str
-    """The first problems, or a suggestion if there are none."""
+    """The first problems, or the explanation of a term if there are none."""
     more: list[str]
     """The problems that do not fit into `detail`."""
 
 
-def headline(values: Mapping[str, Any], status: Status | None) -> Headline:
-    """Return the headline for the page's `values` and the supervisor's latest `status`, which is None if unknown."""
+def headline(values: Mapping[str, Any], status: Status | None, current: Sequence[t.Statement] = ()) -> Headline:
+    """Return the headline for the page's `values` and the supervisor's latest `status`, which is None if unknown.
+
+    `current` has the conditions of the traffic, and the changes that have just happened, newest first.
+    """
     state = values.get("cluster", {}).get("state")
     if state != "up" or status is None:
         title, detail = _NOT_UP.get(state, ("Waiting for the cluster's status.", ""))
         return {"title": title, "detail": detail, "more": []}
-    model = health.as_model(status)
-    troubles = [*health.unhealthy(status, model), *conditions.under_replicated(model), *health.stalled(status)]
-    # The reason why clients cannot write comes first, so that it always fits.
-    troubles.sort(key=lambda one: not (isinstance(one, t.Unwritable) and one.effect != "offline"))
-    title = _title(status, troubles)
-    problems = [line.strip() for line in health.lines_of([*troubles, *health.planned(status, model)])]
-    problems += status.get("stalls", ())
+    subject, troubles = select(values, status, current)
+    title = title_of(subject)
+    problems = [*(line.strip() for line in health.lines_of(troubles)), *status.get("stalls", ())]
     if not problems:
-        detail = "Kill a broker, and see how long that stays true." if status["topics"] else ""
-        return {"title": title, "detail": detail, "more": []}
+        return {"title": title, "detail": explain(subject), "more": []}
     count = len(problems)
     while count > 1 and len(_sentence(problems, count)) > DETAIL_MAX:
         count -= 1
@@ -57,27 +61,38 @@ def headline(values: Mapping[str, Any], status: Status | None) -> Headline:
     return {"title": title, "detail": detail, "more": problems[count:]}
 
 
-def _title(status: Status, troubles: Sequence[t.Condition]) -> str:
+def select(
+    values: Mapping[str, Any], status: Status, current: Sequence[t.Statement] = ()
+) -> tuple[t.Statement, list[t.Condition]]:
+    """Return the statement for the title, and the conditions below it. Users' producers displace the prober."""
+    model, total = health.as_model(status), len(health.partitions_of(status["topics"]))
+    stalled, troubles = health.stalled(status), [*health.unhealthy(status, model), *conditions.under_replicated(model)]
+    # The reason why clients cannot write comes first, so that it always fits.
+    troubles.sort(key=lambda one: not (isinstance(one, t.Unwritable) and one.effect != "offline"))
+    prober = [] if has_writers(values) else stalled
+    titles: list[t.Statement] = [
+        *_outages(status, troubles, total),
+        *(one for kind in _PRECEDENCE for one in current if isinstance(one, kind)),
+        *prober,
+        t.Availability("led" if troubles or stalled or status.get("stalls") else "served", total, total),
+    ]
+    return titles[0], [one for one in (*troubles, *prober, *health.planned(status, model)) if one is not titles[0]]
+
+
+def _outages(status: Status, troubles: Sequence[t.Condition], total: int) -> Iterator[t.Statement]:
     if status["coordination"]["state"] != "connected":
-        return "The coordination service does not answer."
-    partitions = health.partitions_of(status["topics"])
-    if offline := health.degraded(partitions.values())[1]:
-        return f"{offline} of {plural(len(partitions), 'partition')} {noun_for(offline, 'is', 'are')} offline."
+        yield t.Missing.COORDINATION
+    if offline := health.degraded(health.partitions_of(status["topics"]).values())[1]:
+        yield t.Availability("offline", offline, total)
     # A broker that hangs or has died keeps its registration, and its partitions, until its session ends.
-    if silent := [one["id"] for one in status["brokers"] if one["state"] != "live" and one["epoch"] is not None]:
-        is_fenced = all(one.get("fenced") for one in status["brokers"] if one["id"] in silent)
-        who = f"{noun_for(len(silent), 'Broker')} {listed(silent)} {noun_for(len(silent), 'is', 'are')}"
-        return f"{who} fenced." if is_fenced else f"{who} silent."
+    if silent := [one for one in status["brokers"] if one["state"] != "live" and one["epoch"] is not None]:
+        state = "fenced" if all(one.get("fenced") for one in silent) else "silent"
+        yield t.ProcessesAre(tuple(one["id"] for one in silent), state)
     if blocked := sum(len(one.subjects) for one in troubles if isinstance(one, t.Unwritable)):
-        return f"{blocked} of {plural(len(partitions), 'partition')} {noun_for(blocked, 'is', 'are')} not writable."
-    if health.stalled(status):
-        return "Writes are delayed."
-    if not partitions:
-        return "The cluster has no topic yet."
-    return "Every partition has a leader." if troubles or status.get("stalls") else "Every partition is served."
+        yield t.Availability("not writable", blocked, total)
 
 
 def _sentence(problems: Sequence[str], count: int) -> str:
     """Join the first `count` problems, and count the others."""
-    others = [f"and {len(problems) - count} more"] if count < len(problems) else []
+    others = [f"and {plural(len(problems) - count, 'more condition')}"] if count < len(problems) else []
     return sentence("; ".join([*problems[:count], *others]))

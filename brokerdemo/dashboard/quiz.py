@@ -2,14 +2,14 @@
 
 from collections.abc import Sequence
 from itertools import pairwise
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from brokerdemo.durations import readable_ms
 from brokerdemo.observe.fault_kinds import POWER_CUT
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements import measurements
-from brokerdemo.observe.statements.types import LongestWait, RecordsChecked
+from brokerdemo.observe.statements.types import ProducerGap, RecordsChecked
 
 _DETECTED: Final = {
     "certificate": "the operating system",
@@ -21,16 +21,32 @@ _DETECTED: Final = {
 _FEW: Final = 100
 
 
-def questions(reports: Sequence[FaultReport], before: State) -> list[dict[str, Any]]:
+class Clients(NamedTuple):
+    """What a fault has meant for the users' producers. A field is None while it is not known."""
+
+    gap: ProducerGap | None
+    truncated: int | None
+
+
+def questions(reports: Sequence[FaultReport], before: State, clients: Clients | None) -> list[dict[str, Any]]:
     """Return multiple-choice questions for a class to answer before a fault is replayed.
 
     Each has the text `ask`, the `answers`, the index `truth` of the correct answer (None if it is not known yet), and
-    the actual outcome `was`. `before` is the state before the fault.
+    the actual outcome `was`. `before` is the state before the fault. Without `clients`, they are about the prober.
     """
     report = next((one for one in reports if one["detected_by"]), reports[0])
-    quiz = [_who_leads(report, before) or _who_notices(report), _how_long(report, measurements.longest_wait(reports))]
-    if report["conditions"] and report["conditions"].get("writes_per_s"):
-        quiz.append(_how_many(measurements.records(reports)))
+    quiz = [_who_leads(report, before) or _who_notices(report)]
+    if clients:
+        gap_ms = clients.gap.ms if clients.gap and not clients.gap.is_ongoing else None
+        quiz.append(_how_long("For how long does a producer get no acknowledgement, at most?", report, gap_ms))
+    else:
+        wait = measurements.longest_wait(reports)
+        wait_ms = wait.ms if wait and not wait.is_waiting else None
+        quiz.append(_how_long("How long does the prober wait, at most?", report, wait_ms))
+    if clients and "damage" not in report:  # a damaged disk loses records without a truncation
+        quiz.append(_how_many("How many of the producers' records are truncated?", clients.truncated))
+    elif report["conditions"] and report["conditions"].get("writes_per_s"):
+        quiz.append(_how_many_lost(measurements.records(reports)))
     return quiz
 
 
@@ -58,21 +74,25 @@ def _who_notices(report: FaultReport) -> dict[str, Any]:
     return _question("Who notices first?", answers, truth)
 
 
-def _how_long(report: FaultReport, wait: LongestWait | None) -> dict[str, Any]:
+def _how_long(ask: str, report: FaultReport, ms: float | None) -> dict[str, Any]:
     """Return the question about the longest client wait. Its ranges are scaled to the session timeout."""
     limits = [round((report["session_timeout_ms"] or 1500) / 1000 * share, 1) for share in (0.2, 0.6, 2)]
     answers = [f"less than {limits[0]:g} s", *(f"{a:g} to {b:g} s" for a, b in pairwise(limits)), "longer"]
-    ask = "How long does the prober wait, at most?"
-    if wait is None or wait.is_waiting:
+    if ms is None:
         return _question(ask, answers, None)
-    return _question(ask, answers, sum(wait.ms / 1000 >= limit for limit in limits), readable_ms(wait.ms))
+    return _question(ask, answers, sum(ms / 1000 >= limit for limit in limits), readable_ms(ms))
 
 
-def _how_many(check: RecordsChecked | None) -> dict[str, Any]:
-    ask, answers = "How many of the prober's acknowledged records are lost?", ["none", f"up to {_FEW}", "more"]
-    if check is None or check.unreadable:
+def _how_many_lost(check: RecordsChecked | None) -> dict[str, Any]:
+    ask = "How many of the prober's acknowledged records are lost?"
+    return _how_many(ask, check.lost, f" of {check.acked}") if check and not check.unreadable else _how_many(ask, None)
+
+
+def _how_many(ask: str, count: int | None, of_total: str = "") -> dict[str, Any]:
+    answers = ["none", f"up to {_FEW}", "more"]
+    if count is None:
         return _question(ask, answers, None)
-    return _question(ask, answers, int(check.lost > 0) + int(check.lost > _FEW), f"{check.lost} of {check.acked}")
+    return _question(ask, answers, int(count > 0) + int(count > _FEW), f"{count}{of_total}")
 
 
 def _question(ask: str, answers: list[str], truth: int | None, was: str = "") -> dict[str, Any]:

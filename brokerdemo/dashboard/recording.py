@@ -13,10 +13,11 @@ from typing import Any, Final, cast
 from brokerdemo.dashboard.fault_record import FaultRecord
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.replay import Frame
-from brokerdemo.dashboard.sample_values import SampleValues
+from brokerdemo.dashboard.sample_values import Letters, SampleValues
 from brokerdemo.observe.event_types import Event
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
+from brokerdemo.observe.statements.types import Truncated
 from brokerdemo.observe.visible_text import visible_line
 
 FAULTS_MAX: Final = 200
@@ -29,15 +30,15 @@ class Recording:
     one command share a replay and a summary, which have the id of the first.
     """
 
-    def __init__(self, events: Iterable[JSON] = ()) -> None:
-        self._model = ClusterModel()
-        self._sampled = SampleValues()
+    def __init__(self, events: Iterable[JSON] = (), letters: Letters | None = None) -> None:
+        self.model = ClusterModel()
+        self._sampled = SampleValues(letters)
         self._records: dict[str, FaultRecord] = {}
         self._latest: FaultRecord | None = None
         self.last_seq = 0
         for event in events:
             self._apply(cast("Event", event))
-        self._page = PageState(self._model.state)
+        self._page = PageState(self.model.state)
         self._summaries: Values = {f"fault {name}": record.summary() for name, record in self._records.items()}
 
     @property
@@ -58,7 +59,7 @@ class Recording:
 
     def _apply(self, event: Event) -> tuple[Update, set[str]]:
         """Apply an event. Return what it has changed in the model, and the ids of the summaries that are outdated."""
-        model, self.last_seq = self._model, event.get("seq", self.last_seq)
+        model, self.last_seq = self.model, event.get("seq", self.last_seq)
         before = None
         if event["event"] == "fault_injected" and event["fault"] == event.get("injected_with", [event["fault"]])[0]:
             before = model.state_before(event["t_ns"]) if "znode" in event else model.state.copy()
@@ -77,8 +78,13 @@ class Recording:
         return update, changed
 
     def _find(self, name: str) -> FaultRecord | None:
-        fault = self._model.faults.get(name)
+        fault = self.model.faults.get(name)
         return None if fault is None else self._records.get(fault.injected.get("injected_with", [name])[0])
+
+    @property
+    def truncations(self) -> Mapping[int, Truncated]:
+        """What each broker has truncated of users' partitions since the latest fault."""
+        return self._latest.truncations if self._latest else {}
 
     def stopped(self) -> bool:
         """Mark the cluster as stopped, which may happen without an event. Return False if that changes nothing."""

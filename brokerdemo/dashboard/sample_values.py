@@ -2,6 +2,7 @@
 
     log TOPIC/P N         [start, end, high watermark, epochs]   the replica on broker N; `start` may be None
     truncated TOPIC/P N   [from, to]                             the offsets that it has just removed
+    stable TOPIC/P N      an offset                              its last stable offset, while a transaction is open
     group ID              a `GroupSample`                        each member has a `letter`, which it keeps
     producer ID           a `ProducerSample`
     demo ID               a `DemoClient`
@@ -25,14 +26,19 @@ from brokerdemo.observe.samples import DemoClient, GroupSample, Sample
 
 CURRENT_NS: Final = NS_PER_S
 """A replay starts from the latest sample only if that was taken at most this long before the fault."""
-TRUNCATION_SHOWN_NS: Final = 15 * NS_PER_S
+TRUNCATION_SHOWN_NS: Final = 45 * NS_PER_S
+LETTERS_MAX: Final = 10_000
+
+Letters = dict[tuple[str, str], str]
+"""The letter of each consumer, by group and member id. The live view and all replays share them."""
 
 
 class SampleValues:
     """The page's `values` for the logs and the clients. Its methods return the changed ones, and None if deleted."""
 
-    def __init__(self) -> None:
+    def __init__(self, letters: Letters | None = None) -> None:
         self.values: Values = {}
+        self._letters = {} if letters is None else letters
         self._sampled_ns = 0
         self._exact_ns: dict[str, int] = {}
         """The times of the values that events have set. An earlier sample does not replace them."""
@@ -73,6 +79,7 @@ class SampleValues:
         read_ns = {str(logs["broker"]): logs["t_ns"] for logs in sample["logs"]}
         for logs in sample["logs"]:
             new |= {f"log {name} {logs['broker']}": log for name, log in logs["partitions"].items()}
+            new |= {f"stable {name} {logs['broker']}": offset for name, offset in logs.get("stable", {}).items()}
         for key, exact_ns in list(self._exact_ns.items()):
             if key.startswith("truncated "):
                 is_kept = t_ns - exact_ns < TRUNCATION_SHOWN_NS
@@ -106,10 +113,14 @@ class SampleValues:
     def _with_letters(self, name: str, group: GroupSample) -> Values:
         """Return a group whose members are labelled A, B and so on. A new member gets a letter that was not in use."""
         known = self.values[f"group {name}"]["members"] if f"group {name}" in self.values else []
-        letters = {member["member_id"]: member["letter"] for member in known}
-        taken = set(letters.values())
+        taken = {self._letters.get((name, member["member_id"])) for member in (*known, *group["members"])}
         names = ("".join(word) for length in count(1) for word in product(ascii_uppercase, repeat=length))
         free = (letter for letter in names if letter not in taken)
-        ordered = sorted(group["members"], key=lambda member: member["client_id"])
-        members = [{**member, "letter": letters.get(member["member_id"]) or next(free)} for member in ordered]
+        members = []
+        for member in sorted(group["members"], key=lambda member: member["client_id"]):
+            key = name, member["member_id"]
+            self._letters[key] = self._letters.pop(key, "") or next(free)  # the least recently seen comes first
+            members.append({**member, "letter": self._letters[key]})
+        while len(self._letters) > LETTERS_MAX:
+            del self._letters[next(iter(self._letters))]
         return {**group, "members": members}

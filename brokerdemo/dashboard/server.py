@@ -17,6 +17,7 @@ import re
 import secrets
 import signal
 import socket
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
@@ -97,11 +98,11 @@ class _Routes:
                 yield b"data: " + json.dumps(message, separators=(",", ":")).encode() + b"\n\n"
 
     async def replay(self, request: Request) -> Response:
-        replay = self._feed.recording.replay(request.path_params["fault"])
+        replay = self._feed.view.recording.replay(request.path_params["fault"])
         return Response(status_code=404) if replay is None else JSONResponse(replay)
 
     async def report(self, _request: Request) -> Response:
-        recording = self._feed.recording
+        recording = self._feed.view.recording
         return Response(page_with(self._feed.place.name, [recording]), media_type="text/html")
 
     async def command(self, request: Request) -> Response:
@@ -115,15 +116,18 @@ class _Routes:
         try:
             asked = json.loads(body)
             verb, target = str(asked["verb"]), str(asked["target"])
+            is_late = "by_ms" in asked and time.monotonic_ns() / 1e6 > asked["by_ms"]
         except (ValueError, KeyError, TypeError, RecursionError):
             return _error(400, "a command is {verb, target}")
+        if is_late:
+            return _error(409, "the command arrived too late, so nothing was done")
         if not verb.startswith(TRAFFIC) and not (TARGET.fullmatch(target) and verb in {"heal", *COMMANDS}):
             return _error(400, "there is no such command")
         try:
             if verb.startswith(TRAFFIC):
                 await self._feed.client.call(verbs.traffic(action=verb.removeprefix(TRAFFIC), target=target))
             elif verb == "heal":
-                faults = self._feed.recording.values.get(f"broker {target}", {}).get("faults", {})
+                faults = self._feed.view.recording.values.get(f"broker {target}", {}).get("faults", {})
                 await self._feed.client.call(verbs.heal(faults=list(faults)))
             else:
                 name, arguments = COMMANDS[verb]

@@ -6,7 +6,6 @@
 
 const CROWN = "M20 8L18 -6l8 6l6 -9l6 9l8 -6l-2 14z";
 const RING = 2 * Math.PI * 27;
-const ROWS_MAX = 6; // a longer table has lower rows, and scrolls
 const WINDOW_ROWS = 60; // only the rows around the visible ones exist, because the browser is slow with thousands
 const LEGEND = {
   "token leader": "leader",
@@ -14,6 +13,7 @@ const LEGEND = {
   watermark: "high watermark (HW)",
   uncommitted: "not readable yet",
   consumed: "committed offset",
+  undecided: "open transaction",
 };
 const COUNTS = {
   OfflinePartitionsCount: "offline",
@@ -24,12 +24,21 @@ const COUNTS = {
 const STATES = { live: "live", starting: "starts", paused: "hangs", stale: "leads?", fenced: "fenced", dead: "dead" };
 
 class Brokers {
-  /** The buttons call `act(verb, target)`; without `act` there are none. A partition's name calls `select(name)`. */
-  constructor(section, act, select) {
-    this.act = act;
+  /** A partition's name calls `select(name)`. `redraw()` follows the choice of a topic. */
+  constructor(section, select, redraw) {
     this.select = select;
+    this.redraw = redraw;
+    this.topics = new Topics();
     this.table = element("table", { class: "partitions" });
-    this.buttons = element("div", { class: "buttons", hidden: !act });
+    this.table.onpointermove = ({ target }) => (this.topics.isHeld = !this.isProjected && !target.closest("thead"));
+    this.table.onpointerleave = () => (this.topics.isHeld = false);
+    this.chooser = element("select", { "aria-label": "Topic" });
+    this.chooser.onchange = () => {
+      this.topics.choice = this.chooser.value;
+      this.chooser.blur(); // so that the page's keys work again
+      redraw();
+    };
+    this.heads = new Map();
     this.counts = element("p", { class: "counts" });
     this.legend = Object.entries(LEGEND).map(([kind, text]) =>
       element("span", {}, element("i", { class: kind }), text),
@@ -39,94 +48,98 @@ class Brokers {
         "h2",
         { id: "brokers-title" },
         element("span", {}, "Partitions by broker"),
+        this.chooser,
         element("span", { class: "legend", "aria-hidden": "true" }, ...this.legend),
       ),
-      element(
-        "div",
-        { class: "scroll", tabindex: 0, role: "group", "aria-label": "Partitions by broker" },
-        this.table,
-        this.buttons,
-      ),
+      element("div", { class: "scroll", tabindex: 0, role: "group", "aria-label": "Partitions by broker" }, this.table),
       this.counts,
     );
     this.table.parentNode.addEventListener("scroll", () => this.isWindowStale() && this.drawRows(), { passive: true });
-    this.rowsMax = Infinity;
-    if (act) section.append(this.buildMore());
-  }
-
-  /** Build the dialog for the less common faults. A <select> would inject each fault that an arrow key passes. */
-  buildMore() {
-    // Focus the title first, so that a repeated key press does not inject a fault.
-    this.moreTitle = element("h2", { id: "more-title", tabindex: -1, autofocus: true });
-    this.choices = element("div", { class: "choices" });
-    const close = element("form", { method: "dialog" }, element("button", { class: "main" }, "Close"));
-    this.more = element("dialog", { "aria-labelledby": "more-title" }, this.moreTitle, this.choices, close);
-    return this.more;
-  }
-
-  openMore(id) {
-    const choose = (verb) => {
-      this.more.close();
-      this.act(verb, id);
-    };
-    this.choices.replaceChildren(
-      ...Object.entries(this.kinds).map(([verb, [name, effect]]) =>
-        button({ onclick: () => choose(verb) }, name, element("span", {}, effect)),
-      ),
-    );
-    setText(this.moreTitle, `Broker ${id}`);
-    this.more.showModal();
   }
 
   /** Draw the state at `nowMs` on the events' clock, with the consumer `group` and the `selected` partition, by name.
-   * If not all partitions fit, show those in `first` at the top. */
-  draw(values, nowMs, { group, selected, first = new Set() }) {
-    this.kinds = values.fault_kinds ?? this.kinds; // a replay's values do not include them
+   * A replay passes the partitions that it `moves`. If `onlySampled`, nothing but logs and clients has changed. */
+  draw(values, nowMs, { group, selected, moves, onlySampled }) {
     const brokers = keysOf(values, "broker ").map(Number);
-    const all = keysOf(values, "partition ");
-    const isLong = all.length > Math.min(ROWS_MAX, this.rowsMax);
-    this.table.parentNode.classList.toggle("long", isLong);
-    if (isLong) all.sort((a, b) => first.has(b) - first.has(a));
-    const partitions = all.slice(0, this.rowsMax);
-    const shapeNow = JSON.stringify([brokers, partitions, all.length, group !== undefined]);
-    if (shapeNow !== this.shape) this.build(brokers, partitions, all.length, group !== undefined);
-    this.shape = shapeNow;
+    const columns = `${brokers} ${group !== undefined}`;
+    if (columns !== this.columns) this.build(brokers, group !== undefined);
+    Object.assign(this, { columns, values, group, selected, moves });
+    const names = this.rowNames();
+    if (`${names}` !== `${this.names}`) [this.names, this.start] = [names, null];
+    if (onlySampled && this.start !== null) return this.drawLogs();
+    this.table.parentNode.classList.toggle("long", names.length > ROWS_MAX);
     for (const id of brokers) this.drawBroker(id, values);
     this.links.replaceChildren(...linksOf(values, brokers));
-    this.drawCounts(all, values);
-    Object.assign(this, { values, group, selected, first });
+    this.drawCounts(keysOf(values, "problems "), values);
     this.drawRows();
     this.tick(nowMs);
   }
 
+  /** Return the name of each row's topic or partition. */
+  rowNames() {
+    const topics = this.topics.arrange(this.values, this.moves);
+    const needsNames = topics.length > 1 || topics[0]?.name.length > SHORT_NAME;
+    this.byName = new Map(topics.map((topic) => [topic.name, topic]));
+    this.chooser.hidden = !this.isProjected || !needsNames;
+    if (!this.isProjected) {
+      setText(this.corner, "");
+      return topics.flatMap(({ name, partitions, isOpen }) => [
+        ...(needsNames ? [name] : []),
+        ...(isOpen ? partitions : []),
+      ]);
+    }
+    const [topic, shown] = this.topics.projected(topics, this.values, this.moves);
+    const choices = [...this.byName.keys()].sort(naturally);
+    if (this.chooser.dataset.drawn !== `${choices} ${topic?.name}`)
+      this.chooser.replaceChildren(
+        ...choices.map((name) => element("option", { selected: name === topic.name }, name)),
+      );
+    this.chooser.dataset.drawn = `${choices} ${topic?.name}`;
+    setText(
+      this.corner,
+      topic?.partitions.length > shown.length ? `${shown.length} of ${topic.partitions.length} partitions` : "",
+    );
+    return shown;
+  }
+
+  createRow(name) {
+    const hasGroup = this.group !== undefined;
+    if (!this.byName.has(name)) return new PartitionRow(name, [...this.heads.keys()], hasGroup, this.select);
+    return new TopicRow(name, 1 + this.heads.size + hasGroup, () => {
+      this.topics.isOpen.set(name, !this.byName.get(name).isOpen);
+      this.redraw();
+    });
+  }
+
   /** Return the number of the row at which the window should begin, so that the visible rows are in its middle. */
   windowStart() {
-    if (this.partitions.length <= WINDOW_ROWS) return 0;
+    if (this.names.length <= WINDOW_ROWS) return 0;
     const { scrollTop, clientHeight } = this.table.parentNode;
     const middle = Math.round((scrollTop + clientHeight / 2) / this.rowHeight());
-    return Math.max(0, Math.min(middle - WINDOW_ROWS / 2, this.partitions.length - WINDOW_ROWS));
+    return Math.max(0, Math.min(middle - WINDOW_ROWS / 2, this.names.length - WINDOW_ROWS));
   }
 
   rowHeight() {
-    return this.rows[0]?.line.getBoundingClientRect().height || Infinity;
+    return this.rows[1]?.line.getBoundingClientRect().height || Infinity;
   }
 
   isWindowStale() {
     const start = this.windowStart();
-    const isAtEdge = start === 0 || start === this.partitions.length - WINDOW_ROWS;
+    const isAtEdge = start === 0 || start === this.names.length - WINDOW_ROWS;
     return Math.abs(start - this.start) > (isAtEdge ? 0 : WINDOW_ROWS / 10);
   }
 
   /** Draw the rows in the window. Two empty rows stand in for those above and below it. */
   drawRows() {
-    if (!this.rows.length || this.isWindowStale()) {
+    if (this.start === null || this.isWindowStale()) {
       const known = new Map(this.rows.map((row) => [row.name, row]));
-      const create = (name) => new PartitionRow(name, [...this.heads.keys()], this.group !== undefined, this.select);
+      const focused = document.activeElement;
       this.start = this.windowStart();
-      this.rows = this.partitions
-        .slice(this.start, this.start + WINDOW_ROWS)
-        .map((one) => known.get(one) ?? create(one));
-      const counts = [this.start, this.partitions.length - this.start - this.rows.length];
+      const names = this.names.slice(this.start, this.start + WINDOW_ROWS);
+      // The first row is out of sight, so it can be the heading that sticks to the top.
+      if (this.byName.has(this.names[0]) && !this.byName.has(names[0])) names[0] = topicOf(names[0]);
+      this.rows = names.map((name) => known.get(name) ?? this.createRow(name));
+      const counts = [this.start, this.names.length - this.start - this.rows.length];
       const [above, below] = counts.map((count) => (count ? [element("tr", { "aria-hidden": "true" })] : []));
       const { scrollTop } = this.table.parentNode;
       this.table.tBodies[0].replaceChildren(...above, ...this.rows.map((row) => row.line), ...below);
@@ -134,17 +147,24 @@ class Brokers {
         ([filler], side) => filler && (filler.style.height = `${counts[side] * this.rowHeight()}px`),
       );
       this.table.parentNode.scrollTop = scrollTop;
+      if (this.table.contains(focused)) focused.focus({ preventScroll: true });
     }
-    for (const row of this.rows) row.drawRoles(this.values, this.first.has(row.name), row.name === this.selected);
-    this.drawLogs(this.values, this.group);
+    for (const row of this.rows) row.drawRoles?.(this.values, this.moves?.has(row.name), row.name === this.selected);
+    this.drawLogs();
   }
 
   /** Draw what changes with each record: the logs and the consumer group. */
-  drawLogs(values, name) {
-    [this.values, this.group] = [values, name];
+  drawLogs() {
+    const { values, group: name } = this;
     const group = values[`group ${name}`];
-    for (const row of this.rows) row.drawLogs(values, group);
-    this.legend.at(-1).hidden = !group;
+    const groups = keysOf(values, "group ");
+    for (const row of this.rows) {
+      if (row instanceof TopicRow) row.draw(this.byName.get(row.name), values, groups);
+      else row.drawLogs(values, group);
+    }
+    this.legend.at(-2).hidden = !group;
+    this.hadTransaction ||= this.rows.some((row) => row.hasTransaction); // short transactions must not make it flicker
+    this.legend.at(-1).hidden = !this.hadTransaction;
     setText(this.groupName, name ?? "");
     setText(this.groupState, group ? stateOfGroup(group, values) : "");
     this.groupState.classList.toggle("unstable", this.groupState.textContent !== "Stable");
@@ -160,27 +180,26 @@ class Brokers {
     this.counts.replaceChildren(...counts.filter(Boolean));
   }
 
-  build(brokers, partitions, count, hasGroup) {
+  build(brokers, hasGroup) {
     this.heads = new Map(brokers.map((id) => [id, this.buildHead(id)]));
-    [this.partitions, this.rows] = [partitions, []];
+    [this.start, this.rows] = [null, []];
     [this.groupName, this.groupState] = [element("b", { class: "name" }), element("span", { class: "state" })];
     this.links = element("div", { class: "links" });
     const heads = [...this.heads.values()];
-    const corner = count > partitions.length ? `${partitions.length} of ${count} partitions` : "";
+    this.corner = element("span");
     const columns = element("small", {}, element("span", {}, "owner"), element("span", {}, "lag"));
     const group =
       hasGroup && element("th", { scope: "col", class: "consumer" }, this.groupName, this.groupState, columns);
     const { classList, style } = this.table.parentNode;
     classList.toggle("many", brokers.length > 5);
     classList.toggle("with-group", hasGroup);
-    document.body.classList.toggle("many-brokers", brokers.length > 5);
+    classList.toggle("crowded", brokers.length > 8);
     style.setProperty("--brokers", brokers.length);
-    const names = element("td", {}, corner, this.links);
+    const names = element("td", {}, this.corner, this.links);
     this.table.replaceChildren(
       element("thead", {}, element("tr", {}, names, ...heads.map((part) => part.head), group)),
       element("tbody"),
     );
-    if (this.act) this.buttons.replaceChildren(...heads.map((part) => part.buttons));
   }
 
   buildHead(id) {
@@ -192,7 +211,7 @@ class Brokers {
     const number = element("b", {}, element("small", {}, "broker "), `${id}`);
     const epoch = element("span", { class: "epoch" });
     const head = element("th", { scope: "col" }, element("span", { class: "broker" }, ring, number), state, epoch);
-    return { left, state, epoch, head, buttons: element("div", { "data-broker": `Broker ${id}` }) };
+    return { left, state, epoch, head };
   }
 
   drawBroker(id, values) {
@@ -209,28 +228,11 @@ class Brokers {
     part.head.classList.toggle("faulty", fault !== undefined);
     const role = isController && broker.state === "live" ? "controller" : STATES[broker.state];
     part.stateText = broker.state === "live" ? (fault ?? role) : role;
-    if (this.act) this.drawButtons(part.buttons, id, broker, values.cluster?.state === "up");
-  }
-
-  drawButtons(buttons, id, broker, isUp) {
-    const now = `${broker.state} ${isUp} ${Object.keys(broker.faults)}`;
-    if (buttons.dataset.drawn === now) return;
-    buttons.dataset.drawn = now;
-    const choice = (verb, text, label = `${text} broker ${id}`, onclick = () => this.act(verb, id)) =>
-      button({ class: verb, disabled: !isUp, "aria-label": label, onclick }, text);
-    const hadFocus = buttons.contains(document.activeElement);
-    const more = choice("more", "More", `More for broker ${id}`, () => this.openMore(id));
-    const heal = Object.keys(broker.faults).length ? choice("heal", "Heal") : null;
-    const process = broker.state === "paused" ? choice("resume", "Resume") : choice("pause", "Pause");
-    const choices =
-      broker.state === "dead" ? [heal, choice("restart", "Restart")] : [choice("kill", "Kill"), process, heal ?? more];
-    buttons.replaceChildren(...choices.filter(Boolean));
-    if (hadFocus) buttons.lastChild.focus(); // never focus "Kill": a repeated key press must be harmless
   }
 
   /** Redraw the rings of the sessions that are about to expire. */
   tick(nowMs) {
-    for (const part of this.heads?.values() ?? []) {
+    for (const part of this.heads.values()) {
       const leftMs = part.session ? Math.max(0, part.session.until_ms - nowMs) : null;
       const share = leftMs === null ? Number(part.hasSession) : leftMs / part.session.timeout_ms;
       if (part.share !== share) part.left.style.strokeDasharray = `${share * RING} ${RING}`;

@@ -15,7 +15,7 @@ class Clients {
     this.empty = element("p", { class: "empty" }, "No client writes or reads.");
     const lists = element(
       "div",
-      { class: "lists", tabindex: 0, role: "group", "aria-label": "Producers and consumer groups" },
+      { class: "lists rows", tabindex: 0, role: "group", "aria-label": "Producers and consumer groups" },
       ...[this.producers, this.groups, this.empty],
     );
     const title = element("h2", { id: "clients-title" }, "Clients, as the brokers see them");
@@ -35,37 +35,46 @@ class Clients {
     return element("span", { class: "traffic" }, acks, this.start, this.add, this.stop);
   }
 
-  /** Return the group that the grid shows: the user's choice, or else the first that has members. */
-  chosen(values) {
-    if (`group ${this.choice}` in values) return this.choice;
-    const names = keysOf(values, "group ");
-    this.shown = `group ${this.shown}` in values && values[`group ${this.shown}`].members.length ? this.shown : null;
-    return (this.shown ??= names.find((name) => values[`group ${name}`].members.length) ?? names[0]);
+  /** Return the group that the grid shows: the user's choice, or else one with members, preferably on `topic`. */
+  chosen(values, topic, isOnlyTopic) {
+    const choice = values[`group ${this.choice}`];
+    if (choice && (!isOnlyTopic || choice.topics.includes(topic))) return this.choice;
+    const rank = (name) => {
+      const { members, topics } = values[`group ${name}`];
+      return members.length ? 1 + 2 * topics.includes(topic) + (name === this.shown) : 0;
+    };
+    return (this.shown = keysOf(values, "group ").sort((a, b) => rank(b) - rank(a))[0]);
   }
 
-  /** Draw the clients. `faultName(id)` names the fault that a gap has followed. */
-  draw(values, faultName) {
-    const [groups, demos, chosen] = [keysOf(values, "group "), keysOf(values, "demo "), this.chosen(values)];
+  /** Draw the clients. The buttons act on the `present` values. `faultName(id)` names the fault before a gap. */
+  draw(values, present, chosen, faultName) {
+    this.present = present;
+    const [groups, demos] = [keysOf(values, "group "), keysOf(values, "demo ")];
     const isProducer = (name) => values[`demo ${name}`].acks !== null;
     const producers = [...new Set([...demos.filter(isProducer), ...keysOf(values, "producer ")])];
-    const members = values[`group ${chosen}`]?.members ?? [];
-    const outsiders = demos.filter((name) => !isProducer(name) && !members.some((one) => one.client_id === name));
     this.section.hidden = !this.act && !producers.length && !groups.length;
     this.empty.hidden = producers.length + groups.length + demos.length > 0;
-    if (this.act) {
-      setText(this.start, demos.length ? "Restart producer" : "Start traffic");
-      this.start.classList.toggle("main", !demos.length);
-      this.add.hidden = this.stop.hidden = !demos.length;
-    }
+    this.section.classList.toggle("unused", !this.empty.hidden);
+    if (this.act) this.drawTraffic(keysOf(present, "demo ").length > 0);
     fill(this.producers, producers, (row, name) => this.drawProducer(row, name, values, faultName));
-    const memberKeys = members.map((member) => `member ${member.member_id}`);
-    const keys = [...groups.flatMap((name) => [`group ${name}`, ...(name === chosen ? memberKeys : [])])];
-    fill(this.groups, [...keys, ...outsiders.map((name) => `demo ${name}`)], (row, key) => {
-      const name = key.slice(key.indexOf(" ") + 1);
-      if (key.startsWith("group ")) this.drawGroup(row, name, values, name === chosen);
-      else if (key.startsWith("demo ")) this.drawClient(row, name, "", values);
-      else this.drawMember(row, members[memberKeys.indexOf(key)], members, values);
-    });
+    const [rows, outsiders] = [new Map(), new Set(demos.filter((name) => !isProducer(name)))];
+    for (const name of groups) {
+      const { members } = values[`group ${name}`];
+      rows.set(`group ${name}`, (row) => this.drawGroup(row, name, values, name === chosen));
+      for (const member of members.toSorted((a, b) => naturally(a.letter, b.letter))) {
+        rows.set(`member ${name} ${member.member_id}`, (row) => this.drawMember(row, member, members, values));
+        outsiders.delete(member.client_id);
+      }
+    }
+    for (const name of outsiders) rows.set(`demo ${name}`, (row) => this.drawClient(row, name, "", values));
+    fill(this.groups, [...rows.keys()], (row, key) => rows.get(key)(row));
+  }
+
+  drawTraffic(isRunning) {
+    this.start.parentNode.hidden = !isRunning && !canStartTraffic(this.present);
+    setText(this.start, isRunning ? "Restart producer" : "Start traffic");
+    this.start.classList.toggle("main", !isRunning);
+    this.add.hidden = this.stop.hidden = !isRunning;
   }
 
   drawProducer(row, name, values, faultName) {
@@ -75,7 +84,8 @@ class Clients {
     this.drawClient(row, name, facts.filter(Boolean).join(", "), values);
     if (!row.gap)
       row.append((row.gap = element("p", { class: "gap" })), (row.errors = element("p", { class: "errors" })));
-    setText(row.gap, gap ? `longest gap after ${faultName(gap.fault)}: ${duration(gap.ms)} on ${gap.partition}` : "");
+    const length = gap && `${duration(gap.ms)}${gap.is_ongoing ? " so far" : ""}`;
+    setText(row.gap, gap ? `longest gap after ${faultName(gap.fault)}: ${length} on ${gap.partition}` : "");
     setText(
       row.errors,
       Object.entries(errors)
@@ -99,21 +109,22 @@ class Clients {
 
   drawMember(row, member, members, values) {
     const isAmbiguous = members.filter((other) => other.client_id === member.client_id).length > 1;
-    const count = member.partitions.length;
-    const facts = `${isAmbiguous ? `…${member.member_id.slice(-6)}, ` : ""}${count} partition${count === 1 ? "" : "s"}`;
+    const id = isAmbiguous && `…${member.member_id.slice(-6)}`;
+    const isSilent = member.session && (values[`demo ${member.client_id}`]?.state ?? "live") === "live";
+    const facts = [id, isSilent && "silent", plural(member.partitions.length, "partition")].filter(Boolean).join(", ");
     if (!row.firstChild) row.append(element("span"));
-    drawLetter(row.firstChild, member.letter);
+    drawLetter(row.firstChild, member, values);
     this.drawClient(row, member.client_id, facts, values);
   }
 
   /** Draw a client's name and some `facts`. A demo client also has its state and its buttons. */
   drawClient(row, name, facts, values) {
-    const state = values[`demo ${name}`]?.state;
+    const [shown, state] = [values, this.present].map((one) => one[`demo ${name}`]?.state);
     if (!row.facts) {
       [row.facts, row.buttons] = [element("span"), element("span", { class: "client-buttons" })];
       row.append(element("b", { class: "name" }, name), row.facts, row.buttons);
     }
-    setText(row.facts, [state !== "live" && state, facts].filter(Boolean).join(", "));
+    setText(row.facts, [shown !== "live" && shown, facts].filter(Boolean).join(", "));
     if (!this.act || row.dataset.state === `${state}`) return;
     row.dataset.state = state;
     const choice = (verb, text) =>
@@ -122,6 +133,8 @@ class Clients {
     row.buttons.replaceChildren(...(["live", "paused"].includes(state) ? [choice("kill", "Kill"), process] : []));
   }
 }
+
+const canStartTraffic = (values) => "partition demo/0" in values;
 
 /** Give a list one item for each key, and call `draw(item, key)`. Items are kept, so their buttons stay clickable. */
 function fill(list, keys, draw) {
@@ -145,8 +158,9 @@ function stateOfGroup(group, values) {
 }
 
 /** Draw a member's letter. Its place among the `MEMBER_COLOURS` gives it a colour, and a lane in the grid. */
-function drawLetter(node, letter) {
+function drawLetter(node, { letter, session, client_id }, values) {
+  const isSilent = session || ["dead", "paused"].includes(values[`demo ${client_id}`]?.state);
   const place = (letter.charCodeAt(letter.length - 1) - "A".charCodeAt(0)) % MEMBER_COLOURS;
-  node.className = `letter letter-${place}`;
+  node.className = `letter letter-${place}${isSilent ? " silent" : ""}`;
   setText(node, letter);
 }

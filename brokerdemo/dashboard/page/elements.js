@@ -56,6 +56,8 @@ function targetName(target) {
   return typeof target === "number" ? `broker ${target}` : `${target}`.replace("coordination", "coordination server");
 }
 
+const plural = (count, noun) => `${count} ${noun}${count === 1 ? "" : "s"}`;
+
 const still = matchMedia("(prefers-reduced-motion: reduce)");
 
 // ---- the state of a cluster: values by keys like `partition demo/0`, as page_state.py explains them -------------------

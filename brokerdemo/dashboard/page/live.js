@@ -3,6 +3,7 @@
 
 const SILENT_AFTER_MS = 6000; // the server sends a heartbeat every two seconds
 const AGAIN_AFTER_MS = 500;
+const COMMAND_WITHIN_MS = 3000;
 
 class Live {
   /** `heard(message)` is called with each message, and `connected(isConnected)` with the state of the connection. */
@@ -16,10 +17,15 @@ class Live {
       history.replaceState(null, "", location.pathname);
     }
     this.token = sessionStorage.getItem("token");
+    document.addEventListener("visibilitychange", () => this.open());
     this.open();
   }
 
+  /** Open the stream, unless the tab is hidden: all tabs share the browser's six connections to the server. */
   open() {
+    this.stream?.close();
+    clearTimeout(this.timer);
+    if (document.hidden) return;
     this.stream = new EventSource("events");
     this.stream.onmessage = (event) => {
       this.watch();
@@ -45,16 +51,22 @@ class Live {
 
   /** Fetch the replay of a fault. Return null if the server does not respond. */
   async replay(fault) {
-    const answer = await fetch(`replays/${fault}`).catch(() => null);
+    const answer = await fetch(`replays/${fault}`, { signal: AbortSignal.timeout(3 * SILENT_AFTER_MS) }).catch(
+      () => null,
+    );
     return answer?.ok ? answer.json() : null;
   }
 
-  /** Send a command. Return its error as {what, do}, or null on success. */
-  async command(verb, target) {
+  /** Send a command that was given at `nowMs` on the server's clock. Return its error as {what, do}, or null. */
+  async command(verb, target, nowMs) {
+    // Without a free connection, the browser would queue the command. A command itself may take long, so test first.
+    const signal = AbortSignal.timeout(COMMAND_WITHIN_MS);
+    if (!(await fetch(".", { method: "HEAD", signal }).catch(() => null)))
+      return { what: "Nothing was done: the dashboard does not answer", do: "close its other windows" };
     const answer = await fetch("commands", {
       method: "POST",
       headers: { "X-Brokerdemo-Token": this.token },
-      body: JSON.stringify({ verb, target }),
+      body: JSON.stringify({ verb, target, by_ms: nowMs + 2 * COMMAND_WITHIN_MS }),
     }).catch(() => null);
     if (answer?.ok) return null;
     return answer ? (await answer.json()).error : { what: "The dashboard does not answer", do: "" };

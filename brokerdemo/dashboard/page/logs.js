@@ -7,7 +7,7 @@
 const COMMITTED_SHARE_MAX = 0.72; // the rest of the frame is for records above the high watermark
 const HALF_LENGTH_RECORDS = 50; // a log of this many records has half of that length
 
-/** Return what is known about a partition's logs: `replicas` by broker, and the `highWatermark`, or undefined. */
+/** Return what is known about a partition's logs: `replicas` by broker, the `highWatermark`, the `stable` offset. */
 function logsOf(name, values) {
   const { leader, replicas: brokers } = values[`partition ${name}`];
   const replicas = new Map();
@@ -18,7 +18,7 @@ function logsOf(name, values) {
   }
   const known = [...replicas.values()].map((log) => log.highWatermark);
   const highWatermark = replicas.get(leader)?.highWatermark ?? (known.length ? Math.max(...known) : undefined);
-  return { replicas, highWatermark, leader: replicas.get(leader) };
+  return { replicas, highWatermark, stable: values[`stable ${name} ${leader}`], leader: replicas.get(leader) };
 }
 
 /** Return a function that maps an offset to a share of the frame. */
@@ -46,7 +46,7 @@ const offsetText = (offset) => (offset < 1e6 ? `${offset}` : compact.format(offs
 
 class Log {
   constructor() {
-    const names = ["committed", "uncommitted", "watermark", "unconsumed", "consumed", "removed"];
+    const names = ["committed", "undecided", "uncommitted", "watermark", "unconsumed", "consumed", "removed"];
     for (const name of names) this[name] = element("i", { class: name, hidden: true });
     this.end = element("b", { class: "end" });
     this.frame = element("span", { class: "log" }, ...names.map((name) => this[name]), this.end);
@@ -62,6 +62,7 @@ class Log {
       if (to !== undefined) part.style.width = `${(100 * (scale(to) - scale(from))).toFixed(1)}%`;
     };
     place(this.committed, committed > (log?.start ?? 0), log?.start ?? -Infinity, committed);
+    place(this.undecided, logs.stable < committed, logs.stable, committed);
     place(this.uncommitted, log?.end > committed, committed, log?.end);
     place(this.watermark, log, logs.highWatermark);
     place(this.unconsumed, log && consumed < logs.highWatermark, consumed, logs.highWatermark);

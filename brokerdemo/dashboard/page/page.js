@@ -7,22 +7,25 @@ const at = (id) => document.getElementById(id);
 const recording = JSON.parse(at("recording")?.textContent ?? null);
 
 const VERDICT_MS = 2400; // how long the result of a fault is shown before its replay
-const LAST_STEP_MS = 6000; // how long a finished replay stays before the page returns to the live view
+const LAST_STEP_MS = 2000; // how long a finished replay stays before the page returns to the live view
+const OUTCOME_MS = 1000; // how much of the time after the failover an automatic replay includes
 
-const SAMPLED = /^(log|truncated|group|producer|demo) /; // the keys of values that change with each record
+// The keys of the values that are polled. They change all the time, but never the roles in the table.
+const SAMPLED = /^(log|truncated|stable|group|producer|demo|headline|recent|has_writers|remote)\b/;
 
 const present = { values: {}, acks: { partitions: [], since_ms: 0 }, clockMs: 0 };
 let connected = false;
-let opened = null; // by fault: how many of its acts predate this page or were played automatically
-let upcoming = null; // {id, timer} of the replay that is about to start
-let awaited = null; // the fault whose replay should start as soon as it is complete
+let opened = null; // by fault: true once its replay must no longer start by itself
+let upcoming = null; // the timer of the replay that is about to start
+let awaited = null; // {id, complete} of the fault whose replay starts as soon as it is complete and loaded
 let notice = null; // a {title, detail} that replaces the headline for a few seconds
 let selected = null; // the name of the partition whose offsets are shown
 let undrawn = null; // what has changed since the last redraw of the live view
 
 const live = recording ? null : new Live({ heard, connected: drawConnection });
 const command = live?.token ? act : null; // without a token the page is read-only
-const brokers = new Brokers(at("brokers"), command, (name) => select(name === selected ? null : name));
+const brokers = new Brokers(at("brokers"), (name) => select(name === selected ? null : name), redraw);
+const controls = command && new BrokerControls(at("brokers"), command);
 const partition = new PartitionDetail(at("partition"), () => select(null));
 const clients = new Clients(at("clients"), command, redraw);
 const znodes = new Znodes(at("znodes"), command);
@@ -41,12 +44,14 @@ const nowMs = () => performance.now() + present.clockMs;
 const faultOf = (id) => present.values[`fault ${id}`];
 
 /** Draw the brokers, the partitions and the clients. If `onlySampled`, nothing but logs and clients has changed. */
-function drawCluster(values, atMs, { first, onlySampled } = {}) {
-  const group = clients.chosen(values);
-  if (onlySampled && (group === undefined) === (brokers.group === undefined)) brokers.drawLogs(values, group);
-  else brokers.draw(values, atMs, { group, selected, first });
+function drawCluster(values, atMs, { moves, onlySampled } = {}) {
+  const group = clients.chosen(values, (selected ?? brokers.names?.[0])?.split("/")[0], brokers.isProjected);
+  brokers.draw(values, atMs, { group, selected, moves, onlySampled });
+  controls?.draw([...brokers.heads.keys()], present.values);
   partition.draw(selected, values, values[`group ${group}`]);
-  clients.draw(values, (id) => faultOf(player.open ? player.replay.fault : id)?.name ?? id);
+  clients.draw(values, present.values, group, (id) => faultOf(player.open ? player.replay.fault : id)?.name ?? id);
+  const isWriting = (name) => values[`producer ${name}`].records_per_s !== 0;
+  document.body.classList.toggle("with-clients", values.has_writers ?? keysOf(values, "producer ").some(isWriting));
 }
 
 function select(name) {
@@ -65,9 +70,10 @@ function heard(message) {
   present.clockMs = message.now_ms - performance.now();
   const before = present.values.cluster;
   if (message.values) present.values = message.values;
+  brokers.topics.noteTraffic(present.values, message.changes ?? {});
   apply(present.values, message.changes ?? {});
   if (message.acks) present.acks = message.acks;
-  opened ??= new Map(keysOf(present.values, "fault ").map((id) => [id, faultOf(id).acts]));
+  opened ??= new Map(keysOf(present.values, "fault ").map((id) => [id, faultOf(id).complete]));
   const now = present.values.cluster;
   if (before && now?.started_ms !== before.started_ms) {
     opened.clear(); // a new cluster numbers its faults from the start
@@ -82,7 +88,7 @@ function heard(message) {
 function drawSoon({ values, changes = {}, causes, acks }) {
   if (!undrawn) requestAnimationFrame(drawUndrawn);
   undrawn ??= { causes: {} };
-  undrawn.state ||= Boolean(values) || Object.keys(changes).some((key) => key !== "headline" && !SAMPLED.test(key));
+  undrawn.state ||= Boolean(values) || Object.keys(changes).some((key) => !SAMPLED.test(key));
   undrawn.sampled ||= Object.keys(changes).some((key) => SAMPLED.test(key));
   undrawn.acks ||= Boolean(acks);
   Object.assign(undrawn.causes, causes);
@@ -91,46 +97,36 @@ function drawSoon({ values, changes = {}, causes, acks }) {
 function drawUndrawn() {
   const { state, sampled, acks, causes } = undrawn;
   undrawn = null;
-  if (player.open) return waterfall.draw(present.values, player.replay.fault);
+  if (player.open) return state && drawReplayed({});
   if (acks) drawWrites(); // first, because it measures the layout, which the other parts would invalidate
   if (state) return drawPresent(causes);
   if (sampled) drawCluster(present.values, nowMs(), { onlySampled: true });
-  if (connected) drawHeadline(notice ?? present.values.headline ?? {});
+  if (connected) drawNow();
 }
 
 /** Return to the live view and cancel what was about to be shown, because something newer has happened. */
 function interrupt() {
-  clearTimeout(upcoming?.timer);
+  clearTimeout(upcoming);
   [upcoming, awaited, notice] = [null, null, null];
   predict.dismiss();
   if (player.open) leave();
 }
 
-/** Handle an update of a fault. When one of its acts is complete, start the replay automatically. */
+/** Handle an update of a fault. Once its failover is over, play that, and only once. Later changes are shown live. */
 function heardOf(id) {
-  const { acts, total_ms, verdict } = faultOf(id);
+  const { complete, failover_ms, verdict } = faultOf(id);
   if (!opened.has(id)) {
-    opened.set(id, 0);
+    opened.set(id, false);
     interrupt();
     if (predict.isOn) watch(id);
   }
   if (notice?.fault === id) Object.assign(notice, verdict); // the cluster has moved on since the announcement
-  const shown = opened.get(id);
-  if (acts <= shown) return;
-  opened.set(id, acts);
-  if (player.open && player.replay.fault === id) extend(id);
-  if (awaited === id) watch(id);
-  if (still.matches || player.open || upcoming?.id === id) return; // the upcoming replay will show this act, too
-  if (shown && id !== faultsInOrder().at(-1)) return; // do not interrupt the account of a newer fault
-  if (predict.dialog.open || (predict.isOn && !shown)) return; // the replay starts once the questions are answered
-  announce({ ...verdict, fault: id }, total_ms ? VERDICT_MS : 2 * VERDICT_MS);
-  if (!total_ms) return; // no broker was replaced
-  clearTimeout(upcoming?.timer);
-  const open = () => {
-    upcoming = null;
-    if (!player.open) watch(id, shown);
-  };
-  upcoming = { id, timer: setTimeout(open, VERDICT_MS) };
+  if (awaited?.id === id && !awaited.complete && complete) watch(id);
+  if (opened.get(id) || !failover_ms) return;
+  opened.set(id, true);
+  if (still.matches || player.open || id !== faultsInOrder().at(-1)) return;
+  announce({ ...verdict, fault: id }, VERDICT_MS);
+  upcoming = setTimeout(() => watch(id, faultOf(id).failover_ms + OUTCOME_MS), VERDICT_MS);
 }
 
 function drawPresent(causes) {
@@ -144,13 +140,33 @@ function drawPresent(causes) {
   at("unsafe").hidden = !unsafe;
   setText(at("unsafe"), unsafe ?? "");
   drawCluster(values, nowMs());
-  znodes.draw(values, causes);
+  znodes.draw(values, values, causes);
   waterfall.draw(values, null);
   at("time").hidden = true;
   drawHarm();
-  drawHeadline(notice ?? values.headline ?? {});
+  drawNow();
   at("watch").hidden = !lastFault();
   if (live) drawConnection(connected);
+}
+
+/** Draw the live headline, and the latest changes beside it. */
+function drawNow() {
+  const { headline = {}, recent = [] } = present.values;
+  drawHeadline(notice ?? { ...headline, detail: headline.detail || suggestion() });
+  const list = at("recent").firstChild;
+  const rows = recent.map(([atMs, text]) => [`${Math.max(0, Math.round((nowMs() - atMs) / 1000))} s ago`, text]);
+  if (at("recent").hidden === !rows.length && list.textContent === rows.flat().join("")) return;
+  at("recent").hidden = !rows.length;
+  list.replaceChildren(...rows.map((row) => element("li", {}, ...row.map((text) => element("span", {}, text)))));
+  fitHeadline();
+}
+
+/** Return what a new user could do next. */
+function suggestion() {
+  const { values } = present;
+  if (!command || values.cluster?.state !== "up" || lastFault() || !brokers.names.length) return "";
+  if (values.has_writers) return "Kill a broker or a consumer, and watch the logs.";
+  return `${canStartTraffic(values) ? "Press Start traffic" : "Start a producer"} to fill the logs. Then kill a broker.`;
 }
 
 function drawHeadline({ title = "", detail = "", more = [] }) {
@@ -160,19 +176,34 @@ function drawHeadline({ title = "", detail = "", more = [] }) {
   const problems = more.map((problem, index) => element("span", {}, problem, index < more.length - 1 && "; "));
   at("more").replaceChildren(...problems);
   at("more").tabIndex = more.length ? 0 : -1; // a long list scrolls, also with the keyboard
+  fitHeadline();
 }
 
-const fitHeadline = () => ["title", "detail"].map(at).forEach(fit);
+/** Fit the texts above the table into their boxes. The oldest changes give way before the font shrinks. */
+function fitHeadline() {
+  const list = at("recent").firstChild;
+  for (const row of list.children) row.hidden = false;
+  list.style.fontSize = "";
+  for (const row of [...list.children].slice(0, -2)) row.hidden = list.offsetHeight > at("recent").clientHeight + 1;
+  ["recent", "title", "detail", "harm"].map(at).forEach(fit);
+  for (const problem of at("more").children) {
+    problem.style.fontSize = "";
+    problem.style.fontSize = `${Math.min(100, (96 * at("more").clientWidth) / problem.offsetWidth)}%`;
+  }
+}
 addEventListener("resize", fitHeadline);
 
-/** Show the latest fault that lost records, or else the latest whose records are duplicated or cannot be read. */
+/** Show the latest fault that lost records, or else the latest with truncated, duplicated or unreadable ones. */
 function drawHarm() {
   const harmful = faultsInOrder()
     .map(faultOf)
-    .filter((fault) => fault.harm);
+    .filter((fault) => fault.harm || fault.truncated);
   const fault = harmful.findLast(({ lost }) => lost) ?? harmful.at(-1);
-  at("harm").hidden = !fault;
-  setText(at("harm"), fault ? `${fault.harm} (${fault.name})` : "");
+  at("harm").hidden = !fault || (player.open && (predict.isOn || !live)); // such a replay reveals the loss itself
+  if (at("harm").hidden) return;
+  const harms = [fault.harm, fault.truncated && `✂ ${fault.truncations}`].filter(Boolean);
+  at("harm").classList.toggle("warning", !fault.harm);
+  setFittedText(at("harm"), `${harms.join("; ")} (after ${fault.name})`);
 }
 
 function drawName(name = "default") {
@@ -201,9 +232,11 @@ function drawConnection(isConnected) {
 }
 
 async function act(verb, target) {
-  if (player.open) leave();
-  const error = await live.command(verb, target);
-  if (error) announce({ title: `${error.what}.`, detail: error.do && `Try: ${error.do}` }, 5000);
+  interrupt();
+  const error = await live.command(verb, target, nowMs());
+  if (!error) return;
+  interrupt();
+  announce({ title: `${error.what}.`, detail: error.do && `Try: ${error.do}` }, 8000);
 }
 
 /** Replace the headline with `text` for `forMs` milliseconds. */
@@ -219,26 +252,24 @@ function announce(text, forMs) {
 
 // ---- replays --------------------------------------------------------------------------------------------------------
 
-/** Play the replay of a fault, starting at one of its acts. */
-async function watch(id, act = 0) {
+/** Play the replay of a fault, or only its first `untilMs`. */
+async function watch(id, untilMs = Infinity) {
+  opened?.set(id, true);
+  clearTimeout(upcoming);
   const { happened, questions, complete } = faultOf(id);
   if (predict.isOn && !predict.answers.has(id)) {
     predict.ask(id, happened, questions, () => watch(id));
     return;
   }
-  awaited = complete ? null : id;
-  if (awaited) return;
-  const known = opened?.size;
+  const request = (awaited = { id, complete });
+  if (!complete) return;
   const replay = recording ? recording.replays[id] : await live.replay(id);
-  if (!replay || opened?.size !== known) return; // a newer fault has occurred meanwhile
-  player.load(replay, act && replay.acts_at_s[act]);
-}
-
-/** Reload the open replay, because another of its acts is now complete. */
-async function extend(id) {
-  const replay = await live.replay(id);
-  if (!replay || !player.open || player.replay.fault !== id) return;
-  player.load(replay, player.atS, player.playing || (player.isFinished && !predict.dialog.open));
+  if (awaited !== request) return; // the user or a newer fault has interrupted
+  awaited = null;
+  if (!replay) return;
+  // A stock producer may need a second or two to find the new leader, and its gap belongs to the failover.
+  const endMs = Math.max(untilMs, replay.steps.find((step) => step.title && step.event === "brokers_sampled")?.ms ?? 0);
+  player.load({ ...replay, steps: replay.steps.filter((step) => step.ms <= endMs) });
 }
 
 /** Return to the live view in a few seconds, if the replay has played to its end and the user leaves it there. */
@@ -253,20 +284,25 @@ function leave() {
   drawWrites();
 }
 
+function drawReplayed(causes) {
+  const { values, replay, moved, index } = player;
+  drawCluster(values, replay.t0_ms + player.msAt(index), { moves: moved });
+  znodes.draw(values, present.values, causes);
+  waterfall.draw(present.values, replay.fault);
+  drawHarm();
+}
+
 function drawMoment({ causes, step, ms, pace }) {
-  const { values, replay, moved, endMs } = player;
+  const { replay, endMs } = player;
   const target = faultOf(replay.fault)?.target;
   document.body.dataset.mode = "replay";
   document.body.classList.toggle("about-servers", typeof target === "string" && target.includes(":"));
   document.body.classList.remove("no-cluster", "stopped", "lost");
-  if (causes) {
-    drawCluster(values, replay.t0_ms + ms, { first: moved });
-    znodes.draw(values, causes);
-    waterfall.draw(present.values, replay.fault);
-  } else brokers.tick(replay.t0_ms + ms);
+  if (causes) drawReplayed(causes);
+  brokers.tick(replay.t0_ms + ms);
   writes.drawFault(replay, ms, endMs);
   at("time").hidden = false;
-  at("harm").hidden = true; // the replay reveals a loss at its end
+  at("recent").hidden = true;
   at("watch").hidden = true;
   setText(at("connection"), "slow motion");
   setText(at("clock"), duration(ms));
@@ -274,9 +310,8 @@ function drawMoment({ causes, step, ms, pace }) {
   drawHeadline(step);
 }
 
-// ---- the buttons and keys of the page -------------------------------------------------------------------------------
+// ---- the buttons of the page ----------------------------------------------------------------------------------------
 
-const PROJECTOR_ROWS = 6;
 const THEMES = ["auto", "light", "dark"];
 
 function setTheme(theme) {
@@ -311,37 +346,11 @@ at("projector").onclick = () => {
   setText(at("projector"), isOn ? "✕" : "Projector");
   at("projector").title = isOn ? "Leave the projector view" : "";
   fitHeadline();
-  brokers.rowsMax = isOn ? PROJECTOR_ROWS : Infinity;
+  [brokers.isProjected, brokers.topics.isHeld] = [isOn, false];
   redraw();
 };
 at("help-button").onclick = () => at("help").showModal();
 at("watch").onclick = () => watch(lastFault());
-
-let verb = null;
-const VERBS = {
-  k: () => "kill",
-  r: () => "restart",
-  p: (id) => (present.values[`broker ${id}`]?.state === "paused" ? "resume" : "pause"),
-};
-
-document.addEventListener("keydown", (event) => {
-  if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]")) return;
-  if (event.target.closest("select")) return;
-  const isControl = event.target.closest("button, a");
-  if (verb && /^\d$/.test(event.key) && command) act(verb(event.key), Number(event.key));
-  verb = VERBS[event.key] ?? null;
-  if (event.key === "?") at("help").showModal();
-  else if (event.key === "f") at("projector").click();
-  else if (event.key === "q") at("predict-first").click();
-  else if (event.key === "s" && lastFault()) watch(lastFault());
-  else if (event.key === "Escape" && selected) select(null);
-  else if (event.key === "Escape" && player.open && live) leave();
-  else if (event.key === " " && player.open && !isControl) player.toggle();
-  else if (event.key === "ArrowLeft" && player.open) player.step(-1);
-  else if (event.key === "ArrowRight" && player.open) player.step(1);
-  else return;
-  event.preventDefault();
-});
 
 // ---- start-up -------------------------------------------------------------------------------------------------------
 
@@ -349,6 +358,7 @@ if (recording) {
   present.values = recording.values;
   drawReport(recording);
 } else {
+  at("read-only").hidden = Boolean(command);
   drawConnection(false);
   const tick = () => {
     if (!player.open && connected) brokers.tick(nowMs());
@@ -365,9 +375,10 @@ function drawReport({ title, status, message, thresholds, fault, comparison, ext
   setText(at("connection"), "recorded");
   at("verdict").hidden = !status;
   if (status) {
+    const rank = ({ passed, skipped }) => (skipped ? 2 : Number(passed));
     at("verdict").append(
       element("p", { class: status }, element("b", {}, status)),
-      ...thresholds.sort((a, b) => a.passed - b.passed).map(thresholdButton),
+      ...thresholds.sort((a, b) => rank(a) - rank(b)).map(thresholdButton),
       ...(message ? [element("pre", {}, message)] : []),
       ...(comparison ? [element("pre", { class: "comparison" }, comparison)] : []),
     );
@@ -386,11 +397,11 @@ function replayWith(fault, run) {
 }
 
 /** Create a button that shows a threshold and its value, and opens the fault with the worst value. */
-function thresholdButton({ metric, expr, value, passed, worst }) {
+function thresholdButton({ metric, expr, value, passed, skipped, worst }) {
   const id = replayWith(worst?.fault, worst?.run);
   return button(
-    { class: passed ? "passed" : "failed", disabled: !id, onclick: () => watch(id) },
-    element("b", {}, passed ? "✓" : "✗"),
+    { class: skipped ? "skipped" : passed ? "passed" : "failed", disabled: !id, onclick: () => watch(id) },
+    element("b", {}, skipped ? "skipped" : passed ? "✓" : "✗"),
     ` ${metric} ${expr}`,
     element("span", {}, value === null ? "no value" : `${Number(value.toFixed(1))}`),
   );

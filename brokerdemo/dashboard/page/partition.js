@@ -33,6 +33,7 @@ class PartitionDetail {
     const mark = (kind, text) => element("tr", { class: kind }, element("td", { colspan: 99 }, text));
     const marksAt = (offset) => [
       offset === group?.offsets[name] && mark("consumed-row", `▲ committed offset ${offset}`),
+      offset === logs.stable && mark("watermark-row", `last stable offset ${offset}`),
       offset === logs.highWatermark && mark("watermark-row", `high watermark ${offset}`),
     ];
     const bounds = boundsOf(logs, group?.offsets[name]);
@@ -53,12 +54,14 @@ class PartitionDetail {
 }
 
 /** Return the offsets at which the rows begin and end: wherever the logs differ, and then the last single offsets. */
-function boundsOf({ replicas, highWatermark }, consumed) {
+function boundsOf({ replicas, highWatermark, stable }, consumed) {
   const logs = [...replicas.values()];
   if (!logs.length) return [];
   const [first, last] = [Math.min(...logs.map((log) => log.start ?? log.end)), Math.max(...logs.map((log) => log.end))];
   const ofLog = ({ start, end, epochs, truncated = [] }) => [start, end, ...epochs.map(([, at]) => at), ...truncated];
-  const bounds = new Set([highWatermark, consumed, ...logs.flatMap(ofLog)].filter((at) => at != null && at >= first));
+  const bounds = new Set(
+    [highWatermark, stable, consumed, ...logs.flatMap(ofLog)].filter((at) => at != null && at >= first),
+  );
   for (let offset = last; offset >= first && bounds.size <= OFFSET_ROWS; offset--) bounds.add(offset);
   return [...bounds].sort((a, b) => a - b).slice(-OFFSET_ROWS - 1);
 }

@@ -39,15 +39,15 @@ class Player {
     return !this.parts[0].hidden;
   }
 
-  /** Load a replay and go to the playback time `atS`. */
-  load(replay, atS = 0, plays = !still.matches) {
+  /** Load a replay and play it, unless the user prefers reduced motion. */
+  load(replay) {
     this.replay = replay;
     this.isFinished = false;
     const last = replay.steps.at(-1);
     this.endS = last.at_s + last.stands_s;
     const served = replay.steps.findLast((step) => step.title && step.event === "first_ack");
     // The time range of the writes chart includes the longest wait.
-    this.endMs = served ? Math.max(served.ms, replay.waited_ms ?? 0) * 1.25 : last.ms;
+    this.endMs = Math.max(served?.ms ?? 0, replay.waited_ms ?? 0) * 1.25 || last.ms;
     this.slider.max = this.endS;
     this.captioned = replay.steps.filter((step) => step.title);
     this.moved = movedIn(replay);
@@ -74,9 +74,9 @@ class Player {
       }),
     );
     for (const part of this.parts) part.hidden = false;
-    this.redraw(atS);
-    if (plays) this.play();
-    else this.stop();
+    this.redraw(0);
+    if (still.matches) this.stop();
+    else this.play();
   }
 
   close() {

@@ -13,6 +13,7 @@ const ROLES = {
   behind: "not in sync",
   down: "gone",
 };
+const NOTE_MAX = 17; // the characters that fit under a partition's name
 const OUTAGES = { offline: "offline", rejecting: "rejects", waiting: "waits" };
 
 class PartitionRow {
@@ -21,7 +22,14 @@ class PartitionRow {
     this.name = name;
     this.epoch = element("span", { class: "epoch" });
     this.note = element("small", { class: "note" });
-    this.button = button({ onclick: () => select(name) }, element("span", {}, name, " ", this.epoch), " ", this.note);
+    const isShort = topicOf(name).length <= SHORT_NAME;
+    const label = element("span", {}, isShort ? name : `partition ${name.split("/")[1]}`, " ", this.epoch);
+    this.button = button(
+      { onclick: () => select(name), title: name, "aria-label": !isShort && name },
+      label,
+      " ",
+      this.note,
+    );
     this.cells = new Map(brokers.map((id) => [id, element("td")]));
     this.logs = new Map();
     [this.owner, this.lag] = [element("span"), element("b", { class: "lag" })];
@@ -71,11 +79,14 @@ class PartitionRow {
     for (const [id, log] of this.logs)
       log.draw(logs.replicas.get(id), logs, scale, id === leader ? group?.offsets[this.name] : undefined);
     const watermark = logs.highWatermark === undefined ? "" : `HW ${offsetText(logs.highWatermark)}`;
-    setText(this.note, [OUTAGES[this.outage], watermark].filter(Boolean).join(", "));
+    this.hasTransaction = logs.stable !== undefined;
+    const stable = this.hasTransaction && `LSO ${offsetText(logs.stable)}`;
+    const notes = [OUTAGES[this.outage] ?? stable, watermark].filter(Boolean);
+    setText(this.note, notes.join(", ").length > NOTE_MAX ? notes[0] : notes.join(", "));
     if (!group) return;
     const owner = group.members.find((member) => member.partitions.includes(this.name));
     const isRead = this.name in group.offsets || group.topics.includes(this.name.split("/")[0]);
-    if (owner) drawLetter(this.owner, owner.letter);
+    if (owner) drawLetter(this.owner, owner, values);
     else {
       this.owner.className = isRead ? "unowned" : "";
       setText(this.owner, isRead ? "nobody" : "");

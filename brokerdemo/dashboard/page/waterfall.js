@@ -8,15 +8,15 @@ class Waterfall {
   constructor(section, choose) {
     this.choose = choose;
     this.list = element("ol");
-    this.empty = element("p", { class: "empty" }, "No fault yet.");
+    this.section = section;
     this.legend = element(
-      "p",
+      "span",
       { class: "legend", "aria-hidden": "true" },
       Object.entries(PHASES).map(([name, text]) => element("span", {}, element("i", { class: `stage ${name}` }), text)),
     );
     this.moments = element("p", { class: "moments" });
-    const rows = element("div", { class: "rows" }, this.list, this.empty);
-    section.append(element("h2", { id: "faults-title" }, "Time to recover"), this.moments, rows, this.legend);
+    const rows = element("div", { class: "rows" }, this.list);
+    section.append(element("h2", { id: "faults-title" }, "Time to recover", this.legend), this.moments, rows);
   }
 
   draw(values, chosen) {
@@ -24,11 +24,13 @@ class Waterfall {
     const now = JSON.stringify([faults, chosen]);
     if (now === this.drawn) return;
     this.drawn = now;
-    this.empty.hidden = faults.length > 0;
+    this.section.hidden = !faults.length;
     this.legend.hidden = !faults.some((fault) => fault.stages.length);
     const longestMs = Math.max(1, ...faults.map((fault) => fault.total_ms));
     faults.sort((a, b) => b.t_ms - a.t_ms);
     const { moments = [] } = faults.find((fault) => fault.id === chosen) ?? faults[0] ?? {};
+    this.section.style.setProperty("--moments", moments.length);
+    this.section.style.setProperty("--rows", faults.length);
     this.moments.replaceChildren(
       ...moments.map(([name, when]) => element("span", {}, `${name}: `, element("b", {}, when))),
     );
@@ -36,7 +38,7 @@ class Waterfall {
   }
 
   row(fault, isChosen, longestMs) {
-    const lost = fault.lost ? `${fault.lost} lost` : "";
+    const lost = fault.lost ? `${fault.lost} lost` : fault.truncated ? `${fault.truncated} truncated` : "";
     const name = `${fault.run ? `run ${fault.run}: ` : ""}${fault.name}`;
     const bar = fault.stages.map((stage) => {
       const part = element("i", { class: `stage ${stage.name === "detected" ? "detected" : "recovered"}` });
@@ -49,7 +51,7 @@ class Waterfall {
       disabled: !fault.complete,
       onclick: () => this.choose(fault.id),
     };
-    const cells = { name, took: fault.outcome, bar, lost };
+    const cells = { name: `${name} (${fault.faults[0]})`, took: fault.outcome, bar, lost };
     const parts = Object.entries(cells).map(([kind, content]) => element("span", { class: `row-${kind}` }, content));
     return element("li", {}, button(attributes, ...parts));
   }

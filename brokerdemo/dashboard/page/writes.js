@@ -17,7 +17,9 @@ class Writes {
     this.chart = element("div", { class: "chart" }, this.names, this.drawing);
     this.axis = element("p", { class: "axis" }, element("span"), element("span"));
     this.section = section;
-    section.append(element("h2", { id: "writes-title" }, "The prober's writes", this.rate), this.chart, this.axis);
+    const title = element("h2", { id: "writes-title" }, "The prober's writes", this.rate);
+    const about = "The prober is a built-in client that measures outages. It writes to its own topic, with acks=all.";
+    section.append(title, element("p", { class: "about" }, about), this.chart, this.axis);
   }
 
   /** Draw the last seconds of a running cluster. The chart scrolls left until the next call. */
@@ -60,6 +62,7 @@ class Writes {
    * Returns the width in pixels. */
   draw(topic, partitions, [fromMs, toMs], longMs, labels) {
     this.section.hidden = partitions.length === 0; // the cluster runs without load
+    if (!this.chart.offsetParent) return 0;
     this.drawNames(topic, partitions.length);
     const { width, height } = this.drawing.getBoundingClientRect();
     const rowHeight = height / Math.max(1, partitions.length);

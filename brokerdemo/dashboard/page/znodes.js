@@ -3,6 +3,8 @@
 // The znodes of a partition are not listed: the grid shows their values, and `partition.js` their path.
 "use strict";
 
+const WORKERS_WITH_ADDRESS_MAX = 8;
+
 class Znodes {
   constructor(section, act) {
     this.act = act;
@@ -11,15 +13,17 @@ class Znodes {
     this.cause = element("span", { class: "cause" });
     this.title = element("span");
     section.append(element("h2", { id: "znodes-title" }, this.title, this.cause));
-    this.ensemble = new Ensemble(section);
-    section.append(this.servers, element("div", { class: "rows" }, this.tree));
+    const service = element("div", { class: "service" });
+    this.ensemble = new Ensemble(service);
+    service.append(this.servers);
+    section.append(service, element("div", { class: "rows" }, this.tree));
     this.rows = new Map();
   }
 
-  /** Draw the znodes. `causes` has the event behind each one that changed. */
-  draw(values, causes = {}) {
+  /** Draw the znodes. `causes` has the event behind each one that changed. The buttons act on the `present` values. */
+  draw(values, present, causes = {}) {
     this.ensemble.draw(values);
-    this.drawServers(values);
+    this.drawServers(values, present);
     // Keep the row of a deleted ephemeral znode, so that its absence is visible.
     const expected = ["/master", "/master_epoch", ...keysOf(values, "broker ").map((id) => `/workers/${id}`)];
     const paths = [...new Set([...expected, ...keysOf(values, "znode /config/").map((name) => `/config/${name}`)])];
@@ -63,18 +67,24 @@ class Znodes {
       lines.push(row.line);
     }
     this.tree.replaceChildren(...lines);
+    const isCompact = paths.filter((path) => path.startsWith("/workers/")).length > WORKERS_WITH_ADDRESS_MAX;
+    this.tree.classList.toggle("compact", isCompact);
+    const share = (line) => (isCompact && line.matches(".child") ? 0 : 0.5); // short lines share a row
+    const heights = lines.map((line) => (line.matches(".parent, .wide") ? 1 : share(line)));
+    this.tree.parentNode.style.setProperty("--rows", Math.ceil(heights.reduce((sum, height) => sum + height)));
   }
 
-  drawServers(values) {
+  drawServers(values, present) {
     const names = keysOf(values, "server ");
-    const isUp = values.cluster?.state === "up";
+    const isUp = present.cluster?.state === "up";
     setText(this.title, names.length > 1 ? "Coordination servers" : "Coordination server");
-    const now = JSON.stringify([isUp, names.map((name) => [name, stateOf(values[`server ${name}`])])]);
+    const states = names.map((name) => [name, stateOf(values[`server ${name}`]), present[`server ${name}`]?.state]);
+    const now = JSON.stringify([isUp, states]);
     if (this.drawnServers === now) return;
     this.drawnServers = now;
     this.servers.replaceChildren(
       ...names.map((name) => {
-        const { state } = values[`server ${name}`];
+        const state = present[`server ${name}`]?.state ?? "dead";
         const choice = (verb, text) => {
           const [disabled, onclick] = [state === "dead" || !isUp, () => this.act(verb, name)];
           return button({ class: verb, disabled, "aria-label": `${text} ${targetName(name)}`, onclick }, text);
@@ -83,7 +93,7 @@ class Znodes {
         const process = state === "paused" ? choice("resume", "Resume") : choice("pause", "Pause");
         return element(
           "div",
-          { class: `server ${state}` },
+          { class: `server ${values[`server ${name}`].state}` },
           element("span", { class: "state" }, number, stateOf(values[`server ${name}`])),
           this.act && [choice("kill", "Kill"), process],
         );

@@ -207,7 +207,7 @@ class FaultActive(NamedTuple):
 class ProcessesAre(NamedTuple):
     subjects: Processes
     state: str
-    """`dead`, `paused`, `fenced`, `suspect`, `unregistered` or `draining`."""
+    """`dead`, `paused`, `silent`, `fenced`, `suspect`, `unregistered` or `draining`."""
 
 
 class Missing(Enum):
@@ -267,6 +267,71 @@ class SettingRejected(NamedTuple):
     rejection: JSON
 
 
+# --- what only the dashboard says, mostly from samples of the logs and the clients
+
+
+class Availability(NamedTuple):
+    """`partitions` of the `total` are in this state. `led` is `served` in a cluster that has other problems."""
+
+    state: Literal["served", "led", "offline", "not writable"]
+    partitions: int
+    total: int
+
+
+class WatermarkWaits(NamedTuple):
+    """A record has been above the high watermark for a second. `brokers` are the in-sync replicas that lack it."""
+
+    subjects: Names
+    brokers: Processes
+
+
+class TransactionOpen(NamedTuple):
+    subjects: Names
+
+
+class Copying(NamedTuple):
+    """The new replica of a reassignment has the leader's log up to `offset`."""
+
+    subjects: Names
+    broker: int
+    offset: int
+    leader_end: int
+
+
+class MemberSilent(NamedTuple):
+    """A consumer sends no heartbeats. `lag` is that of its partitions, if they all have a committed offset."""
+
+    member: str
+    group: str
+    state: Literal["silent", "dead", "paused"]
+    lag: int | None
+
+
+class MemberExpired(NamedTuple):
+    member: str
+    group: str
+    timeout_ms: int
+
+
+class OwnerChanged(NamedTuple):
+    subjects: Names
+    member: str
+    group: str
+
+
+class ProducerGap(NamedTuple):
+    """By the brokers: for how long after a fault they acknowledged none of a producer's writes to a partition."""
+
+    producer: str
+    partition: str
+    ms: float
+    is_ongoing: bool
+
+
+OfTraffic: TypeAlias = (
+    Availability | WatermarkWaits | TransactionOpen | Copying | MemberSilent | MemberExpired | OwnerChanged
+    | ProducerGap
+)  # fmt: skip
 Change: TypeAlias = (
     FaultBegan | FaultHealed | ProcessChanged | ZnodeChanged | ControllerElected | ConfigChanged | TopicChanged
     | RoleChanged | Voted | LeaderChanged | ReplicaChanged | Truncated | RecordsGivenUp | WritesChanged
@@ -278,4 +343,4 @@ Condition: TypeAlias = (
     FaultActive | ProcessesAre | Missing | Offline | Unwritable | ProberWaits | TwoLeaders | UnderReplicated | Moving
     | MovesDue | SettingRejected
 )  # fmt: skip
-Statement: TypeAlias = Change | Measurement | Condition
+Statement: TypeAlias = Change | Measurement | Condition | OfTraffic

@@ -98,6 +98,7 @@ _TERMS: Final[Mapping[object, str]] = {
     ReplicaStep.LEFT_ISR: "The high watermark waits for the in-sync replicas (ISR), and for no others.",
     ReplicaStep.JOINED_ISR: "A replica joins the ISR once it has every committed record.",
     ReplicaStep.ADDED: "A new replica first copies the leader's log, and then joins the ISR.",
+    ReplicaStep.REMOVED: "A new replica replaces an old one only after it has joined the ISR.",
     ReplicaStep.ELECTED_UNCLEANLY: "Such a leader may lack acknowledged records.",
     WritesStep.STOPPED: "Such a write needs the leader and every in-sync replica.",
     WritesStep.TOO_FEW_IN_SYNC: "A write with acks=all needs at least min.insync.replicas in-sync replicas.",
@@ -110,6 +111,12 @@ _TERMS: Final[Mapping[object, str]] = {
     t.Truncated: "A follower removes records that the leader lacks. With acks=1, they may have been acknowledged.",
     t.MovesDue: "The controller waits for reassign.delay.ms, because most brokers come back.",
     t.FirstAck: "The prober is a built-in client that writes continuously, with acks=all.",
+    t.WatermarkWaits: "Consumers read up to the high watermark, which is the offset that all in-sync replicas have.",
+    t.TransactionOpen: "With read_committed, consumers read only up to the last stable offset (LSO).",
+    t.MemberSilent: "A member of a group keeps its partitions for as long as its session lasts.",
+    t.MemberExpired: "The coordinator removes a member that sends no heartbeat for session.timeout.ms.",
+    t.OwnerChanged: "In a rebalance, partitions change hands. A new owner starts at the committed offset.",
+    t.ProducerGap: "A gap is the time in which the brokers acknowledged none of a producer's writes to a partition.",
     t.TwoLeaders: "Without fencing, a broker that believes that it leads keeps taking writes.",
 }
 
@@ -120,6 +127,8 @@ def say(statement: t.Statement, most: int = 3) -> str:
         return _change(statement, most)
     if isinstance(statement, t.Measurement):
         return _measurement(statement, most)
+    if isinstance(statement, t.OfTraffic):
+        return _of_traffic(statement, most)
     return _condition(statement, most)
 
 
@@ -271,3 +280,28 @@ def _condition(condition: t.Condition, most: int) -> str:
         case t.SettingRejected(brokers, one):
             setting = f"{one['key']}={one['value']!r} in {one['znode']}"
             return f"rejected by {processes_name(brokers)}: {setting}: {one['reason']}"
+
+
+def _of_traffic(statement: t.OfTraffic, most: int) -> str:
+    match statement:
+        case t.Availability(total=0):
+            return "the cluster has no topic yet"
+        case t.Availability("served" | "led" as state):
+            return "every partition is served" if state == "served" else "every partition has a leader"
+        case t.Availability(state, count, total):
+            return f"{count} of {plural(total, 'partition')} {noun_for(count, 'is', 'are')} {state}"
+        case t.WatermarkWaits(names, brokers):
+            return f"the high watermark of {partitions(names, most)} waits for {processes_name(brokers) or 'the ISR'}"
+        case t.TransactionOpen(names):
+            return f"a transaction is open on {partitions(names, most)}"
+        case t.Copying(names, broker, offset, leader_end):
+            return f"broker {broker} fills its new replica of {names[0]}: offset {offset} of {leader_end}"
+        case t.MemberSilent(member, group, member_state, lag):
+            return f"consumer {member} of {group} is {member_state}" + (f", with a lag of {lag}" if lag else "")
+        case t.MemberExpired(member, group, timeout_ms):
+            return f"the session of consumer {member} of {group} expires after {timeout_ms / 1000:g} s"
+        case t.OwnerChanged(names, member, group):
+            taken = partitions(names, most) if len(names) <= most else plural(len(names), "partition")
+            return f"consumer {member} of {group} takes over {taken}"
+        case t.ProducerGap(producer, partition, ms, is_ongoing):
+            return f"longest gap of {producer}: {readable_ms(ms)}{' so far' if is_ongoing else ''}, on {partition}"

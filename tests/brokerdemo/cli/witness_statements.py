@@ -11,7 +11,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 
+from brokerdemo.dashboard.headline import select
 from brokerdemo.dashboard.recording import Recording
+from brokerdemo.dashboard.sample_values import SampleValues
+from brokerdemo.dashboard.traffic import Traffic
 from brokerdemo.observe.incident import incident_of, listed_changes
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.statements import types as t
@@ -103,7 +106,7 @@ def false_statements(sequence: Sequence) -> Iterator[str]:
             said += [
                 (result, Seen(sequence, shot.began, shot.ended, timeline.t0_ns / 1e9)) for result in timeline.results
             ]
-    for statement, seen in said:
+    for statement, seen in [*said, *_headlines(sequence)]:
         if not CHECKS[type(statement)](statement, seen):
             yield f"at {seen.began:.2f} s, {seen.began - seen.t0:.2f} s after its fault: {say(statement, most=9)}"
 
@@ -452,3 +455,80 @@ def _(timer, seen):
 def _(rejected, seen):
     one = rejected.rejection
     return any(stored and stored["config"].get(one["key"]) == one["value"] for stored in seen.values(one["znode"]))
+
+
+# --- the dashboard's headlines
+
+
+def _headlines(sequence):
+    """Yield the title at each snapshot, and what an open page would have said about each recorded sample."""
+    t0 = sequence.steps[0].began
+    for shot in sequence.snapshots:
+        yield select(shot.page, shot.status)[0], Seen(sequence, shot.began, shot.ended, t0)
+    recording, sampled, traffic = Recording(), SampleValues(), Traffic()
+    for event in sequence.events:
+        recording.apply(event)
+        sampled.apply(event)
+        if event["event"] == "brokers_sampled":
+            traffic.changes.clear()
+            traffic.observe(recording.values | sampled.values, event["t_ns"])
+            seen = Seen(sequence, event["t_ns"] / 1e9, event["t_ns"] / 1e9, t0)
+            yield from ((one, seen) for one in (*traffic.conditions, *(change for _, change in traffic.changes)))
+
+
+@checks(t.Availability)
+def _(condition, seen):
+    names = [name for name in seen.partitions() if not name.startswith("__")]
+    if condition.state == "served":
+        return not any(
+            seen.sequence.fails_throughout(n, seen.began - LATE_S, seen.ended + LATE_S) for n in seen.own(names)
+        )
+    if condition.state == "led":
+        return all(any(state["leader"] >= 0 for state in seen.states(name)) for name in names)
+    return condition.partitions <= condition.total - sum(seen.succeeds([name]) for name in names)
+
+
+@checks(t.WatermarkWaits)
+def _(condition, seen):
+    writes = (write for name in seen.own(condition.subjects) for write in seen.sequence.witness.writes[name].values())
+    were_in_sync = all(
+        any(set(condition.brokers) <= set(one["isr"]) for one in seen.states(name)) for name in condition.subjects
+    )
+    return were_in_sync and not any(seen.began - 0.7 < write.sent < write.acked < seen.began for write in writes)
+
+
+@checks(t.TransactionOpen)
+def _(condition, seen):
+    return not seen.own(condition.subjects)  # only the witness writes there, and without transactions
+
+
+@checks(t.Copying)
+def _(copy, seen):
+    (name,) = copy.subjects
+    is_assigned = any(copy.broker in replicas for replicas in seen.replicas(name))
+    return is_assigned and any(copy.broker not in state["isr"] for state in seen.states(name))
+
+
+@checks(t.MemberSilent)
+def _(condition, seen):
+    # The witness's consumer keeps running, so only a fault can hold up its heartbeats.
+    return (condition.group, condition.state) == ("witness", "silent") and seen.was_typed(f"{DELAYING}|kill")
+
+
+@checks(t.MemberExpired)
+def _(change, seen):
+    earlier = seen.began - change.timeout_ms / 1000 + 2 * OUTAGE_S
+    return change.timeout_ms == 45_000 and Seen(seen.sequence, earlier, earlier, seen.t0).was_typed(f"{DELAYING}|kill")
+
+
+@checks(t.OwnerChanged)
+def _(change, seen):
+    # The group has one member, which gets a new id only if its session or the group's state is lost.
+    return set(change.subjects) == set(seen.sequence.witness.partitions) and seen.was_typed(f"{DELAYING}|{DESTRUCTIVE}")
+
+
+@checks(t.ProducerGap)
+def _(gap, seen):
+    acks = [at for at in seen.sequence.witness.acks(gap.partition) if seen.t0 < at < seen.ended]
+    longest_s = max(later - earlier for earlier, later in pairwise([seen.t0, *acks, seen.ended]))
+    return gap.producer == "witness" and gap.ms / 1000 <= longest_s + LATE_S

@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -42,6 +43,18 @@ def page(browser: Any) -> Iterator[Any]:
 
 def ours(url: str) -> bool:
     return urlsplit(url).hostname == "127.0.0.1" or url.startswith(("file:", "data:"))
+
+
+@contextmanager
+def up_with_dashboard(*options: str) -> Iterator[tuple[ControlClient, str]]:
+    """Run `brokerdemo up --dashboard`, whose defaults differ from `UpOptions`. Yield a client and the page's link."""
+    command, environment = [sys.executable, "-m", "brokerdemo"], {**os.environ, "BROWSER": "true"}
+    up = ["up", "-d", "--dashboard", "--base-port", "auto", "--wait", "90s", "--json", *options]
+    try:
+        url = json.loads(subprocess.check_output([*command, *up], env=environment).splitlines()[-1])["dashboard"]
+        yield ControlClient.find(timeout_s=50), url
+    finally:
+        subprocess.run([*command, "down", "--force"], capture_output=True)
 
 
 class Dashboard:

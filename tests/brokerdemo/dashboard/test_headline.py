@@ -25,13 +25,17 @@ CUT = {"fault": "f1", "kind": "cut", "target": 2, "peers": ["clients"], "directi
 @pytest.mark.parametrize(
     ("reply", "title", "detail"),
     [
-        (status(), "Every partition is served.", "Kill a broker"),
+        (status(), "Every partition is served.", ""),
         (None, "Waiting for the cluster's status.", ""),
         (ALL_DEAD, "6 of 6 partitions are offline.", "Brokers 1-3 are dead; there is no controller; demo/0"),
         (status(("paused", "live", "live")), "Broker 1 is silent.", "demo/0, demo/3 take no writes"),
         (status(("dead", "live", "live"), registered=(2, 3), leaders=2), "Every partition has a leader.", "Broker 1"),
         (status(faults=[CUT]), "2 of 6 partitions are not writable.", "demo/1, demo/4 take no writes"),
-        (status(coordination={"state": "unreachable"}), "The coordination service does not answer.", "The coord"),
+        (
+            status(coordination={"state": "unreachable"}),
+            "The coordination service does not answer, so this is the last known state.",
+            "",
+        ),
     ],
 )
 def test_the_headline_follows_the_status(reply, title, detail):
@@ -50,5 +54,5 @@ def test_a_cluster_that_is_not_up_has_no_health(values, title):
 def test_problems_that_do_not_fit_are_counted_and_kept():
     shown = headline(UP, status(faults=[{**CUT, "fault": f"f{number}", "peers": [4]} for number in range(9)]))
     assert len(shown["detail"]) <= DETAIL_MAX
-    assert shown["detail"].endswith(f"; and {len(shown['more'])} more.")
+    assert shown["detail"].endswith(f"; and {len(shown['more'])} more conditions.")
     assert shown["detail"].count("is cut") + len(shown["more"]) == 9

@@ -85,6 +85,8 @@ def test_the_projector_shows_what_the_plan_promises(lecture, page, tmp_path):
     # Minute 20: a hang, and the return of the old leader.
     assert "by the session timeout" in lecture.type("pause")
     lecture.sees(r"Broker \d is paused.", "sends no heartbeats")
+    lecture.sees("Every partition")
+    page.keyboard.press("s")
     lecture.sees(r"Broker \d resumes.", "does not know what has happened")
     page.keyboard.press(" ")  # the lecturer stops the replay, and leaves it open
 
@@ -98,10 +100,8 @@ def test_the_projector_shows_what_the_plan_promises(lecture, page, tmp_path):
 
     # Minute 35: the old leader truncates its log.
     page.keyboard.press("Escape")
-    page.keyboard.press("f")
     page.get_by_role("combobox", name="acks").select_option("1")
     page.get_by_role("button", name="Start traffic").click()
-    page.keyboard.press("f")
     lecture.type("restart")
     lecture.type("cut")
     lecture.sees(r"Broker \d truncates \d+ records of demo/0", "that the leader lacks")
@@ -118,7 +118,7 @@ def test_the_projector_shows_what_the_plan_promises(lecture, page, tmp_path):
     assert re.search(r"acks=1: [1-9]\d* of", lecture.type("--acks 1"))
     lecture.sees("demo/0 has two leaders", "believes that it leads")
     assert page.locator("tbody .token.stale").count() > 0
-    lecture.sees(r"[1-9]\d* of \d+ acknowledged records lost \(acks=1")
+    assert re.match(r"[1-9]\d* of \d+ acknowledged records lost \(acks=1", page.locator("#harm").inner_text())
     assert re.search(r"acks=all: 0 of [1-9]", lecture.type("--acks all"))
     lecture.sees(r"Broker \d is")
     lecture.type("down")

@@ -1,5 +1,6 @@
 """What the dashboard, the chart and `status` say about the faults of real clusters, without a browser."""
 
+import time
 from contextlib import suppress
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from brokerdemo.cluster import health
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.dashboard.headline import headline
+from brokerdemo.dashboard.live_view import LiveView
 from brokerdemo.dashboard.recording import Recording
 from brokerdemo.errors import ClusterError
 from brokerdemo.observe import waterfall
@@ -42,6 +44,37 @@ def headline_when(cluster, words):
     return shown
 
 
+def test_the_live_values_follow_the_logs_and_the_clients(start):
+    cluster = start(topics=(TopicSpec(name="demo", partitions=1, rf=2),), session_timeout_ms=LONG_TIMEOUT_MS)
+    cluster.call("config_set", scope="cluster", settings={"replica.lag.time.max.ms": "60000"})
+    view, deadline = LiveView(), time.monotonic() + 50
+
+    def poll_until(holds):
+        while True:
+            cluster.client.call("events", lambda line: view.apply(line["event"]), since=view.recording.last_seq)
+            view.status = cluster.call("status")
+            view.add_sample(cluster.call("sample"), time.monotonic_ns(), time.monotonic_ns())
+            if holds(title := view.summary(time.monotonic_ns())["headline"]["title"]):
+                return
+            assert time.monotonic() < deadline, title
+            time.sleep(0.2)  # the page polls too
+
+    def rate():
+        return view.values.get("producer demo-producer", {}).get("records_per_s")
+
+    cluster.call("slow", targets=1, peers=2, delay_ms=9_000)
+    cluster.call("traffic", action="start", target="1")
+    poll_until(lambda title: title == "The high watermark of demo/0 waits for broker 2." and rate())
+    (_, end, watermark, _), (_, follower_end, _, _) = (view.values[f"log demo/0 {broker}"] for broker in (1, 2))
+    assert end > follower_end >= watermark
+    cluster.call("traffic", action="start", target="all")
+    poll_until(lambda _: rate() == 0)
+
+    cluster.call("heal")
+    cluster.call("topics_delete", name="demo")
+    poll_until(lambda _: not [key for key in view.values if "demo/" in key])
+
+
 def test_the_replay_continues_with_the_reassignment(start):
     cluster = start(topics=(TopicSpec(name="t", partitions=1, rf=2),), session_timeout_ms=LONG_TIMEOUT_MS)
     settings = {"reassign.delay.ms": "1000", "leader.imbalance.check.interval.seconds": "0"}
@@ -65,8 +98,7 @@ def test_the_replay_continues_with_the_reassignment(start):
     ]
     # The new leader and the controller act concurrently.
     assert set(titles[-2:]) == {f"Broker {new} leads t/0.", f"Reassignment: broker {old} loses its replica of t/0."}
-    assert recording.values["fault f1"]["acts"] == len(replay["acts_at_s"]) == 2
-    assert replay["acts_at_s"][1] > 0
+    assert recording.values["fault f1"]["failover_ms"] < replay["steps"][-1]["ms"]
 
     # The new replica may start before the controller hears that its write has succeeded.
     with cluster.client.request("events", since=0) as lines:
@@ -120,7 +152,7 @@ def test_the_headline_says_why_clients_cannot_write(start):
     cluster = start(brokers=2, topics=(TopicSpec(name="t", partitions=1, rf=2),))
     cluster.call("load", rate_per_s=50)
     cluster.call("pause", targets="coordination")
-    headline_when(cluster, "The coordination service does not answer.")
+    headline_when(cluster, "The coordination service does not answer")
     for broker in (1, 2):
         wait_for(cluster, "broker_fenced", broker=broker)
     problems = health.problems(cluster.call("status"))

@@ -15,6 +15,7 @@ from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.dashboard.recording import Recording, page_with
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from tests.brokerdemo.dashboard.conftest import CUT, Dashboard
+from tests.brokerdemo.dashboard.test_replay import golden
 
 SHARED_HOST = "" if sys.platform == "darwin" else "127.0.0.2"  # macOS has only one loopback address
 
@@ -121,6 +122,57 @@ def serious(page: Any, theme: str) -> list[str]:
     ]
 
 
+def test_each_button_gives_its_command(page: Any, dashboard: Dashboard) -> None:
+    page.route("**/commands", lambda route: route.fulfill(json={}))
+    page.goto(dashboard.url)
+
+    def command_of(*buttons: str) -> tuple[str, int | str]:
+        with page.expect_request("**/commands") as sent:
+            for name in buttons:
+                page.get_by_role("button", name=name).click()
+        return sent.value.post_data_json["verb"], sent.value.post_data_json["target"]
+
+    assert command_of("Pause broker 3") == ("pause", 3)
+    assert command_of("More for broker 1", "Power cut") == ("power-cut", 1)
+    assert command_of("Kill coordination server") == ("kill", "coordination")
+    for acks in ("0", "1", "all"):
+        page.get_by_role("combobox", name="acks").select_option(acks)
+        assert command_of("Start traffic") == ("traffic start", acks)
+    remote = "present.values.remote = [3]; redraw(); controls.row.lastChild.innerHTML"
+    assert page.evaluate(remote) == "on another host"
+
+    assert page.get_by_text("Read-only").is_hidden()
+    page.evaluate("sessionStorage.clear()")
+    page.reload()
+    page.get_by_role("rowheader", name="demo/0").wait_for()
+    assert (page.get_by_text("Read-only").is_visible(), page.get_by_role("button", name="Kill").count()) == (True, 0)
+
+
+@pytest.mark.long
+def test_a_command_without_a_free_connection_fails_visibly_and_never_happens(page: Any, dashboard: Dashboard) -> None:
+    windows, sent = [page, *(page.context.new_page() for _ in range(5))], []
+    page.route("**/commands", lambda route: (sent.append(route.request.post_data_json["verb"]), route.fulfill(json={})))
+    for window in windows:
+        window.goto(dashboard.url)
+        window.get_by_role("button", name="Kill broker 3").wait_for()
+    page.get_by_role("button", name="Kill broker 3").click()
+    page.get_by_text("Nothing was done").wait_for()
+    windows[1].evaluate("""Object.defineProperty(document, "hidden", { value: true });
+        document.dispatchEvent(new Event("visibilitychange"))""")
+    with page.expect_response("**/commands"):
+        page.get_by_role("button", name="Pause broker 3").click()
+    assert sent == ["pause"]
+
+
+def test_a_report_lists_skipped_thresholds_last(page: Any, tmp_path: Path) -> None:
+    outcomes = [{"passed": None, "skipped": True}, {"passed": True}, {"passed": False}]
+    rows = [{"metric": "m", "expr": "max < 5", "value": 7.25, **outcome} for outcome in outcomes]
+    (tmp_path / "report.html").write_text(page_with("", [Recording()], status="failed", thresholds=rows))
+    page.goto((tmp_path / "report.html").as_uri())
+    assert page.locator("#verdict button b").all_inner_texts() == ["✗", "✓", "skipped"]
+    assert page.locator("#verdict .skipped span").inner_text() == "7.3"
+
+
 def test_kill_a_broker_and_see_it_in_slow_motion(page: Any, dashboard: Dashboard, tmp_path: Path) -> None:
     from playwright.sync_api import expect
 
@@ -136,6 +188,7 @@ def test_kill_a_broker_and_see_it_in_slow_motion(page: Any, dashboard: Dashboard
 
     expect(page.locator("#connection")).to_have_text("slow motion")  # the replay begins by itself
     expect(page.locator("#title")).to_have_text("Broker 2 is killed.")
+    expect(page.get_by_role("button", name="Restart broker 2")).to_be_in_viewport()
     told = []
     page.get_by_role("slider").focus()  # as after a click on the time line
     for _ in range(4):
@@ -167,12 +220,11 @@ def test_a_projector_shows_a_whole_replay_on_one_screen_and_nothing_jumps(page: 
     """Also covers the questions before the replay, and the comparison with the answers at its end."""
     from playwright.sync_api import expect
 
-    log = Path(__file__).parents[1] / "observe" / "golden" / "kill_controller.ndjson"
     before: list[dict[str, Any]] = [{"event": "broker_registered", "t_ns": 0, "broker": id_} for id_ in range(1, 6)]
     replicas = [["demo", number, [1, 2, 3]] for number in range(6)]
     changes = [["demo", number, 1, 0] for number in range(6)]
     before.append({"event": "assignment_written", "t_ns": 0, "changes": changes, "replicas": replicas})
-    events = [*before, *map(json.loads, log.read_text().splitlines())]
+    events = [*before, *golden("kill_controller")]
     report = tmp_path / "report.html"
     report.write_text(page_with("default", [Recording(events)]))
     page.set_viewport_size({"width": 1280, "height": 720})

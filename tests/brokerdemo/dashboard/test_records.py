@@ -1,6 +1,7 @@
-"""Runs the four lessons of docs/dashboard.md with stock clients, and compares the page with Kafka's admin API.
+"""Runs the four lessons of docs/dashboard.md on a default cluster, with its prober and its automatic replay.
 
-Screenshots of each lesson, in both themes and in the projector view, are left in the test's temporary directory.
+With the demo clients, the tests read the headlines. With stock clients, they compare the page with Kafka's admin API.
+Screenshots of each lesson are left in the test's temporary directory.
 """
 
 import os
@@ -17,16 +18,14 @@ from confluent_kafka import ConsumerGroupTopicPartitions, Producer, TopicCollect
 from confluent_kafka.admin import AdminClient, OffsetSpec
 
 from brokerdemo.cli.status import bootstrap
-from brokerdemo.cluster.up_options import TopicSpec, UpOptions
-from brokerdemo.harness.control.fresh_cluster import fresh_cluster
-from tests.brokerdemo.dashboard.conftest import Dashboard, cut_texts
+from tests.brokerdemo.dashboard.conftest import cut_texts, up_with_dashboard
 from tests.brokerdemo.dashboard.test_page import serious
 
 pytestmark = pytest.mark.timeout(300)
 
 MANUAL = Path(__file__).parents[3] / "docs" / "dashboard.md"
-PARTITIONS = 2
-AGREES_WITHIN_S = 90
+PARTITIONS = 6
+AGREES_WITHIN_S = 60
 ROWS = """() => Object.fromEntries([...document.querySelectorAll("#brokers tbody tr")].map((row) => {
   const cells = [...row.querySelectorAll("td[data-role]")].map((cell, column) => [column + 1, cell]);
   const replicas = cells.filter(([, cell]) => cell.dataset.role);
@@ -39,6 +38,15 @@ ROWS = """() => Object.fromEntries([...document.querySelectorAll("#brokers tbody
     lag: text(".lag"),
   }];
 }))"""
+RECORD_HEADLINES = """() => {
+  window.headlines = [];
+  const record = () => {
+    const text = `${at("title").textContent} ${at("detail").textContent}`;
+    if (text !== headlines.at(-1)) headlines.push(text);
+  };
+  new MutationObserver(record).observe(at("now"), { subtree: true, childList: true });
+  record();
+}"""
 CONSUMER = """
 import sys
 from confluent_kafka import Consumer
@@ -57,14 +65,33 @@ while True:
 class Lesson:
     """A cluster with an open page, on which the commands of one lesson are run."""
 
-    def __init__(self, page, dashboard, folder):
-        self.page, self.cluster, self._folder = page, dashboard.cluster, folder
+    def __init__(self, page, cluster, url, folder):
+        self.page, self.cluster, self._folder = page, cluster, folder
         self.servers = bootstrap(self.cluster.call("status")["brokers"])
         self.admin = AdminClient({"bootstrap.servers": self.servers, "log_level": 0})
-        self.acked = 0
+        self.acked = self._read = 0
         page.set_viewport_size({"width": 1280, "height": 720})
-        page.emulate_media(reduced_motion="reduce")  # no replay begins by itself
-        page.goto(dashboard.url)
+        page.goto(url)
+        page.evaluate(RECORD_HEADLINES)
+
+    def start_traffic(self, acks):
+        self.says("Every partition is served. Press Start traffic")
+        self.page.get_by_role("combobox", name="acks").select_option(acks)
+        self.page.get_by_role("button", name="Start traffic").click()
+        self.until(lambda: {self.row(number)["owner"] for number in range(PARTITIONS)} == {"A", "B"})
+        self.until(lambda: all(self.row(number)["lag"] for number in range(PARTITIONS)))
+
+    def headlines(self):
+        return self.page.evaluate("window.headlines?.join('\\n')")
+
+    def says(self, pattern, picture=None):
+        """Wait for a title and detail that begin like this, later than those of the previous call."""
+        found = self.until(lambda: re.compile(f"^{pattern}", re.MULTILINE).search(self.headlines(), self._read))
+        self._read = found.end()
+        if picture:
+            self.page.screenshot(path=self._folder / f"{picture}.png", animations="disabled")
+            assert cut_texts(self.page) == []
+        return found
 
     def start(self, heading):
         """Start the commands under a heading of the manual, and return the shell that runs them."""
@@ -106,7 +133,7 @@ class Lesson:
         """Wait until the page shows something. It has no event for that, because it polls too."""
         deadline = time.monotonic() + AGREES_WITHIN_S
         while not (result := holds()):
-            assert time.monotonic() < deadline, self.page.evaluate(ROWS)
+            assert time.monotonic() < deadline, f"{self.headlines()}\n{self.page.evaluate(ROWS)}"
             self.page.wait_for_timeout(50)
         return result
 
@@ -137,27 +164,80 @@ class Lesson:
 @pytest.fixture
 def lesson(page, tmp_path, monkeypatch):
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
-    topics = (TopicSpec(name="demo", partitions=PARTITIONS),)
-    with fresh_cluster(UpOptions(brokers=4, base_port=0, topics=topics, load_per_s=0)):
-        dashboard = Dashboard("--port", "0")
-        yield Lesson(page, dashboard, tmp_path)
-        dashboard.stop()
+    with up_with_dashboard() as (cluster, url):
+        yield Lesson(page, cluster, url, tmp_path)
+
+
+@pytest.mark.long
+def test_the_headlines_tell_of_a_loss(lesson, page):
+    lesson.start_traffic("1")
+    assert lesson.start("A loss with acks=1").wait() == 0
+    lesson.until(lambda: page.locator("#connection").inner_text() == "slow motion")
+    lesson.says("Broker 1 is cut from", "loss-1")
+    lesson.says(r"demo/0.*: leader 1 -> \d", "loss-2")
+    lesson.until(lambda: page.locator("#connection").inner_text() == "live")
+    count = lesson.says(r"Broker 1 truncates (\d+) records of demo/0", "loss-3")[1]
+    assert f"broker 1 truncates {count} records" in page.locator("#harm").inner_text()
+    # When the leaderships move back, other brokers may truncate a record too.
+    answer, banner = page.evaluate("[faultOf('f1').questions.at(-1).was, faultOf('f1').truncations]")
+    assert int(count) <= int(answer) <= sum(map(int, re.findall(r"truncates (\d+)", banner)))
+    assert "prober" not in lesson.headlines()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("acks", ["1", "all"])
+def test_the_headlines_tell_of_a_slow_follower(acks, lesson):
+    lesson.start_traffic(acks)
+    with lesson.start("A slow follower"):
+        follower = lesson.says(r"The high watermark of demo/0.* waits for broker (\d)", "slow-1")[1]
+    lesson.says(f"Broker {follower} leaves the ISR of demo/", "slow-2")
+    lesson.says(f"Broker {follower} joins the ISR of demo/", "slow-3")
+    lesson.says("Every partition is served.")
+    assert "prober" not in lesson.headlines()
+
+
+@pytest.mark.long
+def test_the_projector_tells_of_a_consumer_that_dies(lesson, page):
+    page.keyboard.press("f")
+    lesson.start_traffic("all")
+    page.get_by_role("button", name="Kill demo-consumer-1").click()
+    dead = lesson.says(r"Consumer (.) of demo-group is dead, with a lag of \d\d\.", "consumer-1")[1]
+    lesson.says(rf"Consumer {dead} of demo-group is dead, with a lag of [2-9]\d\d\.", "consumer-2")
+    lesson.says(f"The session of consumer {dead} of demo-group expires after 10 s")
+    lesson.says(f"Consumer [^{dead}] of demo-group takes over 3 partitions", "consumer-3")
+    assert f"the session of consumer {dead} of demo-group expires after 10 s" in page.locator("#recent").inner_text()
+
+
+@pytest.mark.long
+def test_the_headlines_tell_of_a_reassignment(lesson, page):
+    lesson.start_traffic("all")
+    with lesson.start("A reassignment under load"):
+        lesson.says(r"Broker 4 fills its new replica of demo/0: offset \d{1,4} of", "reassignment-1")
+        lesson.says(r"Broker 4 fills its new replica of demo/0: offset \d{5} of", "reassignment-2")
+        lesson.says("Reassignment: broker 3 loses its replica of demo/0", "reassignment-3")
+    assert "broker 4 joins the ISR of demo/0" in page.locator("#recent").inner_text()
+    assert not re.search("prober|not writable", lesson.headlines())
 
 
 def test_a_loss_with_acks_1(lesson, page, tmp_path):
     with lesson.producing("1"):
         old_leader = next(broker for broker, role in lesson.row()["roles"].items() if role == "leader")
         assert lesson.start("A loss with acks=1").wait() == 0
-        lesson.until(lambda: page.locator(".link.cut").count() == 4)  # to three brokers and to the coordination server
+        lesson.until(lambda: page.locator(".link.cut").count() == 5)  # to four brokers and to the coordination server
+        lesson.until(lambda: page.locator("#connection").inner_text() == "slow motion")
+        page.keyboard.press("Escape")
         lesson.until(lambda: page.locator("tbody .removed:visible").count())
     lesson.until(lesson.agrees_with_the_admin_api)
     lost = lesson.acked - lesson.high_watermarks()[0]
     chip = page.locator("#brokers tbody tr").first.locator("td").nth(int(old_leader) - 1).locator(".removed")
     assert lost > 0
     assert chip.inner_text() == f"✂ {lost}"
+    chips = page.locator(f"tbody td:nth-of-type({old_leader}) .removed:visible")
+    total = sum(int(text[2:]) for text in chips.all_inner_texts())
+    lesson.says(f"Broker {old_leader} truncates {total} records of demo/0")
     producers = page.locator(".producers").inner_text()
     assert "<u>orders</u>" in producers
-    assert re.search(rf"longest gap after cut broker {old_leader}: .* on demo/0", producers)
+    assert re.search(rf"longest gap after cut broker {old_leader}: .* on demo/", producers)
     page.get_by_role("button", name="demo/0").click()
     assert {"epoch 0", "epoch 1"} <= set(page.locator(".offsets td").all_inner_texts())
     page.keyboard.press("f")
@@ -168,6 +248,7 @@ def test_a_loss_with_acks_1(lesson, page, tmp_path):
     # A saved replay has the same truncation, without the live page's samples.
     report = tmp_path / "report.html"
     subprocess.run([sys.executable, "-m", "brokerdemo", "timeline", "--html", report], check=True, capture_output=True)
+    page.emulate_media(reduced_motion="reduce")
     page.goto(report.as_uri())
     lesson.until(lambda: page.locator("#title").inner_text().startswith(f"Broker {old_leader} is cut"))
     assert all(int(end) > 0 for end in lesson.row()["ends"])
@@ -225,10 +306,12 @@ def test_a_consumer_that_dies(protocol, lesson, page):
         lesson.until(lambda: agrees() and min(lags()) == 0)
         assert max(lags()) > 50
         lesson.screenshots("consumer")
-        lesson.until(lambda: len(set(owners())) == 1 and lags() == [0, 0])
+        lesson.until(lambda: len(set(owners())) == 1 and not any(lags()))
         (group,) = (found.result() for found in lesson.admin.describe_consumer_groups(["<b>shop</b>"]).values())
         assert [len(member.assignment.topic_partitions) for member in group.members] == [PARTITIONS]
         assert agrees()
+        lesson.says("Consumer . of <b>shop</b> is silent, with a lag of")
+        lesson.says("Consumer . of <b>shop</b> takes over 3 partitions")
         assert serious(page, "light") == serious(page, "dark") == []
 
 
@@ -243,7 +326,7 @@ def test_a_reassignment_under_load(lesson, page):
         lesson.until(is_filling)
         assert list(lesson.row()["roles"]) == ["1", "2", "3", "4"]
         cells = page.locator("#brokers tbody tr").first.locator("td")
-        assert [cell.get_attribute("data-move") for cell in cells.all()] == ["", "", "leaves", "new"]
+        assert [cell.get_attribute("data-move") for cell in cells.all()] == ["", "", "leaves", "new", ""]
         assert "1 moving ReassigningPartitions" in page.locator(".counts").inner_text()
         lesson.screenshots("reassignment")
         assert shell.wait() == 0
@@ -255,9 +338,7 @@ def test_a_reassignment_under_load(lesson, page):
 @pytest.mark.long
 @pytest.mark.parametrize("acks", ["all", "1", "0"])
 def test_the_buttons_control_the_demo_clients(acks, lesson, page):
-    page.get_by_role("combobox", name="acks").select_option(acks)
-    page.get_by_role("button", name="Start traffic").click()
-    lesson.until(lambda: {lesson.row(0)["owner"], lesson.row(1)["owner"]} == {"A", "B"})
+    lesson.start_traffic(acks)
     lesson.cluster.call("kill", targets="leader:demo/0")
     after_the_kill = lesson.high_watermarks()[0]
     lesson.until(lambda: lesson.high_watermarks()[0] > after_the_kill + 20)
@@ -274,8 +355,7 @@ def test_the_buttons_control_the_demo_clients(acks, lesson, page):
 @pytest.mark.long
 def test_a_long_table_has_only_the_rows_around_the_visible_ones(lesson, page):
     lesson.cluster.call("topics_create", name="many", partitions=200, rf=1)
-    lesson.until(lambda: "many/0" in page.evaluate("brokers.rows.map((row) => row.name)"))
-    lesson.until(lambda: page.evaluate("brokers.partitions.length") == 202)
+    lesson.until(lambda: page.evaluate("brokers.names.length") == 2 + PARTITIONS + 200)
     page.locator("#brokers .scroll").evaluate("(table) => table.scrollTo(0, table.scrollHeight)")
     page.get_by_role("button", name="many/199 HW 0").click()
     assert page.locator("#partition-title").inner_text() == "Offsets of many/199"

@@ -12,9 +12,9 @@ from tests.brokerdemo.observe.recorded import GOLDEN, Log, load, t_ns
 
 
 def golden(name: str) -> list[dict[str, Any]]:
-    """Return a recorded log up to its second fault."""
+    """Return a recorded log up to its second fault or its shutdown."""
     first, *events = load(name)
-    return [first, *takewhile(lambda event: event["event"] != "fault_injected", events)]
+    return [first, *takewhile(lambda one: one["event"] != "fault_injected" and one.get("reason") != "stopping", events)]
 
 
 def recording(name: str) -> Recording:
@@ -128,10 +128,10 @@ def test_replay_steps_update_the_state() -> None:
 
 
 def test_a_resumed_broker_that_was_replaced_is_rejected() -> None:
-    """The replay of a pause has a second act if the broker was replaced while it was paused."""
+    """The replay of a pause continues with the return of a broker that was replaced while it was paused."""
     events = golden("pause_controller")
     recorded = Recording(events)
-    assert recorded.values["fault f5"]["acts"] == 1
+    failover_ms = recorded.values["fault f5"]["failover_ms"]
     names = ("fault_healed", "broker_fenced", "session_expired", "broker_registered")
     seen = []
     for number, name in enumerate(names):
@@ -139,7 +139,7 @@ def test_a_resumed_broker_that_was_replaced_is_rejected() -> None:
         recorded.apply({"event": name, "t_ns": events[0]["t_ns"] + 3_000_000_000 + number, **fields})
         seen.append(recorded.values["broker 5"]["state"])
     assert seen == ["stale", "fenced", "fenced", "live"]
-    assert recorded.values["fault f5"]["acts"] == 2
+    assert recorded.values["fault f5"]["failover_ms"] == failover_ms < 3_000
     replay = recorded.replay("f5")
     assert [step["title"] for step in replay["steps"] if step["title"]][-4:] == [
         "Broker 5 resumes.",

@@ -84,7 +84,7 @@ def test_a_replay_skips_a_wait_in_which_nothing_happens_but_not_an_expiring_sess
     assert steps[-1]["at_s"] - sum(step["stands_s"] for step in steps[:-1]) < 5
 
 
-def test_a_truncation_after_a_brokers_return_is_an_act_so_that_an_open_replay_gets_it():
+def test_a_truncation_after_a_brokers_return_reaches_the_summary_and_the_replay():
     log = Log()
     log.inject(0, "pause", 1)
     log.lose(1_500, 1, "session_timeout")
@@ -93,10 +93,5 @@ def test_a_truncation_after_a_brokers_return_is_an_act_so_that_an_open_replay_ge
     log.heal(3_000, "f1")
     log.register(3_010, 1)
     recording = Recording(log.events)
-    acts = recording.values["fault f1"]["acts"]
-    assert recording.apply(truncation(3_100))["fault f1"]["acts"] == acts + 1
-    replay = recording.replay("f1")
-    assert (replay["steps"][-1]["title"], replay["steps"][-1]["at_s"]) == (
-        "Broker 1 truncates 4 records of t/0.",
-        replay["acts_at_s"][-1],
-    )
+    assert recording.apply(truncation(3_100))["fault f1"]["truncations"] == "broker 1 truncates 4 records of t/0"
+    assert recording.replay("f1")["steps"][-1]["title"] == "Broker 1 truncates 4 records of t/0."

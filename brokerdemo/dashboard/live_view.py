@@ -1,0 +1,88 @@
+"""Combines a cluster's events, samples and status into the values of the live page. It adds these keys:
+
+headline      a `Headline`
+recent        [[time in ms, text], ...]    the latest changes, oldest first
+has_writers   true while a user's producer writes
+remote        the ids of the brokers on other hosts
+"""
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from brokerdemo.cluster.replies import SampleReply, Status
+from brokerdemo.dashboard.headline import headline
+from brokerdemo.dashboard.page_state import Values
+from brokerdemo.dashboard.recording import Recording
+from brokerdemo.dashboard.sample_values import TRUNCATION_SHOWN_NS, Letters, SampleValues
+from brokerdemo.dashboard.traffic import Dated, Traffic, has_writers
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.events import JSON, is_internal
+from brokerdemo.observe.incident import listed_changes
+from brokerdemo.observe.statements import types as t
+from brokerdemo.observe.statements.wording import say
+
+TITLE_FOR_NS: Final = 6 * NS_PER_S
+"""For how long a change can be the title. A truncation can be for as long as the logs show it."""
+EXPIRY_TITLE_FOR_NS: Final = 3 * NS_PER_S
+"""The expiry of a session leaves the rest of that time to the rebalance."""
+RECENT_MAX: Final = 5
+
+
+class LiveView:
+    """What the live page shows. The methods that take an input return the changed values."""
+
+    def __init__(self, events: Iterable[JSON] = ()) -> None:
+        self._letters: Letters = {}
+        self.recording = Recording(events, self._letters)
+        self.forget_polled()
+
+    def forget_polled(self) -> None:
+        """Drop the status and the samples, which become stale when nobody polls them."""
+        self.status: Status | None = None
+        self._sampled, self._traffic = SampleValues(self._letters), Traffic()
+
+    def apply(self, event: Event) -> Values:
+        changes = self.recording.apply(event)
+        if self._sampled.values and event["event"] != "brokers_sampled":  # the polled samples are complete
+            changes |= self._sampled.apply(event)
+        return changes
+
+    def add_sample(self, sample: SampleReply, requested_ns: int, now_ns: int) -> Values:
+        changes = self._sampled.replace(sample, requested_ns, sample["demo_clients"])
+        self._traffic.observe(self.values, now_ns)
+        return changes
+
+    @property
+    def values(self) -> Values:
+        return self.recording.values | self._sampled.values
+
+    def summary(self, now_ns: int) -> Values:
+        """Return the headline and the other values that this module adds."""
+        values, since_ns = self.values, now_ns - TRUNCATION_SHOWN_NS
+        of_groups = (change for change in self._traffic.changes if change[0] >= since_ns)
+        recent = sorted([*self._changes(since_ns), *of_groups], key=lambda change: change[0])
+        current = list(self._traffic.conditions)
+        for t_ns, change in reversed(recent):
+            if isinstance(change, t.FaultBegan):
+                break
+            if isinstance(change, t.Truncated):
+                current.append(max(self.recording.truncations.values(), key=lambda one: one.records, default=change))
+            elif now_ns - t_ns < (EXPIRY_TITLE_FOR_NS if isinstance(change, t.MemberExpired) else TITLE_FOR_NS):
+                current.append(change)
+        brokers = self.status["brokers"] if self.status else []
+        return {
+            "headline": headline(values, self.status, current),
+            "recent": [(t_ns // NS_PER_MS, say(change, 2)) for t_ns, change in recent[-RECENT_MAX:]],
+            "has_writers": has_writers(values),
+            "remote": [broker["id"] for broker in brokers if not broker.get("local", True)],
+        }
+
+    def _changes(self, since_ns: int) -> Iterator[Dated]:
+        """Yield the faults, and the changes of users' partitions."""
+        for t_ns, change, _ in listed_changes(self.recording.model, since_ns):
+            match change:
+                case t.LeaderChanged() | t.ReplicaChanged() | t.Truncated() if not is_internal(change.subjects[0]):
+                    yield t_ns, change
+                case t.FaultBegan() | t.FaultHealed() | t.ProcessChanged(step=t.ProcessStep.RESUMED):
+                    yield t_ns, change

@@ -1,0 +1,84 @@
+// Decides which rows the table has: topics with problems or traffic come first, and idle ones are folded.
+"use strict";
+
+const ROWS_MAX = 6; // the projector shows this many partitions, and a longer table folds its idle topics
+const SHORT_NAME = 7; // a topic name with more characters does not fit into a row
+const TRAFFIC_FOR_MS = 60_000;
+const WEIGHTS = { down: 8, traffic: 4, problem: 2, records: 1 };
+
+const topicOf = (partition) => partition.slice(0, partition.lastIndexOf("/"));
+
+class Topics {
+  constructor() {
+    this.writtenMs = new Map(); // when a log of each topic last grew
+    this.isOpen = new Map(); // the topics that the user has opened or folded
+    this.weights = new Map();
+    this.isHeld = false; // true while the pointer is over the rows, which must then stay in their places
+    this.choice = ""; // the topic that the user has chosen for the projector
+  }
+
+  /** Note which logs the `changes` make longer than they are in `values`. */
+  noteTraffic(values, changes) {
+    for (const [key, log] of Object.entries(changes))
+      if (key.startsWith("log ") && log?.[1] > values[key]?.[1])
+        this.writtenMs.set(topicOf(key.split(" ")[1]), performance.now());
+  }
+
+  /** Return the topics in order, as {name, partitions, isOpen}. A replay passes the partitions that it `moves`. */
+  arrange(values, moves) {
+    const [all, topics] = [keysOf(values, "partition "), new Map()];
+    for (const partition of all) {
+      if (!topics.has(topicOf(partition))) topics.set(topicOf(partition), []);
+      topics.get(topicOf(partition)).push(partition);
+    }
+    if (!this.isHeld) {
+      this.weights = new Map([...topics].map(([name, own]) => [name, this.weigh(name, own, values, moves)]));
+      this.openFrom = all.length > ROWS_MAX ? Math.min(WEIGHTS.problem, Math.max(...this.weights.values())) : 0;
+    }
+    const weight = (name) => this.weights.get(name) ?? -1;
+    const isOpen = (name) => topics.size === 1 || (this.isOpen.get(name) ?? weight(name) >= this.openFrom);
+    const names = [...topics.keys()].sort((a, b) => weight(b) - weight(a));
+    return names.map((name) => ({ name, partitions: topics.get(name), isOpen: isOpen(name) }));
+  }
+
+  weigh(topic, partitions, values, moves) {
+    const isDown = (name) =>
+      values[`partition ${name}`].leader < 0 || values[`problems ${name}`]?.outage === "rejecting";
+    const has = {
+      down: !moves && partitions.some(isDown),
+      traffic: performance.now() - this.writtenMs.get(topic) < TRAFFIC_FOR_MS,
+      problem: partitions.some((name) => (moves ? moves.has(name) : `problems ${name}` in values)),
+      records: partitions.some((name) => logsOf(name, values).highWatermark > 0),
+    };
+    return Object.keys(has).reduce((sum, key) => sum + has[key] * WEIGHTS[key], 0);
+  }
+
+  /** Return the projector's topic, and its partitions. If not all fit, those that move or have problems are shown. */
+  projected(topics, values, moves) {
+    const activity = ({ name }) => this.weights.get(name) & (WEIGHTS.traffic | WEIGHTS.records);
+    const topic =
+      topics.find(({ name }) => name === this.choice) ?? topics.toSorted((a, b) => activity(b) - activity(a))[0];
+    const matters = (name) => (moves ? moves.has(name) : `problems ${name}` in values);
+    const shown = topic?.partitions.toSorted((a, b) => matters(b) - matters(a)).slice(0, ROWS_MAX) ?? [];
+    return [topic, shown.sort(naturally)];
+  }
+}
+
+/** The heading above a topic's partitions, which folds them. */
+class TopicRow {
+  constructor(name, columns, toggle) {
+    this.name = name;
+    this.facts = element("small");
+    this.button = button({ onclick: toggle, title: name }, element("b", {}, name), this.facts);
+    this.line = element("tr", { class: "topic" }, element("td", { colspan: columns }, this.button));
+  }
+
+  draw({ partitions, isOpen }, values, groups) {
+    const problems = partitions.filter((name) => `problems ${name}` in values).length;
+    this.button.setAttribute("aria-expanded", isOpen);
+    this.facts.classList.toggle("unstable", problems > 0);
+    const readers = groups.filter((group) => values[`group ${group}`].topics.includes(this.name));
+    const facts = [problems && `${problems} with a problem`, readers.length && `read by ${readers.join(", ")}`];
+    setText(this.facts, [plural(partitions.length, "partition"), ...facts.filter(Boolean)].join(", "));
+  }
+}

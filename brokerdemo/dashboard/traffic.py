@@ -1,0 +1,130 @@
+"""Derives statements about the users' logs and clients from successive samples of the page's values."""
+
+from collections import deque
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from brokerdemo.dashboard.page_state import Values
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.observe.samples import ProducerSample
+from brokerdemo.observe.statements import types as t
+from brokerdemo.observe.statements.conditions import grouped
+
+WATERMARK_WAITS_NS: Final = NS_PER_S
+TRANSACTION_OPEN_NS: Final = 3 * NS_PER_S
+CHANGES_MAX: Final = 20
+END, HIGH_WATERMARK = 1, 2
+"""Positions in a `LogSample`."""
+
+Dated = tuple[int, t.Statement]
+
+
+def named(values: Mapping[str, Any], kind: str) -> Values:
+    """Return the values of one kind, such as `group`, by name."""
+    prefix = f"{kind} "
+    return {key.removeprefix(prefix): value for key, value in values.items() if key.startswith(prefix)}
+
+
+def has_writers(values: Mapping[str, Any]) -> bool:
+    """Return True if a user's producer is writing, or was until a fault that still holds it up."""
+    producers = named(values, "producer").values()
+    return any(one["records_per_s"] != 0 or (one["longest_gap"] or {}).get("is_ongoing") for one in producers)
+
+
+def longest_gap(producers: Mapping[str, ProducerSample], fault: str) -> t.ProducerGap | None:
+    gaps = (
+        t.ProducerGap(name, gap["partition"], gap["ms"], gap.get("is_ongoing", False))
+        for name, producer in producers.items()
+        if (gap := producer["longest_gap"]) and gap["fault"] == fault
+    )
+    return max(gaps, key=lambda gap: gap.ms, default=None)
+
+
+class Traffic:
+    """The present `conditions` of the logs and the consumers, and the latest `changes` of the groups."""
+
+    def __init__(self) -> None:
+        self.conditions: list[t.Statement] = []
+        self.changes: deque[Dated] = deque(maxlen=CHANGES_MAX)
+        self._groups: Values = {}
+        self._owners: dict[tuple[str, str], str] = {}
+        """The member that last owned a partition, by group and partition."""
+        self._awaited: dict[tuple[str, int], tuple[int, int]] = {}
+        """A log end offset that the high watermark has not reached, and its time, by partition and leader epoch."""
+        self._stable_ns: dict[tuple[str, int], int] = {}
+        """Since when a partition has had its last stable offset, by both."""
+
+    def observe(self, values: Values, now_ns: int) -> None:
+        """Compare the page's values after a sample with those after the previous one."""
+        leaders = {
+            name: log
+            for name, one in named(values, "partition").items()
+            if (log := values.get(f"log {name} {one['leader']}"))
+            and values.get(f"broker {one['leader']}", {}).get("state") == "live"
+        }
+        groups = named(values, "group")
+        self.conditions = [
+            *_silent_members(groups, leaders, values),
+            *_copies(leaders, values),
+            *self._waiting_watermarks(leaders, values, now_ns),
+            *self._open_transactions(leaders, values, now_ns),
+        ]
+        for name, group in groups.items():
+            self.changes.extend((now_ns, change) for change in self._changes_of(name, group, now_ns))
+        self._groups = groups
+        self._owners = {key: owner for key, owner in self._owners.items() if key[0] in groups}
+
+    def _waiting_watermarks(self, leaders: Values, values: Values, now_ns: int) -> list[t.WatermarkWaits]:
+        before, self._awaited = self._awaited, {}
+        waiting = []
+        for name, log in leaders.items():
+            partition = values[f"partition {name}"]
+            offset, since_ns = before.get((name, partition["epoch"]), (0, 0))
+            if offset <= log[HIGH_WATERMARK]:
+                offset, since_ns = log[END], now_ns
+            self._awaited[name, partition["epoch"]] = offset, since_ns
+            if now_ns - since_ns >= WATERMARK_WAITS_NS:
+                behind = (b for b in sorted(partition["isr"]) if (values.get(f"log {name} {b}") or log)[END] < offset)
+                waiting.append((t.WatermarkWaits((), tuple(behind)), name))
+        return [condition._replace(subjects=names) for condition, names in grouped(waiting)]
+
+    def _open_transactions(self, leaders: Values, values: Values, now_ns: int) -> Iterator[t.TransactionOpen]:
+        offsets = ((name, values.get(f"stable {name} {values[f'partition {name}']['leader']}")) for name in leaders)
+        self._stable_ns = {
+            (name, at): self._stable_ns.get((name, at), now_ns) for name, at in offsets if at is not None
+        }
+        if names := tuple(name for (name, _), t_ns in self._stable_ns.items() if now_ns - t_ns >= TRANSACTION_OPEN_NS):
+            yield t.TransactionOpen(names)
+
+    def _changes_of(self, name: str, group: Values, now_ns: int) -> Iterator[t.Statement]:
+        present = {member["member_id"] for member in group["members"]}
+        for member in self._groups.get(name, group)["members"]:
+            if member["member_id"] not in present and member.get("session"):
+                expires_ms, timeout_ms = member["session"]
+                if expires_ms * NS_PER_MS <= now_ns:
+                    yield t.MemberExpired(member["letter"], name, timeout_ms)
+        for member in group["members"]:
+            owner, owned = member["member_id"], member["partitions"]
+            if taken := tuple(one for one in owned if self._owners.get((name, one), owner) != owner):
+                yield t.OwnerChanged(taken, member["letter"], name)
+            self._owners |= {(name, one): owner for one in owned}
+
+
+def _silent_members(groups: Values, leaders: Values, values: Values) -> Iterator[t.MemberSilent]:
+    for name, group in groups.items():
+        for member in group["members"]:
+            state = values.get(f"demo {member['client_id']}", {}).get("state", "live")
+            if state == "live" and not member.get("session"):
+                continue
+            owned, offsets = member["partitions"], group["offsets"]
+            is_known = all(one in leaders and one in offsets for one in owned)
+            lag = sum(max(0, leaders[one][HIGH_WATERMARK] - offsets[one]) for one in owned) if is_known else None
+            yield t.MemberSilent(member["letter"], name, "silent" if state == "live" else state, lag)
+
+
+def _copies(leaders: Values, values: Values) -> Iterator[t.Copying]:
+    for name, move in named(values, "move").items():
+        for broker in sorted(set(move["adding"]) - set(values[f"partition {name}"]["isr"])):
+            log = values.get(f"log {name} {broker}")
+            if log and name in leaders and log[END] < leaders[name][END] and not values[f"broker {broker}"]["away"]:
+                yield t.Copying((name,), broker, log[END], leaders[name][END])

@@ -1,0 +1,62 @@
+"""The request on the control socket for each command of the page. test_page.py checks which button gives which."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+import trio
+from starlette.requests import Request
+
+from brokerdemo.dashboard.live_view import LiveView
+from brokerdemo.dashboard.server import COMMANDS, _Routes
+from tests.brokerdemo.observe.recorded import Log
+
+FAULTS = {
+    "kill": ("kill", {"wait": False}),
+    "lose-disk": ("kill", {"wait": False, "damage": "lose-disk"}),
+    "power-cut": ("kill", {"wait": False, "damage": "power-cut"}),
+    "pause": ("pause", {"wait": False}),
+    "resume": ("resume", {"wait": False}),
+    "restart": ("restart", {}),
+    "cut": ("cut", {}),
+    "slow": ("slow", {"delay_ms": 200}),
+    "disk slow": ("disk", {"kind": "slow", "delay_ms": 200}),
+    "disk full": ("disk", {"kind": "full"}),
+    "disk failing": ("disk", {"kind": "failing"}),
+}
+
+
+def post(**command):
+    """Return the status code and the control requests for a command. Brokers 1 and 2 each have a slow link."""
+    log, calls = Log(), []
+    log.inject(0, "slow", 1, 2, peers=[3], delay_ms=5)
+
+    async def call(verb, **arguments):
+        calls.append((verb, arguments) if isinstance(verb, str) else (verb.verb, verb.arguments))
+
+    async def receive():
+        return {"type": "http.request", "body": json.dumps(command).encode()}
+
+    routes = _Routes(SimpleNamespace(client=SimpleNamespace(call=call), view=LiveView(log.events)), "token")
+    headers = [(b"host", b"127.0.0.1"), (b"x-brokerdemo-token", b"token")]
+    request = Request({"type": "http", "path": "/commands", "server": ("127.0.0.1", 80), "headers": headers}, receive)
+    return trio.run(routes.command, request).status_code, calls
+
+
+@pytest.mark.parametrize("verb", sorted({*COMMANDS, *FAULTS}))
+def test_a_fault_has_its_arguments(verb):
+    name, arguments = FAULTS[verb]
+    assert post(verb=verb, target=12) == (200, [(name, {"targets": "12", **arguments})])
+
+
+def test_heal_ends_only_the_faults_of_its_broker():
+    assert post(verb="heal", target=2) == (200, [("heal", {"faults": ["f2"]})])
+
+
+@pytest.mark.parametrize(("action", "target"), [("start", "0"), ("add", ""), ("kill", "demo-consumer-2")])
+def test_traffic_has_its_action_and_its_target(action, target):
+    assert post(verb=f"traffic {action}", target=target) == (200, [("traffic", {"action": action, "target": target})])
+
+
+def test_a_command_that_arrives_late_does_nothing():
+    assert post(verb="kill", target=1, by_ms=1) == (409, [])

@@ -1,0 +1,115 @@
+"""The values and the headline of the live page, for invented events and samples."""
+
+import pytest
+
+from brokerdemo.dashboard.live_view import LiveView
+from tests.brokerdemo.dashboard.test_headline import status
+from tests.brokerdemo.dashboard.test_sample_values import truncation
+from tests.brokerdemo.observe.recorded import START_MS, Log, t_ns
+
+SERVED = "Every partition is served."
+WRITING = {"shop": {"records_per_s": 5.0, "errors": {}, "longest_gap": None}}
+
+
+def sample(ms, ends=(5, 5, 5), watermark=5, *, members=(), stable=None, producers=WRITING):
+    logs = [
+        {"broker": broker, "t_ns": t_ns(ms), "partitions": {"t/0": [0, end, watermark, []]}, "stable": stable or {}}
+        for broker, end in enumerate(ends, 1)
+    ]
+    return {"logs": logs, "groups": {"g": {"members": members, "offsets": {"t/0": 2}}}, "producers": producers}
+
+
+def member(name, *partitions, expires_ms=None):
+    session = expires_ms and (START_MS + expires_ms, 10_000)
+    return {"member_id": name, "client_id": name, "partitions": partitions, "session": session}
+
+
+class Page(Log):
+    """An invented cluster with an open page."""
+
+    def __init__(self):
+        super().__init__()
+        self.view = LiveView(self.events)
+        self.view.status = status()
+
+    def title(self, ms, *offsets, **clients):
+        for event in self.events[self.view.recording.last_seq :]:
+            self.view.apply(event)
+        self.view.add_sample({**sample(ms, *offsets, **clients), "demo_clients": {}}, t_ns(ms), t_ns(ms))
+        return self.view.summary(t_ns(ms))["headline"]["title"]
+
+
+def test_a_slow_follower_holds_up_the_high_watermark_and_then_leaves_and_joins():
+    page = Page()
+    assert [page.title(ms, (ms + 9, ms, ms), ms) for ms in (0, 2_000)] == [SERVED] * 2  # it trails, but advances
+    assert page.title(3_000, (3_000, 2_000, 2_999), 2_000) == "The high watermark of t/0 waits for broker 2."
+    assert page.view.values["log t/0 1"][1:3] == [3_000, 2_000]
+    page.set_isr(4_000, [1, 3])
+    assert page.title(4_100, (4_000, 2_000, 4_000), 4_000) == "Broker 2 leaves the ISR of t/0."
+    page.set_isr(5_000, [1, 2, 3])
+    assert [page.title(ms, [5_000] * 3, 5_000) for ms in (5_100, 12_000)] == ["Broker 2 joins the ISR of t/0.", SERVED]
+
+
+@pytest.mark.parametrize(("gone_ms", "has_expired"), [(10_100, True), (8_000, False)])
+def test_a_silent_consumer_loses_its_partitions(gone_ms, has_expired):
+    page, silent = Page(), member("x", "t/0", expires_ms=10_000)
+    assert page.title(0, members=[member("x", "t/0"), member("y")]) == SERVED
+    assert page.title(5_000, members=[silent, member("y")]) == "Consumer A of g is silent, with a lag of 3."
+    expiry = "The session of consumer A of g expires after 10 s."
+    assert page.title(gone_ms, members=[member("y")]) == (expiry if has_expired else SERVED)
+    assert page.title(14_000, members=[member("y", "t/0")]) == "Consumer B of g takes over t/0."
+
+
+def test_only_a_transaction_that_stays_open_is_the_title():
+    page = Page()
+    titles = [page.title(ms, stable={"t/0": offset}) for ms, offset in ((0, 0), (4_000, 3), (8_000, 3))]
+    assert (titles, page.view.values["stable t/0 1"]) == ([SERVED, SERVED, "A transaction is open on t/0."], 3)
+    assert (page.title(9_000), "stable t/0 1" in page.view.values) == (SERVED, False)
+
+
+def test_truncations_add_up_in_the_title_the_summary_and_the_quiz():
+    page = Page()
+    page.add(-5, "brokers_sampled", **sample(-5))
+    page.inject(0, "cut", 1, peers=[2, 3])
+    for ms, broker, first in ((4_000, 1, 5), (5_000, 1, 20), (5_001, 3, 20)):  # two replicas had the same records
+        offsets = {"broker": broker, "from_offset": first, "to_offset": first + 4}
+        page.events.append({**truncation(ms), **offsets, "seq": len(page.events) + 1})
+    assert [page.title(ms) for ms in (30_000, 90_000)] == ["Broker 1 truncates 8 records of t/0.", SERVED]
+    summary = page.view.values["fault f1"]
+    assert (summary["truncated"], summary["questions"][-1]["was"], summary["failover_ms"]) == (8, "8", None)
+
+
+def test_the_prober_is_the_subject_only_while_no_client_writes():
+    page = Page()
+    page.view.status = status(prober={"topic": "__prober", "stalled": [0]})
+    assert page.title(0) == "Every partition has a leader."
+    assert page.title(1, producers={}).startswith("The prober's writes")
+
+
+def test_a_replay_measures_the_producer_instead_of_the_prober():
+    log = Log()
+    log.fail_over(0, 1, 2, [2, 3])
+    check = {"event": "records_checked", "t_ns": t_ns(90), "fault": "f1", "acked": 5, "lost": 0, "unreadable": 0}
+    log.events.append({**check, "unavailable_ms": 40})
+    assert "the prober's" in log.captions()
+    for ms, gap_ms in ((200, 70), (400, 350), (800, 350)):
+        producer = WRITING["shop"] | {"longest_gap": {"fault": "f1", "partition": "t/0", "ms": gap_ms}}
+        log.add(ms, "brokers_sampled", **sample(ms, producers={"shop": producer}))
+    assert ("prober" in log.captions(), log.captions().count("Longest gap")) == (False, 1)
+    assert "Longest gap of shop: 350 ms, on t/0." in log.captions()
+
+
+def test_a_consumer_has_the_same_letter_in_a_replay():
+    page = Page()
+    page.title(-900, members=[member("x"), member("y")])
+    page.add(-5, "brokers_sampled", **sample(-5, members=[member("y")]))
+    page.fail_over(0, 1, 2, [2, 3])
+    page.title(100, members=[member("y")])
+    for values in (page.view.values, page.view.recording.replay("f1")["before"]):
+        assert [one["letter"] for one in values["group g"]["members"]] == ["B"]
+
+
+def test_brokers_on_other_hosts_are_listed():
+    view = Page().view
+    view.status["brokers"][1]["local"] = False
+    assert view.summary(0)["remote"] == [2]
