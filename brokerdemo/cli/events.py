@@ -115,7 +115,7 @@ def timeline(
     ] = False,
     as_json: opt.Json = False,
 ) -> None:
-    """List the faults and changes of an incident, and time its recovery."""
+    """List what happened after a fault, and time the recovery."""
     recorded = _recorded_events()
     try:
         found, reports, incident = _live(fault) if recorded is None else _replayed(fault, recorded)

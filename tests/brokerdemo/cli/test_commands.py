@@ -346,7 +346,7 @@ def test_cluster_and_name_options_both_select_a_cluster(start_fake: Any, cli: Cl
     fake = start_fake("b")
     assert cli(f"status {name}").code == 0
     assert cli(f"{name} kill 2").code == 0
-    assert [request["verb"] for request in fake.requests] == ["status", "kill"]
+    assert [request["verb"] for request in fake.requests] == ["status", "kill", "incident"]
     assert cli(f"up {name} --print-config --json").json["settings"]["name"]["value"] == "b"
 
 
