@@ -54,7 +54,7 @@ def render_lines(lines: Sequence[Line], width: int, paint: Paint = _plain) -> It
 
 
 def _wrap(text: str, width: int) -> list[str]:
-    return textwrap.wrap(text, width, subsequent_indent=MARGIN, break_on_hyphens=False)
+    return textwrap.wrap(text, width, subsequent_indent=MARGIN, break_on_hyphens=False, break_long_words=False)
 
 
 def _total_ms(stages: Iterable[Stage]) -> float:

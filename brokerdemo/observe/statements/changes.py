@@ -241,9 +241,9 @@ def _merged(changes: Iterable[Observed]) -> Iterator[Observed]:
     latest: dict[object, tuple[object, int]] = {}
     for number, one in enumerate(changes):
         statement, key, subject = one.statement, _merge_key(one.statement), _subject(one.statement)
-        previous_key, previous = latest.get(subject, (None, -1))
-        if open_groups.get(previous_key) == previous:
-            del open_groups[previous_key]
+        for previous_key, previous in (latest[s] for s in (subject, _precondition(statement)) if s in latest):
+            if open_groups.get(previous_key) == previous:
+                del open_groups[previous_key]
         if key not in open_groups or one.t_ns - groups[open_groups[key]][0].t_ns > _window_ns(statement):
             open_groups[key] = number
         first = open_groups[key]
@@ -260,6 +260,16 @@ def _subject(statement: Listed) -> object:
     if isinstance(statement, t.ReplicaChanged):
         return _OPPOSITES.get(statement.step, statement.step), statement.subjects[0], statement.broker
     return type(statement), str(statement.subjects[0]), getattr(statement, "broker", None)
+
+
+def _precondition(statement: Listed) -> object:
+    """Return the subject that must be listed first: a replica is added, then joins the ISR, and only then leads."""
+    match statement:
+        case t.LeaderChanged(names, _, new):
+            return ReplicaStep.JOINED_ISR, names[0], new
+        case t.ReplicaChanged(names, broker, ReplicaStep.JOINED_ISR):
+            return ReplicaStep.ADDED, names[0], broker
+    return None
 
 
 def _window_ns(statement: Listed) -> int:

@@ -53,14 +53,12 @@ def _trouble(broker: Broker) -> str | None:
 
 
 def offline(state: State) -> list[t.Offline]:
-    """Return the partitions for which the controller waits for a broker that is not live, except the prober's."""
-    awaited = (
-        (_awaited(state, one), key) for key, one in sorted(state.partitions.items()) if key.topic != PROBER_TOPIC
-    )
+    """Return the partitions that wait for a broker that is not live, unless they are only the prober's."""
     conditions = []
-    for brokers, keys in grouped(awaited):
-        electable = (k for k in keys if any(state.broker(b).state == "live" for b in state.partitions[k].replicas))
-        conditions.append(t.Offline(tuple(map(str, keys)), brokers, tuple(map(str, electable))))
+    for brokers, keys in grouped((_awaited(state, one), key) for key, one in sorted(state.partitions.items())):
+        if others := {str(key): state.partitions[key].replicas for key in keys if key.topic != PROBER_TOPIC}:
+            electable = (name for name in others if any(state.broker(b).state == "live" for b in others[name]))
+            conditions.append(t.Offline(tuple(map(str, keys)), brokers, tuple(electable)))
     return conditions
 
 

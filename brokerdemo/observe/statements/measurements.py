@@ -104,6 +104,8 @@ def longest_wait(reports: Reports) -> t.LongestWait | None:
     if not checks:
         return None
     until_ms, last = max(checks, key=lambda check: check[0])
+    if last["is_waiting"] and _outages(reports):
+        return None  # the wait may have grown much longer since that check
     return t.LongestWait(max(check["longest_wait_ms"] for _, check in checks), until_ms, last["is_waiting"])
 
 

@@ -311,7 +311,8 @@ def _(recovery, seen):
             gaps = (gap for name in names for gap in seen.sequence.witness.gaps(name, OUTAGE_S))
             return not any(seen.t0 - LATE_S < began < until - OUTAGE_S for began, _ in gaps)
         case Verdict.NOT_RECOVERED | Verdict.IS_SLOW:
-            return seen.may_be_stalled(seen.partitions())
+            afterwards = seen.at((seen.ended - seen.t0 + LATE_S) * 1000)
+            return seen.may_be_stalled(seen.partitions()) or afterwards.fails(seen.partitions())
         case Verdict.NEEDS_LOAD:
             return seen.sequence.snapshots[0].status["prober"] is None
         case Verdict.NO_FAILOVER:
