@@ -341,28 +341,29 @@ def elect(
     The preferred replica is the first one in a partition's replica list.
     """
 
-    async def work(admin: AdminClient) -> list[PartitionKey]:
+    async def work(admin: AdminClient) -> dict[PartitionKey, KafkaError | None]:
         _, known = await admin.cluster()
         chosen = {where: known[where] for where in _chosen(partitions, known) if known[where].replica_nodes}
         if unclean:
             due = [where for where, one in chosen.items() if one.leader_id < 0]
         else:
             due = [where for where, one in chosen.items() if one.leader_id != one.replica_nodes[0]]
-        errors = await admin.elect(due, unclean=unclean) if due else {}
-        if rejected := {where: error for where, error in errors.items() if error is not None}:
-            topic, _ = next(iter(rejected))
-            what = "has no leader" if unclean else "keeps its leader"
-            raise _rejection(rejected, what, f"brokerdemo topics describe {topic}")
-        return list(errors)
+        return await admin.elect(due, unclean=unclean) if due else {}
 
     within_ms = opt.duration_ms(within, "--within")
     before = _local_status() if unclean and not bootstrap else None
-    found = kafka_admin.ask(bootstrap, client_config, "no leader was elected", "brokerdemo status", work, within_ms)
+    errors = kafka_admin.ask(bootstrap, client_config, "no leader was elected", "brokerdemo status", work, within_ms)
+    rejected = {where: error for where, error in errors.items() if error is not None}
+    elected = [where for where in errors if where not in rejected]
     if unclean:
-        _report_lost_records([partition_name(*where) for where in found], before)
-    _done(
-        "brokerdemo.elected/1", found, "has a leader again" if unclean else "led by its first replica", as_json=as_json
-    )
+        _report_lost_records([partition_name(*where) for where in elected], before)
+    if not rejected or (elected and not as_json):
+        outcome = "has a leader again" if unclean else "led by its first replica"
+        _done("brokerdemo.elected/1", elected, outcome, as_json=as_json)
+    if rejected:
+        topic, _ = next(iter(rejected))
+        what = "has no leader" if unclean else "keeps its leader"
+        raise _rejection(rejected, what, f"brokerdemo topics describe {topic}")
 
 
 def _local_status() -> "Status | None":
