@@ -7,6 +7,7 @@ output and for resolving targets, never for decisions about partitions. Znodes t
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
@@ -110,6 +111,8 @@ async def read(
             pass
         except znodes.ZnodeValueError as error:
             reject(error)
+            with suppress(coordination.NoNodeError, znodes.ZnodeValueError):
+                state.controller = await _owner_of_master(zk)
 
     reader = ControllerContext(zk, reject, known=lambda _topic: ())
     reader.after_read, reader.has_multi_read = after_read, has_multi_read
@@ -142,3 +145,13 @@ async def read(
                 assigned.original if assigned.moving else (),
             )
     return state
+
+
+async def _owner_of_master(zk: coordination.Client) -> Leadership | None:
+    """Return the broker whose session owns `/master`. It stays the controller if somebody overwrites the value."""
+    _value, master = await zk.get(znodes.MASTER)
+    for name in filter(str.isdecimal, await zk.children(znodes.WORKERS)):
+        worker = await zk.exists(f"{znodes.WORKERS}/{name}")
+        if worker and master.ephemeral_owner and worker.ephemeral_owner == master.ephemeral_owner:
+            return Leadership(int(name), znodes.MasterEpoch.decode((await zk.get(znodes.MASTER_EPOCH))[0]).epoch)
+    return None

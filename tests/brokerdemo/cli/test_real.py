@@ -208,6 +208,14 @@ def test_a_short_pause_goes_unnoticed_and_restart_reports(cli: Cli, up: Ran) -> 
 # --- settings, topics, records and logs
 
 
+def test_an_overwritten_master_znode_still_has_its_controller(cli: Cli, shell: Run, up: Ran) -> None:
+    controller, value = cli("status --json").json["controller"], shell("zk get /master").out.strip()
+    assert shell("zk set /master hello").code == 0
+    status = cli("status --json").json
+    assert shell(["zk", "set", "/master", value]).code == 0
+    assert status["controller"] == controller
+
+
 def test_config(cli: Cli, up: Ran) -> None:
     found = cli("config set cluster reassign.delay=9s --json").json
     assert sorted(one["broker"] for one in found["applied"]) == [1, 2, 3]
