@@ -120,8 +120,10 @@ def timeline(
     try:
         found, reports, incident = _live(fault) if recorded is None else _replayed(fault, recorded)
     except ClusterError as error:
-        if error.code == Code.NOT_FOUND and fault == "last" and not (as_json or svg or html):
-            _show_changes(recorded or state_dir.recorded_events(find_place()))
+        has_no_fault = error.code == Code.NOT_FOUND and fault == "last" and not (as_json or svg or html)
+        if has_no_fault and _show_changes(recorded or state_dir.recorded_events(find_place())):
+            screen.say("no fault has been injected, so there is no recovery to time")
+            raise typer.Exit(error.code) from None
         raise
     if svg:
         from brokerdemo.observe.timeline import timeline_of
@@ -178,8 +180,8 @@ def _replayed(fault: str, events: list[Any]) -> _Found:
     return found, of_same_command(found, report_of), incident_of(model, model.fault(fault))
 
 
-def _show_changes(events: list[Any]) -> None:
-    """List the changes of a cluster that has had no fault, such as those of `restart` or of a signal from outside."""
+def _show_changes(events: list[Any]) -> bool:
+    """List the changes of a cluster that has had no fault, such as those of `restart`. Return False if it has none."""
     from brokerdemo.observe import incident, timeline, waterfall
     from brokerdemo.observe.model.cluster_model import ClusterModel
 
@@ -189,6 +191,7 @@ def _show_changes(events: list[Any]) -> None:
         lines = timeline.lines_of(incident.rows_of(model, changes), changes[0].t_ns)
         for line in waterfall.render_lines(lines, look.width, look.paint):
             screen.out(line)
+    return bool(changes)
 
 
 def of_same_command(report: "FaultReport", report_of: Callable[[str], "FaultReport"]) -> list["FaultReport"]:

@@ -58,6 +58,8 @@ def kill(
 
     Waits until the affected partitions have new leaders, then shows how long each stage took, and whether clients can
     write again. `timeline` lists each change, and follows the rest of the recovery.
+
+    A broker stays dead until `restart`. A coordination server restarts at once, so use `pause` for a longer outage.
     """
     signal = signal.upper().removeprefix("SIG")
     if signal not in ("KILL", "TERM", "INT", "STOP"):

@@ -26,6 +26,7 @@ _HIDDEN = {
     "assignment_written", "first_ack", "writes_refused", "write_failed", "fault_unnoticed", "registration_ended",
     "znodes_read", "brokers_sampled",
 }  # fmt: skip
+_EXPECTED_WHILE_STOPPING = {"broker_lost", "replica_moves_scheduled", "partition_offline", "coordination_suspended"}
 
 
 class EventPrinter:
@@ -37,8 +38,12 @@ class EventPrinter:
         """For the first fault of each command whose timeline was printed: the results that were printed."""
         self._awaited: set[str] = set()
         """Those faults after which some replicas are not in sync yet."""
+        self._is_stopping = False
 
     def show(self, event: "Event") -> None:
+        if self._is_stopping and event["event"] in _EXPECTED_WHILE_STOPPING:
+            return
+        self._is_stopping |= event["event"] == "cluster_stopping"
         with suppress(ClusterError):  # the cluster is stopping, and no longer reports on its faults
             if event["event"] == "fault_recovered":
                 self._show_timeline(self._reports(event["fault"]))

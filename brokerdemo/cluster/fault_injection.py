@@ -282,7 +282,8 @@ class FaultInjector:
         process, pause = self.process(target), self.pause_of(target)
         if process is None or not process.paused or (only is not None and (pause is None or pause["fault"] != only)):
             return None
+        resumed_ns = time.monotonic_ns()  # before anything that the process reports
         self._child(target).send(signal.SIGCONT)
         if pause is not None:
-            self._log.emit(healed_event(pause))
+            self._log.emit(healed_event(pause) | {"t_ns": resumed_ns})
         return pause

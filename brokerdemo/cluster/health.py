@@ -78,7 +78,7 @@ def unhealthy(status: "Status", state: State) -> Iterator[t.Condition]:
 def planned(status: "Status", state: State) -> Iterator[t.Condition]:
     """Yield the replica moves that are scheduled or in progress, the scheduled ones first. They are no problems."""
     for due in status.get("replica_moves_due", ()):
-        yield t.MovesDue(due["broker"], due["in_ms"], is_lost=due["reason"] != "broker_joined")
+        yield t.MovesDue(due["broker"], due["in_ms"], due["reason"] != "broker_joined", due["broker"] in state.removed)
     if draining := tuple(one["id"] for one in status["brokers"] if one.get("draining")):
         yield t.ProcessesAre(draining, "draining")
     yield from conditions.moving(state)

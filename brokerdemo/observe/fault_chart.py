@@ -115,8 +115,8 @@ def _detail(name: str, fault: FaultReport) -> tuple[str, bool]:
 def _unseen(name: str, fault: FaultReport) -> str:
     if name == "first_ack" and fault.get("refused"):
         return "the first write was rejected"
-    if name == "serving" and (offline := _users_first(fault.get("offline", ()))):
-        return f"offline: {some(offline, 2)}"
+    if name in ("serving", "first_ack") and (offline := _users_first(fault.get("offline", ()))):
+        return f"offline: {some(offline, 2)}" if name == "serving" else "not timed before SERVING"
     return "not seen"
 
 

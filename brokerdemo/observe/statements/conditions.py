@@ -98,7 +98,8 @@ def under_replicated(state: State) -> list[t.UnderReplicated]:
 
 
 def moving(state: State) -> list[t.Moving]:
-    return [t.Moving(names, to) for to, names in grouped((one.adding, str(key)) for key, one in _users(state))]
+    adding = ((tuple(sorted(one.adding)), str(key)) for key, one in _users(state))
+    return [t.Moving(names, to) for to, names in grouped(adding)]
 
 
 def _users(state: State) -> list[tuple[TopicPartition, Partition]]:

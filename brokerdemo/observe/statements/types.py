@@ -260,6 +260,7 @@ class MovesDue(NamedTuple):
     broker: int
     in_ms: float
     is_lost: bool
+    is_removed: bool = False
 
 
 class SettingRejected(NamedTuple):

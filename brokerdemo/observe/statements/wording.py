@@ -272,13 +272,14 @@ def _condition(condition: t.Condition, most: int) -> str:
             return f"{partitions(names, most)} {_inflect('[is|are]', names)} under-replicated: {behind}"
         case t.Moving(names, brokers):
             return f"moving replicas: {partitions(names, most)} to {processes_name(brokers)}"
-        case t.MovesDue(broker, in_ms, is_lost):
+        case t.MovesDue(broker, in_ms, is_lost, is_removed):
             when = f"in {max(1, round(in_ms / 1000))} s"
             if is_lost:
-                return f"replicas of broker {broker} move to other brokers {when}, unless it returns"
+                unless = "" if is_removed else ", unless it returns"
+                return f"replicas of broker {broker} move to other brokers {when}{unless}"
             return f"broker {broker} gets its share of the replicas {when}"
         case t.SettingRejected(brokers, one):
-            setting = f"{one['key']}={one['value']!r} in {one['znode']}"
+            setting = f"{one['key']}={one['value']!r} in {one['znode']}" if one["key"] else one["znode"]
             return f"rejected by {processes_name(brokers)}: {setting}: {one['reason']}"
 
 
