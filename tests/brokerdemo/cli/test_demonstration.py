@@ -239,3 +239,11 @@ def test_restart_after_the_death_of_all_brokers_and_an_interrupted_down(run, sta
         assert logs.end() == 0
     assert not state_dir.running()
     assert sorted(logs.out) == sorted(run("logs --grep registered").lines)
+
+
+@pytest.mark.long
+def test_a_rebalance_that_cannot_be_stored_is_not_listed_as_finished(run, start):
+    Terminals(start)
+    run("config set cluster reassign.delay.ms=600000; kill all,!coordinator:shop --no-wait")
+    start("consume demo -g shop").says("no assignment")
+    assert "has rebalanced" not in run("timeline").out
