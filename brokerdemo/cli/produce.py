@@ -85,6 +85,8 @@ def produce(
 
     Each line becomes one record. The producer is idempotent and retries through failovers, so each record is written
     exactly once. The exit code is 0 only if the brokers have acknowledged all of the input.
+
+    A topic that does not exist is created, if the cluster allows that.
     """
     kafka_client.check_topic(topic)
     headers = opt.pairs(header or [], "brokerdemo produce demo -H source=shell")

@@ -264,7 +264,8 @@ class AdminClient:
                     offsets[name, one.partition_index] = one.offset
                     if one.error_code:
                         error = _error(one.error_code, None)
-                        offsets[name, one.partition_index] = Unavailable(f"broker {leader}: {error}", error.code)
+                        reason = f"broker {leader} answers {error.code.name}"
+                        offsets[name, one.partition_index] = Unavailable(reason, error.code)
 
         async with trio.open_nursery() as nursery:
             for leader in by_leader:
