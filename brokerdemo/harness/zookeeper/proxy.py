@@ -61,7 +61,7 @@ class Proxy:
         self.on_change = on_change
         self.connections: set[_Connection] = set()
         self.hosts = hosts
-        self.responsive_hosts: Callable[[], str] = lambda: hosts
+        self.responsive_hosts: Callable[[], str] = lambda: self.hosts
         """Returns the members at which to close a session. A paused one would use up its share of the timeout."""
         self._cuts: list[int | None] = []
         self._cut_healed = trio.lowlevel.ParkingLot()
