@@ -48,7 +48,7 @@ def render_lines(lines: Sequence[Line], width: int, paint: Paint = _plain) -> It
     fault_w = max((len(line.fault) for line in lines), default=0)
     for stamp, fault, text in lines:
         left = f"{stamp.rjust(STAMP_W)}{MARGIN}{fault.ljust(fault_w)}{MARGIN}"
-        for part in _wrap(text, max(20, width - len(left))):
+        for part in [text] if fault else _wrap(text, max(20, width - len(left))):  # scripts search for a fault's text
             yield paint(left, "strong" if fault else "dim") + paint(part, "bad" if fault else "")
             left = " " * len(left)
 

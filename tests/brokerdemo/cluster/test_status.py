@@ -15,6 +15,7 @@ from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.entities import Partition
 from brokerdemo.topic_partition import TopicPartition
 from brokerdemo.znodes import BalancedBrokers, Worker
+from tests.brokerdemo.observe.recorded import Log
 
 LONG_AGO_S = 60
 
@@ -30,9 +31,10 @@ LONG_AGO_S = 60
     ],
 )
 def test_a_share_is_announced_only_while_it_is_due(change: dict[str, object], is_announced: bool) -> None:
-    scheduled = {"event": "replica_moves_scheduled", "broker": 2, "t_ns": 0, "in_ms": 0, "reason": "broker_joined"}
+    model, scheduled = Log().model, {"event": "replica_moves_scheduled", "broker": 2, "reason": "broker_joined"}
+    model.apply({**scheduled, "t_ns": max(time.monotonic_ns(), model.now_ns), "in_ms": 600_000})
     state = ClusterState(**{"workers": {2: Registration(Worker("h", 1, "", "", ""), epoch=7)}, **change})
-    assert bool(_replica_moves_due(SimpleNamespace(model=ClusterModel([scheduled])), state)) == is_announced
+    assert bool(_replica_moves_due(SimpleNamespace(model=model), state)) == is_announced
 
 
 @pytest.mark.parametrize(

@@ -98,8 +98,8 @@ def explored(monkeypatch, tmp_path):
     def explore(*, has_setup, options=(), **database):
         plan = Plan(inputs=ORDERS, partitions=1, within_ns=15 * NS_PER_S, has_check=has_setup, has_setup=has_setup)
         result = Exploration(
-            subject=Subject(command="app", plan=plan, setup="setup" * has_setup), clean=CleanRuns(plan), cluster=UpOptions(),
-            directory=tmp_path, jobs=USUAL_JOBS, cores=2, **dict(options),
+            subject=Subject(command="app", plan=plan, setup="setup" * has_setup), clean=CleanRuns(plan),
+            cluster=UpOptions(), directory=tmp_path, jobs=USUAL_JOBS, cores=2, **dict(options),
         )  # fmt: skip
         explorer = exploration._Explorer(result, lambda _: None)
         vars(explorer.pool).update(database, clean=result.clean)

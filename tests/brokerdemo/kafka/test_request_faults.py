@@ -7,6 +7,7 @@ import pytest
 from brokerdemo.broker.serving.connection import HANDLERS
 from brokerdemo.broker.serving.listener import SERVED
 from brokerdemo.harness.control.selected_request import SelectedRequest
+from brokerdemo.harness.observation.unentered import UnenteredFaultWarning
 from brokerdemo.kafka.error_responses import error_response
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.request_faults import LEGAL_ERRORS, Point, RequestFacts, Rule, unmet_condition
@@ -39,7 +40,9 @@ def test_the_text_and_the_line_for_a_test_name_the_same_point(text):
     point = Point.parse(text)
     assert str(point) == text
     expression = point.as_python().removeprefix("with ").removesuffix(":")
-    assert eval(expression, {"brokers": Selector(), "process": 4711}).rule.point == point
+    with pytest.warns(UnenteredFaultWarning):
+        rule = eval(expression, {"brokers": Selector(), "process": 4711}).rule
+    assert rule.point == point
 
 
 @pytest.mark.parametrize(

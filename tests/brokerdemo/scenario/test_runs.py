@@ -138,7 +138,7 @@ def test_a_breached_threshold_is_10(home: Path, call: Call, shared: Shared) -> N
     assert result["status"] == "failed"
     report = (home / "out" / "report.html").read_text()
     assert '"expr":"max\\u003c0.001"' in report
-    assert "Every partition has a leader again." in report
+    assert "A new leader serves once it has learned of its election." in report
     assert result["thresholds"][0]["passed"] is False
     assert result["thresholds"][0]["worst"]["fault"] == result["runs"][0]["faults"][0]["fault"]
     assert "FAIL  recovery_ms" in err
