@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from bench import idle, latency, many_partitions, prober
+from bench import differences, idle, latency, many_partitions, prober
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
@@ -20,6 +20,13 @@ def test_many_partitions(capsys: pytest.CaptureFixture[str]) -> None:
     lines = json.loads(capsys.readouterr().out)["lines"]
     assert [line["partitions"] for line in lines] == [6] * 4 + [20] * 4
     assert all(line["ratio"] > 0 for line in lines)
+
+
+def test_differences(capsys: pytest.CaptureFixture[str]) -> None:
+    assert differences.main(["stop_one_of_two", "--on", "ours", "options", "--seconds", "5"]) == 0
+    *_, ours, with_options, _ = capsys.readouterr().out.split("|")
+    assert ours == " stops "
+    assert with_options.endswith(" s ")
 
 
 def test_idle(capsys: pytest.CaptureFixture[str]) -> None:

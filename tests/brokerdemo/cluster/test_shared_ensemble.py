@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from brokerdemo.__main__ import main
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.errors import ClusterError, Code
@@ -26,7 +27,7 @@ def service() -> Iterator[str]:
         yield server.connect
 
 
-def test_two_hosts_one_cluster(up: Up, service: str) -> None:
+def test_two_hosts_one_cluster(up: Up, service: str, capsys, monkeypatch) -> None:
     topic = (TopicSpec(name="demo", partitions=4, rf=2),)
     here = up(name="here", connect=service, broker_ids=(1, 2), topics=topic, session_timeout_ms=LONG_TIMEOUT_MS)
     there = up(name="there", connect=service, broker_ids=(3, 4), topics=topic, session_timeout_ms=LONG_TIMEOUT_MS)
@@ -74,6 +75,15 @@ def test_two_hosts_one_cluster(up: Up, service: str) -> None:
         3: "dead",  # on the other host, where it was not restarted
         4: "live",
     }
+    with pytest.raises(ClusterError, match="broker 3 runs on another host") as caught:
+        here.call("restart", targets=3)
+    assert "controller" not in caught.value.why, "it is not a valid target here"
+    for host, remote in (("here", "3, 4"), ("there", "1, 2")):
+        monkeypatch.setenv("BROKERDEMO_CLUSTER", host)
+        assert main(["status"]) == 0
+        printed = capsys.readouterr().out
+        assert f"on another host: brokers {remote}" in printed
+        assert ("restart 3" in printed) == (host == "there")
 
 
 @pytest.fixture

@@ -178,6 +178,9 @@ def test_commands_during_a_run_and_the_settings_of_others(elsewhere, capsys):
             ("config set topic:demo segment.ms=7200000", 0, "segment.ms=7200000"),
             ("config get topic:demo", 0, "segment.ms=7200000"),
             ("topics create mine", 0, "ready after"),
+            ("kill 2", 0, "broker 2"),
+            ("status --check", 6, "broker 2 is dead"),
+            ("restart 2", 0, "broker 2 restarted"),
             ("zk ls /", 4, "does not work on an external cluster"),
             ("dashboard", 4, "does not work on an external cluster"),
         ):
