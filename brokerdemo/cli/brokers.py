@@ -67,9 +67,10 @@ def restart(
     restarted: Sequence[JSON] = found["restarted"]  # brokers and coordination servers
     if brokers := {one["broker"] for one in restarted if "broker" in one}:
         status = opt.client().call(verbs.status())
-        for line in waits(status):  # a broker that lost its disk may be in the last ISR, yet unable to lead
-            screen.say(line)
-        _wait_for_shares(brokers, status)
+        if not status.get("external"):
+            for line in waits(status):  # a broker that lost its disk may be in the last ISR, yet unable to lead
+                screen.say(line)
+            _wait_for_shares(brokers, status)
     if as_json:
         screen.emit(found, schema="brokerdemo.restart/1")
         return
