@@ -50,8 +50,7 @@ class FaultBlock(AbstractAsyncContextManager[Fault]):
     """An async context manager that injects a fault on entry and heals it on exit.
 
     Healing is shielded from cancellation, up to a timeout. This is a class rather than a generator, so that the
-    blocking
-    fixture can enter and exit it in separate calls of `trio.run`.
+    blocking fixture can enter and exit it in separate calls of `trio.run`.
     """
 
     def __init__(

@@ -79,6 +79,7 @@ def test_every_method_of_the_brokers_works_beside_a_service(brokers, tmp_path, h
     if has_crashed:
         os.kill(service.pid, signal.SIGUSR1)
         spy.until(lambda: service.exit_code == 3, within=within)
+        assert len(service._take_crashes()) == 1  # the plugin would warn of it
 
     since, since_ns, topic = spy.now(), time.monotonic_ns(), spy.topic("orders", partitions=1)
     spy.create_topic("short-lived", partitions=1, within=within)
