@@ -29,6 +29,7 @@ WARM_S = 3.0  # the first writes after a start are slow
 TRAFFIC_S = 8.0
 OUTCOME_S = 2.0  # for the samples that show the producer's gap
 SIZE = {"width": 1280, "height": 720}
+README_SIZE = {"width": 1280, "height": 650}  # as high as the panels' content
 
 
 class Run(NamedTuple):
@@ -72,7 +73,7 @@ def main() -> None:
             executable_path=chromium, args=["--no-sandbox"] if os.getuid() == 0 else []
         )
         for theme in ("light", "dark"):
-            page = browser.new_page(viewport=SIZE, color_scheme=theme, reduced_motion="reduce")
+            page = browser.new_page(viewport=README_SIZE, color_scheme=theme, reduced_motion="reduce")
             page.goto(with_traffic.page.as_uri())
             page.evaluate("player.seek(player.captioned.find((step) => step.label === 'producer').at_s)")
             page.screenshot(path=DOCS / f"dashboard-{theme}.png")

@@ -300,7 +300,7 @@ def _of_traffic(statement: t.OfTraffic, most: int) -> str:
         case t.MemberSilent(member, group, member_state, lag):
             return f"consumer {member} of {group} is {member_state}" + (f", with a lag of {lag}" if lag else "")
         case t.MemberExpired(member, group, timeout_ms):
-            return f"the session of consumer {member} of {group} expires after {timeout_ms / 1000:g} s"
+            return f"the session of consumer {member} of {group} has expired after {timeout_ms / 1000:g} s"
         case t.OwnerChanged(names, member, group):
             taken = partitions(names, most) if len(names) <= most else plural(len(names), "partition")
             return f"consumer {member} of {group} takes over {taken}"

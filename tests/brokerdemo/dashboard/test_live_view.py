@@ -55,7 +55,7 @@ def test_a_silent_consumer_loses_its_partitions(gone_ms, has_expired):
     page, silent = Page(), member("x", "t/0", expires_ms=10_000)
     assert page.title(0, members=[member("x", "t/0"), member("y")]) == SERVED
     assert page.title(5_000, members=[silent, member("y")]) == "Consumer A of g is silent, with a lag of 3."
-    expiry = "The session of consumer A of g expires after 10 s."
+    expiry = "The session of consumer A of g has expired after 10 s."
     assert page.title(gone_ms, members=[member("y")]) == (expiry if has_expired else SERVED)
     assert page.title(14_000, members=[member("y", "t/0")]) == "Consumer B of g takes over t/0."
 

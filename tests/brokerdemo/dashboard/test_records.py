@@ -36,6 +36,8 @@ ROWS = """() => Object.fromEntries([...document.querySelectorAll("#brokers tbody
     ends: replicas.map(([, cell]) => cell.querySelector(".end").innerText),
     owner: text(".consumer span"),
     lag: text(".lag"),
+    moves: cells.map(([, cell]) => cell.dataset.move),
+    counts: document.querySelector(".counts").innerText,
   }];
 }))"""
 RECORD_HEADLINES = """() => {
@@ -203,9 +205,11 @@ def test_the_projector_tells_of_a_consumer_that_dies(lesson, page):
     page.get_by_role("button", name="Kill demo-consumer-1").click()
     dead = lesson.says(r"Consumer (.) of demo-group is dead, with a lag of \d\d\.", "consumer-1")[1]
     lesson.says(rf"Consumer {dead} of demo-group is dead, with a lag of [2-9]\d\d\.", "consumer-2")
-    lesson.says(f"The session of consumer {dead} of demo-group expires after 10 s")
+    lesson.says(f"The session of consumer {dead} of demo-group has expired after 10 s")
     lesson.says(f"Consumer [^{dead}] of demo-group takes over 3 partitions", "consumer-3")
-    assert f"the session of consumer {dead} of demo-group expires after 10 s" in page.locator("#recent").inner_text()
+    assert (
+        f"the session of consumer {dead} of demo-group has expired after 10 s" in page.locator("#recent").inner_text()
+    )
 
 
 @pytest.mark.long
@@ -317,17 +321,14 @@ def test_a_consumer_that_dies(protocol, lesson, page):
 
 @pytest.mark.long
 def test_a_reassignment_under_load(lesson, page):
-    def is_filling():
+    def row_while_filling():
         row = lesson.row()
-        return row["roles"].get("4") == "behind" and 3_000 < int(row["ends"][-1] or 0) < 15_000
+        return row["roles"].get("4") == "behind" and 3_000 < int(row["ends"][-1] or 0) < 15_000 and row
 
-    with lesson.producing("all"):
-        shell = lesson.start("A reassignment under load")
-        lesson.until(is_filling)
-        assert list(lesson.row()["roles"]) == ["1", "2", "3", "4"]
-        cells = page.locator("#brokers tbody tr").first.locator("td")
-        assert [cell.get_attribute("data-move") for cell in cells.all()] == ["", "", "leaves", "new", ""]
-        assert "1 moving ReassigningPartitions" in page.locator(".counts").inner_text()
+    with lesson.producing("all"), lesson.start("A reassignment under load") as shell:
+        row = lesson.until(row_while_filling)
+        assert (list(row["roles"]), row["moves"]) == (["1", "2", "3", "4"], ["", "", "leaves", "new", ""])
+        assert "1 moving ReassigningPartitions" in row["counts"]
         lesson.screenshots("reassignment")
         assert shell.wait() == 0
     lesson.until(lesson.agrees_with_the_admin_api)
