@@ -150,7 +150,7 @@ class ConfigDef:
         if not setting.scopes:
             advice = instead or "; leave it out"
             return f"it is read-only, because brokerdemo configures how its brokers start{advice}", ""
-        reason = f"it cannot be set for a {scope}, only for a {' or '.join(sorted(setting.scopes))}"
+        reason = f"it cannot be set for a {scope}, only for a {' or '.join(sorted(setting.scopes))}{instead}"
         default_name = COARSER_UNITS[name][0] if name in COARSER_UNITS else setting.broker_setting
         for synonym in self._settings.values():
             if synonym.broker_setting == default_name and scope in synonym.scopes:

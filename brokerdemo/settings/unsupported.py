@@ -48,6 +48,7 @@ EQUIVALENT_SETTINGS = {
 """For a setting of Kafka, the cluster setting that controls the same behaviour here."""
 _EQUIVALENTS = {
     "`up --session-timeout`": "broker.session.timeout.ms zookeeper.session.timeout.ms",
+    "`up --racks`, or `racks=` in a test": "broker.rack",
     "`up --sasl`": "sasl.* listener.name.*.sasl.*",
     "`up --tls`": "ssl.* listener.name.*.ssl.*",
     "`up --tls` or `up --sasl`": "listener.security.protocol.map",

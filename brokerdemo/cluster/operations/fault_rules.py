@@ -20,7 +20,8 @@ async def on(context: ClusterContext, request: Request) -> ActiveFault:
         raise ClusterError(Code.USAGE, str(error), "", "brokerdemo on --help") from None
     if point.request == AUTHENTICATE and not context.options.sasl:
         why = "the cluster was started without sasl, so no client authenticates"
-        raise ClusterError(Code.USAGE, f"no fault can strike {AUTHENTICATE}", why, "brokerdemo up --sasl alice:secret")
+        do = 'brokerdemo up --sasl alice:secret, or sasl="alice:secret" in the marker or in @scenario'
+        raise ClusterError(Code.USAGE, f"no fault can strike {AUTHENTICATE}", why, do)
     pid = request.whole("pid", least=2, most=(1 << 31) - 1)
     if pid is not None:
         try:

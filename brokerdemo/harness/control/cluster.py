@@ -294,7 +294,8 @@ class Cluster(ClusterObserver):
     async def add_broker(self, *, within: str = "20s") -> int:
         """Start a broker with a new id and a new port, and wait until it is registered.
 
-        About a second later, it starts to get its share of the replicas. `steady` waits for that.
+        About a second later, it starts to get its share of the replicas. `steady` waits for that. With `racks`,
+        it gets the next rack in the round-robin order, which need not be that of a broker that it replaces.
 
         Returns:
             The id of the new broker.

@@ -15,7 +15,7 @@ from brokerdemo.broker.serving.request_tally import Tally
 from brokerdemo.durations import parse_ms
 from brokerdemo.harness.observation.unentered import warn_unless_entered
 from brokerdemo.harness.observation.view import Fault
-from brokerdemo.kafka.request_faults import Action, Point, Rule
+from brokerdemo.kafka.request_faults import AUTHENTICATE, Action, Point, Rule
 
 REQUESTS_SHOWN = 20
 
@@ -132,6 +132,8 @@ class RequestFault:
         if not counts:
             return f"the fault {self.rule} did not strike: no client sent a request inside the block"
         lines = [f"{count:>6}  {text}" for text, count in counts[:REQUESTS_SHOWN]]
+        if self.rule.point.request == AUTHENTICATE and not self.seen[AUTHENTICATE]:
+            lines.append("Only a new connection with `secure_settings` authenticates; `bootstrap` has no SASL.")
         return "\n".join([f"the fault {self.rule} did not strike. Requests received inside the block:", *lines])
 
 
@@ -168,6 +170,8 @@ class SelectedRequest:
             duration: Keep returning the error for this long, such as `"5s"`. `MESSAGE_TOO_LARGE` then belongs to the
                 first record that got it, and is returned only for batches with that record.
         """
+        if str(name).lstrip("-").isdecimal():
+            raise ValueError(f"error({name!r}): give the name of the error, such as 'NOT_COORDINATOR', not its number")
         return self._fault(Action.ERROR, after=after, error=name, duration=duration)
 
     def delay(self, duration: str, *, after: bool = True) -> RequestFault:

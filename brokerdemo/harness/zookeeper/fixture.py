@@ -26,7 +26,7 @@ class ZooKeeper:
     object can be pickled, but only the test's own process can inject faults.
 
     The methods that concern a member need `@pytest.mark.brokers(coordination=N)`. Their `target` is a member's id,
-    `"leader"`, `"follower"`, `"observer"`, `"all"`, or a client, which stands for the member that it is connected to.
+    `"leader"`, `"follower"`, `"observer"`, `"dead"`, `"all"`, or a client, which stands for its current member.
     A method that waits blocks the event loop of an async test, so call it in a thread if other tasks must run.
     """
 
@@ -89,6 +89,8 @@ class ZooKeeper:
         """
         from brokerdemo.harness.zookeeper.faults import LastingFault
 
+        if isinstance(client, str):
+            raise ValueError(f"cut({client!r}): only a client can be cut off; to silence a member, use `paused`")
         injector = self._require_injector()
         return LastingFault(lambda: injector.cut(client), injector.heal, "cut")
 
@@ -99,6 +101,8 @@ class ZooKeeper:
 
     def kill_together(self, *targets: object) -> tuple[int, ...]:
         """Kill several members, and return their ids. Without `"leader", "follower"`, three members have no quorum."""
+        if not targets:
+            raise ValueError("kill_together() needs targets, such as 'leader', 'follower' or 'all'")
         members = self._select(*targets)
         self._require_members().kill(members)
         return tuple(members)
@@ -155,6 +159,8 @@ class ZooKeeper:
         from brokerdemo.harness.zookeeper.members import poll
 
         __tracebackhide__ = True
+        if not callable(holds):
+            raise TypeError(f"until({holds!r}): the condition must be a function, as in `lambda: client.connected`")
         if inspect.iscoroutine(result := poll(holds, what, within, self._require_injector().members)):
             result.close()
             raise TypeError("the condition of zookeeper.until is async: pass a plain function")

@@ -66,12 +66,14 @@ class Members:
         word = str(target).removeprefix("coordination-").removeprefix("coordination:")  # as `brokers` spells them
         if word in ("all", "coordination"):
             return list(self._processes)
+        if word == "dead":
+            return [member for member in self._processes if self._fault_of(member) == "dead"]
         if word.isdecimal() and int(word) in self._processes:
             return [int(word)]
         if word not in ("leader", "follower", "observer"):
             raise ValueError(
                 f"{target!r} is not a member of the ensemble: "
-                f"use an id from 1 to {len(self._processes)}, 'leader', 'follower', 'observer', 'all' or a client"
+                f"use 1 to {len(self._processes)}, 'leader', 'follower', 'observer', 'dead', 'all' or a client"
             )
         if not self.has_quorum:
             raise ValueError(f"there is no {word} without a quorum ({self.describe()}): use an id or 'all'")

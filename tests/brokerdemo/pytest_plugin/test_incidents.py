@@ -38,3 +38,14 @@ def test_the_ensemble_of_the_brokers_is_healed_after_each_test(brokers, signal):
         client.stop()
         client.close()
     brokers.kill_together("coordination-leader", "coordination-follower", signal=signal)
+
+
+@pytest.mark.long
+@pytest.mark.brokers(n=1, session_timeout="8s", topics={"orders": (1, 1)}, sasl="me:secret")
+def test_a_wrongly_staged_incident_says_what_to_write(brokers):
+    with pytest.raises(AssertionError, match="secure_settings"), brokers.on("SaslAuthenticate").drop_request():
+        write(Producer({"bootstrap.servers": brokers.bootstrap}))
+    with pytest.raises(ValueError, match="not its number"):
+        brokers.on("CreateTopics").error(41)
+    with pytest.warns(UserWarning, match="racks="):
+        brokers.configure("cluster", {"broker.rack": "a"})

@@ -45,6 +45,8 @@ def test_a_session_survives_the_loss_of_the_quorum(zookeeper, connect):
     zookeeper.restart(dead[0])
     assert client.retry(client.exists, "/mine")
     assert zookeeper.members()[dead[1]] == "dead"
+    zookeeper.restart("dead")
+    assert zookeeper.members()[dead[1]] == "follower"
 
 
 def test_a_client_leaves_its_paused_member(zookeeper, connect):
@@ -134,3 +136,12 @@ def test_a_new_client_can_read_without_a_quorum(zookeeper, connect):
     zookeeper.until(lambda: "read-only" in zookeeper.members().values())
     client = connect(read_only=True)
     assert (client.get_children("/"), client.client_state) == ([], "CONNECTED_RO")
+
+
+@pytest.mark.parametrize(
+    ("method", "arguments", "message"),
+    [("cut", ["leader"], "only a client"), ("until", [True], "lambda"), ("kill_together", [], "needs targets")],
+)
+def test_a_wrong_call_says_what_to_write(zookeeper, method, arguments, message):
+    with pytest.raises((TypeError, ValueError), match=message):
+        getattr(zookeeper, method)(*arguments)
