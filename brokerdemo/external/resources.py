@@ -11,6 +11,7 @@ from brokerdemo.external.commands import only_here
 from brokerdemo.external.metadata import SOURCE
 from brokerdemo.external.observer import Observer
 from brokerdemo.observe.event_types import ConfigApplied
+from brokerdemo.observe.events import some
 from brokerdemo.observe.model.state import MIN_ISR, TOPIC_CONFIGS
 from brokerdemo.settings.definitions import SETTINGS
 
@@ -91,12 +92,28 @@ class Resources:
         if not wanted:
             return only_ours
         if kind != "topic" or name not in self.created_topics():  # or else they are deleted with their topic
+            await self._protect_offline_partitions(scope, wanted)
             await self._remember(scope, wanted)
         await self._admin.change_settings(scope, wanted)
         if scope in self.replaced:  # forget the settings that have their earlier values again
             self.replaced[scope] = dict(self.replaced[scope].items() - wanted.items())
         await self.read_min_isr()
         return only_ours
+
+    async def _protect_offline_partitions(self, scope: str, keys: Collection[str]) -> None:
+        """Raise ClusterError if this change could keep a partition of somebody else's topic offline for good.
+
+        Kafka 4 forgets the eligible leader replicas when `min.insync.replicas` changes.
+        """
+        if MIN_ISR not in keys or not self._observer.voters:
+            return
+        await self._observer.refresh(all_topics=True)
+        offline = {key.topic for key, one in self._metadata.state.partitions.items() if not one.isr}
+        others = sorted(offline - set(self.created_topics()))
+        if affected := [topic for topic in others if scope in ("cluster", f"topic:{topic}")]:
+            what = f"{MIN_ISR} must not change until the brokers are back"
+            why = f"the offline partitions of {some(affected)} would need an unclean election"
+            raise ClusterError(Code.SCENARIO_BROKEN, what, why)
 
     async def _remember(self, scope: str, keys: Collection[str]) -> None:
         before = await self._admin.own_settings(scope)
@@ -116,4 +133,5 @@ class Resources:
         # A key whose value Kafka hides is listed with None, and must be deleted like any other.
         changes = {key: old for key, old in self.replaced[scope].items() if key in now or old is not None}
         if changes:
+            await self._protect_offline_partitions(scope, changes)
             await self._admin.change_settings(scope, changes)

@@ -71,6 +71,15 @@ async def settings(cluster):
     assert await cluster.config.get("topic:scratch") == {}, "inherited settings are not the topic's own"
 """
 
+MIN_ISR_WHILE_OFFLINE = """
+from brokerdemo.scenario import scenario
+
+@scenario(settings={"min.insync.replicas": "2"})
+async def min_isr(cluster):
+    await cluster.writable(await cluster.kill(2))
+    await cluster.configure("cluster", {"min.insync.replicas": "1"})
+"""
+
 
 class Staging:
     """A Kafka cluster with somebody else's topics and group. Each run checks that it is left as it was."""
@@ -182,6 +191,10 @@ class TestBrokersThatAreControllers:
     def test_settings_are_restored(self, combined):
         (warning,) = combined.passes("settings.py", SETTINGS)["warnings"]
         assert "no such setting: reassign.delay.ms" in warning
+
+    def test_an_offline_partition_keeps_its_eligible_leader(self, combined):
+        result = combined.scenario("min_isr.py", MIN_ISR_WHILE_OFFLINE)
+        assert "scratch would need an unclean election" in result["trouble"]["message"]
 
     def test_readme(self, combined):
         combined.pytest(example("README.md", "test_orders").replace("< 1000", "< 30_000"))
