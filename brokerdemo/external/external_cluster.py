@@ -46,6 +46,7 @@ from brokerdemo.internal_topics import INTERNAL_TOPICS, PROBER_TOPIC
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.observe.event_types import Event, RecordsChecked
 from brokerdemo.observe.events import JSON, partition_name, some
+from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import BrokerState
 from brokerdemo.prober.producer import CHECK_WITHIN_MS
@@ -91,7 +92,8 @@ class ExternalCluster:
         await self._observer.begin(self._options.bootstrap)
         state = self._metadata.state
         if len(self._metadata.live) < brokers:
-            raise _unfit(f"this needs {brokers} brokers, and the cluster has {len(self._metadata.live)}")
+            listed = f"its metadata lists {processes_name(sorted(self._metadata.live))}"
+            raise _unfit(f"this needs {brokers} brokers, and the cluster has {len(self._metadata.live)}", listed)
         if short := [partition_name(*key) for key, p in state.partitions.items() if set(p.replicas) - set(p.isr)]:
             raise _unfit(f"the cluster is not healthy: {some(short, 3)} are under-replicated")
         self._brokers.check_quorum(away)

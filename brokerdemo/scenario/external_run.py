@@ -40,7 +40,8 @@ def last_result(external: ExternalOptions, name: str, directory: Path) -> Mappin
         except (OSError, ValueError):
             continue
         same = found["name"] == name and found["environment"].get("bootstrap") == external.bootstrap
-        if same and found["status"] != "running" and found["metrics"]:
+        has_run = found["status"] != "running" and (found.get("trouble") or {}).get("kind") != "could_not_run"
+        if same and has_run and found["metrics"]:
             return dict(found)
     return {}
 
