@@ -28,9 +28,9 @@ TITLE_MAX: Final = 56
 _LABELS: Final[Mapping[object, str]] = {
     t.FaultBegan: "fault", t.FaultHealed: "healed", t.ZnodeChanged: "znode", t.ControllerElected: "controller",
     t.RoleChanged: "election", t.LeaderChanged: "leaders", t.Truncated: "truncated", t.MovesDue: "delay",
-    t.FirstAck: "first record", t.RecordsChecked: "check", t.Rebalanced: "rebalance", t.ProducerGap: "producer",
+    t.FirstAck: "first record", t.RecordsChecked: "check", t.Rebalanced: "rebalance",
     ProcessStep.EXITED: "exit", ProcessStep.FENCED: "fenced", ProcessStep.RESUMED: "resumed",
-    ReplicaStep.LEADS: "serving", ReplicaStep.ADDED: "copy", ReplicaStep.LEFT_ISR: "ISR",
+    ReplicaStep.LEADS: "first leader", ReplicaStep.ADDED: "copy", ReplicaStep.LEFT_ISR: "ISR",
     ReplicaStep.JOINED_ISR: "in sync", ReplicaStep.REMOVED: "moved", WritesStep.ALL_RESUMED: "writes",
 }  # fmt: skip
 """The labels on the replay's time axis."""

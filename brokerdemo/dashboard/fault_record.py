@@ -62,7 +62,7 @@ class FaultRecord:
         self._client: t.RecordsChecked | None = None
         self._gap: t.ProducerGap | None = None
         self.truncations: dict[int, t.Truncated] = {}
-        """What each broker has truncated of users' partitions before the next fault."""
+        """What each broker has truncated of users' partitions during the replay."""
         self._truncated = Counter[tuple[str, int]]()
         """The number of those records by partition and first offset, because several replicas may have had them."""
 
@@ -85,7 +85,7 @@ class FaultRecord:
                 at_ms = self._faults[0].ms(event["t_ns"])
                 self._client = t.RecordsChecked(at_ms, event["acked"], event["lost"], acks=event["acks"])
                 return True
-            case "log_truncated" if event["topic"] not in OWN_TOPICS and not self._is_followed:
+            case "log_truncated" if event["topic"] not in OWN_TOPICS and is_open:
                 names, broker, records = self.truncations.get(event["broker"], ((), event["broker"], 0))
                 name, count = partition_of(event), event["to_offset"] - event["from_offset"]
                 self._truncated |= Counter({(name, event["from_offset"]): count})
@@ -204,7 +204,7 @@ def _moments(reports: Sequence[FaultReport], recovery: t.Recovery, outcome: str)
     moments = []
     if any(report["moved"] or report["offline"] for report in reports):
         moments.append((SERVING, when(measurements.stage_ms(reports, "serving"))))
-    moments.append((WRITABLE, outcome if recovery.verdict in _OUTCOMES else when(recovery.ms)))
+    moments.append(("outcome", outcome) if recovery.verdict in _OUTCOMES else (WRITABLE, when(recovery.ms)))
     if replicated := measurements.replicated(reports):
         moments.append((REPLICATED, when(replicated.ms)))
     if recovery.overlapping:

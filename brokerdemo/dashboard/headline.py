@@ -66,7 +66,10 @@ def select(
 ) -> tuple[t.Statement, list[t.Condition]]:
     """Return the statement for the title, and the conditions below it. Users' producers displace the prober."""
     model, total = health.as_model(status), len(health.partitions_of(status["topics"]))
-    stalled, troubles = health.stalled(status), [*health.unhealthy(status, model), *conditions.under_replicated(model)]
+    # Like Kafka's metric, the page does not call a partition under-replicated while its new replica fills.
+    moves = {(one.subjects, one.to) for one in conditions.moving(model)}
+    behind = (one for one in conditions.under_replicated(model) if (one.subjects, one.brokers) not in moves)
+    stalled, troubles = health.stalled(status), [*health.unhealthy(status, model), *behind]
     # The reason why clients cannot write comes first, so that it always fits.
     troubles.sort(key=lambda one: not (isinstance(one, t.Unwritable) and one.effect != "offline"))
     prober = [] if has_writers(values) else stalled

@@ -51,7 +51,7 @@ class LiveView:
     def add_sample(self, sample: SampleReply, requested_ns: int, now_ns: int) -> Values:
         changes = self._sampled.replace(sample, requested_ns, sample["demo_clients"])
         self._traffic.observe(self.values, now_ns)
-        return changes
+        return changes | self.summary(now_ns) if self._traffic.conditions else changes  # they quote the sample
 
     @property
     def values(self) -> Values:
@@ -62,17 +62,19 @@ class LiveView:
         values, since_ns = self.values, now_ns - TRUNCATION_SHOWN_NS
         of_groups = (change for change in self._traffic.changes if change[0] >= since_ns)
         recent = sorted([*self._changes(since_ns), *of_groups], key=lambda change: change[0])
-        current = list(self._traffic.conditions)
+        current, truncations = list(self._traffic.conditions), []
         for t_ns, change in reversed(recent):
             if isinstance(change, t.FaultBegan):
                 break
             if isinstance(change, t.Truncated):
-                current.append(max(self.recording.truncations.values(), key=lambda one: one.records, default=change))
+                total = self.recording.truncations.get(change.broker, change)
+                truncations.append(total if set(change.subjects) <= set(total.subjects) else change)
             elif now_ns - t_ns < (EXPIRY_TITLE_FOR_NS if isinstance(change, t.MemberExpired) else TITLE_FOR_NS):
                 current.append(change)
+        truncations.sort(key=lambda one: -one.records)
         brokers = self.status["brokers"] if self.status else []
         return {
-            "headline": headline(values, self.status, current),
+            "headline": headline(values, self.status, [*current, *truncations]),
             "recent": [(t_ns // NS_PER_MS, say(change, 2)) for t_ns, change in recent[-RECENT_MAX:]],
             "has_writers": has_writers(values),
             "remote": [broker["id"] for broker in brokers if not broker.get("local", True)],

@@ -83,7 +83,7 @@ class Recording:
 
     @property
     def truncations(self) -> Mapping[int, Truncated]:
-        """What each broker has truncated of users' partitions since the latest fault."""
+        """What each broker has truncated of users' partitions in the replay of the latest fault."""
         return self._latest.truncations if self._latest else {}
 
     def stopped(self) -> bool:

@@ -18,6 +18,7 @@ let connected = false;
 let opened = null; // by fault: true once its replay must no longer start by itself
 let upcoming = null; // the timer of the replay that is about to start
 let awaited = null; // {id, complete} of the fault whose replay starts as soon as it is complete and loaded
+let automatic = null; // {id, truncated} of the fault whose replay starts, or has started, by itself
 let notice = null; // a {title, detail} that replaces the headline for a few seconds
 let selected = null; // the name of the partition whose offsets are shown
 let undrawn = null; // what has changed since the last redraw of the live view
@@ -107,14 +108,14 @@ function drawUndrawn() {
 /** Return to the live view and cancel what was about to be shown, because something newer has happened. */
 function interrupt() {
   clearTimeout(upcoming);
-  [upcoming, awaited, notice] = [null, null, null];
+  [upcoming, awaited, automatic, notice] = [null, null, null, null];
   predict.dismiss();
   if (player.open) leave();
 }
 
 /** Handle an update of a fault. Once its failover is over, play that, and only once. Later changes are shown live. */
 function heardOf(id) {
-  const { complete, failover_ms, verdict } = faultOf(id);
+  const { complete, failover_ms, truncated, verdict } = faultOf(id);
   if (!opened.has(id)) {
     opened.set(id, false);
     interrupt();
@@ -122,10 +123,13 @@ function heardOf(id) {
   }
   if (notice?.fault === id) Object.assign(notice, verdict); // the cluster has moved on since the announcement
   if (awaited?.id === id && !awaited.complete && complete) watch(id);
+  // A loss of records matters more than the rest of the replay, unless the user has stopped that to look at it.
+  if (automatic?.id === id && truncated > automatic.truncated && (player.playing || !player.open)) interrupt();
   if (opened.get(id) || !failover_ms) return;
   opened.set(id, true);
   if (still.matches || player.open || id !== faultsInOrder().at(-1)) return;
   announce({ ...verdict, fault: id }, VERDICT_MS);
+  automatic = present.values.cluster?.unsafe ? null : { id, truncated }; // only the replay tells of two leaders
   upcoming = setTimeout(() => watch(id, faultOf(id).failover_ms + OUTCOME_MS), VERDICT_MS);
 }
 
@@ -255,6 +259,7 @@ function announce(text, forMs) {
 /** Play the replay of a fault, or only its first `untilMs`. */
 async function watch(id, untilMs = Infinity) {
   opened?.set(id, true);
+  if (untilMs === Infinity) automatic = null;
   clearTimeout(upcoming);
   const { happened, questions, complete } = faultOf(id);
   if (predict.isOn && !predict.answers.has(id)) {

@@ -86,7 +86,11 @@ _VOTE_ORDER: Final = {
     "id": "The candidate's history is as long, and its number is higher.",
 }
 _STATES: Final = {"unregistered": "not registered", "draining": "being drained, and receive[s|] no replicas"}
-_EFFECTS: Final = {"offline": "[is|are] offline", "rejecting": "reject[s|] writes", "waiting": "take[s|] no writes"}
+_EFFECTS: Final = {
+    "offline": "[is|are] offline",
+    "rejecting": "reject[s|] writes",
+    "waiting": "take[s|] no writes with acks=all",
+}
 
 _TERMS: Final[Mapping[object, str]] = {
     ProcessStep.STOPPING: "In a controlled shutdown, a broker asks for other leaders before it exits.",
@@ -108,7 +112,7 @@ _TERMS: Final[Mapping[object, str]] = {
     t.ControllerElected: "The controller chooses the leaders of the partitions.",
     t.ConfigChanged: "Each broker watches its settings under /config.",
     t.LeaderChanged: "The controller elects the leader, and raises the leader epoch.",
-    t.Truncated: "A follower removes records that the leader lacks. With acks=1, they may have been acknowledged.",
+    t.Truncated: "A follower removes records that the leader lacks. Those acknowledged with acks=1 are lost.",
     t.MovesDue: "The controller waits for reassign.delay.ms, because most brokers come back.",
     t.FirstAck: "The prober is a built-in client that writes continuously, with acks=all.",
     t.WatermarkWaits: "Consumers read up to the high watermark, which is the offset that all in-sync replicas have.",
@@ -290,7 +294,8 @@ def _of_traffic(statement: t.OfTraffic, most: int) -> str:
         case t.Availability("served" | "led" as state):
             return "every partition is served" if state == "served" else "every partition has a leader"
         case t.Availability(state, count, total):
-            return f"{count} of {plural(total, 'partition')} {noun_for(count, 'is', 'are')} {state}"
+            words = state if state == "offline" else "not writable with acks=all"
+            return f"{count} of {plural(total, 'partition')} {noun_for(count, 'is', 'are')} {words}"
         case t.WatermarkWaits(names, brokers):
             return f"the high watermark of {partitions(names, most)} waits for {processes_name(brokers) or 'the ISR'}"
         case t.TransactionOpen(names):

@@ -30,7 +30,7 @@ CUT = {"fault": "f1", "kind": "cut", "target": 2, "peers": ["clients"], "directi
         (ALL_DEAD, "6 of 6 partitions are offline.", "Brokers 1-3 are dead; there is no controller; demo/0"),
         (status(("paused", "live", "live")), "Broker 1 is silent.", "demo/0, demo/3 take no writes"),
         (status(("dead", "live", "live"), registered=(2, 3), leaders=2), "Every partition has a leader.", "Broker 1"),
-        (status(faults=[CUT]), "2 of 6 partitions are not writable.", "demo/1, demo/4 take no writes"),
+        (status(faults=[CUT]), "2 of 6 partitions are not writable with acks=all.", "demo/1, demo/4 take no writes"),
         (
             status(coordination={"state": "unreachable"}),
             "The coordination service does not answer, so this is the last known state.",

@@ -161,7 +161,7 @@ def test_the_headline_says_why_clients_cannot_write(start):
     headline_when(cluster, "Every partition is served.")
 
     cluster.call("kill", targets=2)
-    detail = headline_when(cluster, "1 of 1 partition is not writable.")["detail"]
+    detail = headline_when(cluster, "1 of 1 partition is not writable with acks=all.")["detail"]
     reason = "fewer replicas than min.insync.replicas=2 are in sync"
     assert detail.startswith(f"t/0 rejects writes: {reason}")
     cluster.call("config_set", scope="topic:t", settings={"min.insync.replicas": "1"})
@@ -177,5 +177,5 @@ def test_a_summary_does_not_claim_writes_that_are_not_judged(start):
     elected = wait_for(cluster, "leader_started", topic="t", leader_epoch=1)
     cluster.call("await", event={"event": "partitions_checked", "outages": [[]]}, since=elected["seq"])
     summary = recording_of(cluster).values["fault f2"]
-    assert (summary["outcome"], dict(summary["moments"])["clients can write again"]) == ("not judged", "not judged")
+    assert (summary["outcome"], dict(summary["moments"])["outcome"]) == ("not judged", "not judged")
     assert summary["verdict"]["title"].startswith("Not judged")

@@ -171,18 +171,19 @@ def lesson(page, tmp_path, monkeypatch):
 
 
 @pytest.mark.long
-def test_the_headlines_tell_of_a_loss(lesson, page):
+def test_the_headlines_tell_of_a_loss(lesson, page, tmp_path):
     lesson.start_traffic("1")
-    assert lesson.start("A loss with acks=1").wait() == 0
-    lesson.until(lambda: page.locator("#connection").inner_text() == "slow motion")
-    lesson.says("Broker 1 is cut from", "loss-1")
-    lesson.says(r"demo/0.*: leader 1 -> \d", "loss-2")
-    lesson.until(lambda: page.locator("#connection").inner_text() == "live")
+    with lesson.start("A loss with acks=1"):
+        lesson.until(lambda: page.locator(".link.cut").count())
+        page.screenshot(path=tmp_path / "loss-1.png")
     count = lesson.says(r"Broker 1 truncates (\d+) records of demo/0", "loss-3")[1]
+    lesson.until(lambda: page.locator("#connection").inner_text() == "live")
     assert f"broker 1 truncates {count} records" in page.locator("#harm").inner_text()
-    # When the leaderships move back, other brokers may truncate a record too.
+    # A follower that was ahead of the new leader truncates too.
     answer, banner = page.evaluate("[faultOf('f1').questions.at(-1).was, faultOf('f1').truncations]")
     assert int(count) <= int(answer) <= sum(map(int, re.findall(r"truncates (\d+)", banner)))
+    page.keyboard.press("s")
+    lesson.says(r"demo/0.*: leader 1 -> \d", "loss-2")
     assert "prober" not in lesson.headlines()
 
 
@@ -220,16 +221,15 @@ def test_the_headlines_tell_of_a_reassignment(lesson, page):
         lesson.says(r"Broker 4 fills its new replica of demo/0: offset \d{5} of", "reassignment-2")
         lesson.says("Reassignment: broker 3 loses its replica of demo/0", "reassignment-3")
     assert "broker 4 joins the ISR of demo/0" in page.locator("#recent").inner_text()
-    assert not re.search("prober|not writable", lesson.headlines())
+    assert not re.search("prober|not writable|under-replicated", lesson.headlines())
 
 
 def test_a_loss_with_acks_1(lesson, page, tmp_path):
     with lesson.producing("1"):
         old_leader = next(broker for broker, role in lesson.row()["roles"].items() if role == "leader")
-        assert lesson.start("A loss with acks=1").wait() == 0
-        lesson.until(lambda: page.locator(".link.cut").count() == 5)  # to four brokers and to the coordination server
-        lesson.until(lambda: page.locator("#connection").inner_text() == "slow motion")
-        page.keyboard.press("Escape")
+        with lesson.start("A loss with acks=1") as shell:  # on a busy machine, the cut may heal before this exits
+            lesson.until(lambda: page.locator(".link.cut").count() == 5)  # to four brokers and the coordination server
+        assert shell.returncode == 0
         lesson.until(lambda: page.locator("tbody .removed:visible").count())
     lesson.until(lesson.agrees_with_the_admin_api)
     lost = lesson.acked - lesson.high_watermarks()[0]
@@ -256,7 +256,8 @@ def test_a_loss_with_acks_1(lesson, page, tmp_path):
     page.goto(report.as_uri())
     lesson.until(lambda: page.locator("#title").inner_text().startswith(f"Broker {old_leader} is cut"))
     assert all(int(end) > 0 for end in lesson.row()["ends"])
-    page.evaluate("player.seek(player.captioned.find((step) => /truncates.*demo.0/.test(step.title)).at_s)")
+    caption = f"/Broker {old_leader} truncates.*demo.0/"  # a follower may have truncated before
+    page.evaluate(f"player.seek(player.captioned.find((step) => {caption}.test(step.title)).at_s)")
     assert chip.inner_text() == f"✂ {lost}"
     lesson.screenshots("loss")
 
