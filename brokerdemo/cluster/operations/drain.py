@@ -49,6 +49,7 @@ async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], within
     timeout, state = Timeout(within_ms), await context.coordination.read()
     is_marked, reported = False, ""
     held: list[TopicPartition] = []
+    prober_replicas_min = _prober_replicas_min(state, ids)
 
     async def check(state: ClusterState) -> str:
         nonlocal is_marked, reported, held
@@ -69,7 +70,7 @@ async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], within
             what = f"broker {removed[0]} was removed by another command"
             raise ClusterError(Code.CONFLICT, what, "its drain was not complete", "brokerdemo status --wide")
         with suppress(ClusterError):
-            await _request_moves(context, state, ids)
+            await _request_moves(context, state, ids, prober_replicas_min)
         missing = f"the new replicas of {some(in_display_order(partition_name(*key) for key in held))}"
         if awaited := {broker for key in held for broker in state.partitions[key].waiting_for} - state.workers.keys():
             missing = f"the return of {some(f'broker {broker}' for broker in sorted(awaited))}, to copy from"
@@ -97,13 +98,24 @@ def _check_possible(state: ClusterState, ids: frozenset[int]) -> None:
         raise ClusterError(Code.CONFLICT, obstacle, "no replica was moved and no broker was stopped", "brokerdemo add")
 
 
-def _fewer_prober_replicas(state: ClusterState, ids: frozenset[int]) -> dict[tuple[str, int], tuple[int, ...]]:
+def _prober_replicas_min(state: ClusterState, ids: frozenset[int]) -> int:
+    """Return how many replicas the prober keeps if other brokers are down for a moment during the drain.
+
+    It never regains replicas, and with fewer than the users' topics it would report losses that these cannot have.
+    """
+    of_others = (len(one.target) for key, one in state.partitions.items() if key.topic != PROBER_TOPIC)
+    return max(1, min(len(state.racks.keys() - ids), max(of_others, default=1)))
+
+
+def _fewer_prober_replicas(
+    state: ClusterState, ids: frozenset[int], fewest: int = 1
+) -> dict[tuple[str, int], tuple[int, ...]]:
     """Return new replicas for the prober's partitions that have more replicas than the remaining brokers can hold."""
     left = state.racks.keys() - ids
     shrunk: dict[tuple[str, int], tuple[int, ...]] = {}
     for key in _held(state, ids):
         replicas = state.partitions[key].target
-        if key[0] == PROBER_TOPIC and 0 < len(left) < len(replicas):
+        if key[0] == PROBER_TOPIC and fewest <= len(left) < len(replicas):
             kept = [broker for broker in replicas if broker in left]
             shrunk[key] = (*kept, *sorted(left - set(kept)))
     return shrunk
@@ -124,14 +136,16 @@ async def _mark(context: ClusterContext, state: ClusterState, ids: frozenset[int
                 raise
 
 
-async def _request_moves(context: ClusterContext, state: ClusterState, ids: frozenset[int]) -> None:
+async def _request_moves(
+    context: ClusterContext, state: ClusterState, ids: frozenset[int], prober_replicas_min: int
+) -> None:
     """Request the moves that the controller may not plan by itself.
 
     It never lowers a replication factor. On another host, it may also run a release that ignores /admin/draining.
     """
     if state.controller is None:
         return
-    moves: Mapping[tuple[str, int], tuple[int, ...]] = _fewer_prober_replicas(state, ids)
+    moves: Mapping[tuple[str, int], tuple[int, ...]] = _fewer_prober_replicas(state, ids, prober_replicas_min)
     if not moves and state.controller.broker not in context.brokers.by_id:
         moves = off_brokers(state.targets, state.racks, ids).targets
     if moves:
