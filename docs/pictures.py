@@ -75,7 +75,7 @@ def main() -> None:
         for theme in ("light", "dark"):
             page = browser.new_page(viewport=README_SIZE, color_scheme=theme, reduced_motion="reduce")
             page.goto(with_traffic.page.as_uri())
-            page.evaluate("player.seek(player.captioned.find((step) => step.event === 'brokers_sampled').at_s)")
+            page.evaluate("player.seek(player.captioned.findLast((step) => step.event === 'leader_started').at_s)")
             page.screenshot(path=DOCS / f"dashboard-{theme}.png")
         page = browser.new_page(viewport=SIZE, color_scheme="light", reduced_motion="reduce")
         page.goto(election.page.as_uri())

@@ -194,7 +194,8 @@ def _change(change: t.Change, most: int) -> str:
         case t.RoleChanged(servers, role, leader, epoch):
             return _inflect(_ROLES[role], servers).format(who=processes_name(servers), leader=leader, epoch=epoch)
         case t.Voted(servers, candidate, _, votes, voters):
-            return f"{servers[0]} votes for {candidate}: {votes} of {voters}"
+            voter, chosen = (str(name).partition(":")[2] for name in (servers[0], candidate))
+            return f"server {voter} votes for {chosen}, which has {votes} of {voters} votes"
         case t.LeaderChanged(names, old, new, epoch):
             before, after = ("none" if broker == NO_LEADER else broker for broker in (old, new))
             suffix = " (offline)" if new == NO_LEADER else "" if epoch is None else f", epoch {epoch}"

@@ -55,7 +55,7 @@ def test_each_vote_of_an_ensemble_election_has_a_caption() -> None:
     assert sentences(replay) == [
         "coordination:3 is killed. Roles: leader of the ensemble, epoch 1.",
         "coordination:1 and coordination:2 look for a leader. Each first votes for itself, and tells the others.",
-        "coordination:2 votes for coordination:1: 2 of 3. The candidate's history is longer.",
+        "Server 2 votes for 1, which has 2 of 3 votes. The candidate's history is longer.",
         "coordination:1 leads the ensemble, epoch 2. A leader needs a quorum of followers.",
     ]
     assert replay["steps"][-1]["changes"]["server coordination:1"]["role"] == "leader"
