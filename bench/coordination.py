@@ -276,6 +276,7 @@ def _as_json(cell: Cell) -> dict[str, Any]:
         "unit": cell.unit,
         "goal": cell.goal,
         "medians": {server: cell.median(server) for server in cell.values},
+        "values": cell.values,
         "n": {server: len(values) for server, values in cell.values.items()},
         "ratio": cell.ratio(),
         "cpu_us_per_operation": {server: statistics.median(values) for server, values in cell.cpu_us.items()},

@@ -18,7 +18,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from bench.failover import running
 from bench.kafka_client import READ_TIMEOUT_S, FailedSend
-from bench.load import load_average
+from bench.load import load_average, spread
 from bench.throughput import BROKERS, RECORD, produce
 
 SETTINGS = {"no sync": {}, "flush.ms=100": {"flush.ms": "100"}, "flush.messages=1": {"flush.messages": "1"}}
@@ -57,9 +57,10 @@ def main(argv: list[str] | None = None) -> int:
         lines = [{"name": name, "n": rounds, "latency_ms": ms, "mb_per_s": mb} for name, (ms, mb) in medians.items()]
         print(json.dumps({"schema": "brokerdemo.bench.flush/1", "load_average": load_average(), "lines": lines}))
         return 0
-    print(f"load average {load_average():.2f}, medians of {rounds} rounds\n{'':<20}{'one record, ms':>16}{'MB/s':>8}")
-    for name, (ms, mb_per_s) in medians.items():
-        print(f"{name:<20}{ms:>16.2f}{mb_per_s:>8.0f}")
+    print(f"load average {load_average():.2f}, medians of {rounds} rounds\n{'':<20}{'one record, ms':>20}{'MB/s':>20}")
+    for name, values in measured.items():
+        latencies_ms, rates = zip(*values, strict=True)
+        print(f"{name:<20}{spread(latencies_ms, 2):>20}{spread(rates):>20}")
     return 0
 
 

@@ -27,7 +27,7 @@ from bench.failover import running
 from bench.flush import latency_ms
 from bench.kafka_client import READ_TIMEOUT_S
 from bench.kafka_peer import kafka
-from bench.load import load_average
+from bench.load import load_average, spread
 from bench.throughput import BROKERS, RECORD
 from coordination.testing import apache
 
@@ -52,8 +52,10 @@ def transaction_ms(bootstrap: str, topic: str, transactions: int) -> float:
     return statistics.median(durations_s) * 1000
 
 
-def measure(bootstraps: dict[str, str], warm_ups: int, rounds: int, transactions: int) -> dict[str, dict[str, float]]:
-    """Return the latency in ms of each kind of write, by the name of the cluster."""
+def measure(
+    bootstraps: dict[str, str], warm_ups: int, rounds: int, transactions: int
+) -> dict[str, dict[str, list[float]]]:
+    """Return each round's latency in ms for each kind of write, by the name of the cluster."""
     for bootstrap in bootstraps.values():
         admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
         admin.create_topics([NewTopic(TOPIC, 1, BROKERS)])[TOPIC].result()
@@ -65,8 +67,7 @@ def measure(bootstraps: dict[str, str], warm_ups: int, rounds: int, transactions
     for _, (kind, (write, count)), name in product(range(warm_ups + rounds), writes.items(), bootstraps):
         measured[kind][name].append(write(bootstraps[name], TOPIC, count))
     return {
-        kind: {name: statistics.median(values[warm_ups:]) for name, values in by_cluster.items()}
-        for kind, by_cluster in measured.items()
+        kind: {name: values[warm_ups:] for name, values in by_cluster.items()} for kind, by_cluster in measured.items()
     }
 
 
@@ -82,19 +83,19 @@ def main(argv: list[str] | None = None) -> int:
         bootstraps = {"ours": stack.enter_context(running(BROKERS)).bootstrap()}
         if reason is None:
             bootstraps["kafka"], _ = stack.enter_context(kafka(BROKERS))
-        medians = measure(bootstraps, warm_ups, rounds, transactions)
+        measured = measure(bootstraps, warm_ups, rounds, transactions)
+    medians = {kind: {name: statistics.median(ms) for name, ms in one.items()} for kind, one in measured.items()}
     if options.json:
         lines = [{"name": kind, "n": rounds, "latency_ms": ms} for kind, ms in medians.items()]
         print(json.dumps({"schema": "brokerdemo.bench.latency/1", "load_average": load_average(), "lines": lines}))
         return 0
     if reason:
         print(f"without Apache Kafka: {reason}")
-    print(
-        f"load average {load_average():.2f}, medians of {rounds} rounds\n{'ms':<16}{'ours':>8}{'Kafka':>8}{'ratio':>8}"
-    )
+    print(f"load average {load_average():.2f}, medians of {rounds} rounds")
+    print(f"{'ms':<16}{'ours':>24}{'Kafka':>24}{'ratio':>8}")
     for kind, ms in medians.items():
-        peer = f"{ms['kafka']:>8.2f}{ms['ours'] / ms['kafka']:>8.2f}" if "kafka" in ms else f"{'-':>8}{'-':>8}"
-        print(f"{kind:<16}{ms['ours']:>8.2f}{peer}")
+        ratio = f"{ms['ours'] / ms['kafka']:>8.2f}" if "kafka" in ms else ""
+        print(f"{kind:<16}", *(f"{spread(values, 2):>24}" for values in measured[kind].values()), ratio, sep="")
     return 0
 
 

@@ -9,6 +9,7 @@ import multiprocessing
 import os
 import select
 import socket
+import statistics
 import struct
 import time
 from bisect import bisect_right
@@ -435,6 +436,12 @@ def wakeups(pid: int) -> int:
 def percentile(values: Sequence[float], percent: float) -> float:
     ordered = sorted(values)
     return ordered[min(len(ordered) - 1, int(len(ordered) * percent / 100))]
+
+
+def spread(values: Sequence[float], digits: int = 0) -> str:
+    """Format the median of some measurements with their range, as in `117 (109-143)`."""
+    median, low, high = (f"{figure(values):,.{digits}f}" for figure in (statistics.median, min, max))
+    return f"{median} ({low}-{high})" if len(values) > 1 else median
 
 
 def load_average() -> float:

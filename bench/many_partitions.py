@@ -23,7 +23,7 @@ from typing import Any
 from bench.cluster_scale import ANSWER_TIMEOUT_S, RECORD, answer_to
 from bench.failover import TOPIC, Cluster, running
 from bench.kafka_client import FailedSend
-from bench.load import load_average
+from bench.load import load_average, spread
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.produce import ACKS_ALL, PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
 from brokerdemo.kafka.client_connection import ClientConnection
@@ -69,8 +69,8 @@ def last_isr_change_ms(cluster: Cluster, since_ns: int) -> float:
     return max(int(event["t_ns"]) - since_ns for event in cluster.events() if event["event"] == "isr_changed") / 1e6
 
 
-def measure(partitions: int, runs: int, *, records: bool) -> dict[str, float]:
-    """Return the median of each measurement in ms."""
+def measure(partitions: int, runs: int, *, records: bool) -> dict[str, list[float]]:
+    """Return the values of each measurement in ms."""
     times_ms = defaultdict(list)
     with tempfile.TemporaryDirectory() as data:
         with running(BROKERS, load_per_s=20, partitions=partitions, data=data) as cluster:
@@ -91,7 +91,7 @@ def measure(partitions: int, runs: int, *, records: bool) -> dict[str, float]:
         began_s = time.perf_counter()
         with running(BROKERS, load_per_s=20, partitions=partitions, data=data):
             times_ms["up --data, until every partition has a leader"].append((time.perf_counter() - began_s) * 1000)
-    return {name: statistics.median(values) for name, values in times_ms.items()}
+    return times_ms
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -103,15 +103,16 @@ def main(argv: list[str] | None = None) -> int:
     options = parser.parse_args(argv)
     if not options.json:
         print(f"load average {load_average():.2f}, {os.cpu_count()} cores, {BROKERS} brokers")
-        print(f"{'':<48}{'partitions':>10}{'ms':>10}{'ratio':>8}")
+        print(f"{'':<48}{'partitions':>10}{'ms':>24}{'ratio':>8}")
     lines = []
     default_ms: dict[str, float] = {}
     for partitions in (DEFAULT_PARTITIONS, *options.partitions):
-        for name, ms in measure(partitions, options.runs, records=options.records).items():
+        for name, values in measure(partitions, options.runs, records=options.records).items():
+            ms = statistics.median(values)
             ratio = ms / default_ms.setdefault(name, ms)
             lines.append({"name": name, "partitions": partitions, "ms": ms, "ratio": ratio})
             if not options.json:
-                print(f"{name:<48}{partitions:>10,}{ms:>10,.0f}{ratio:>8.1f}", flush=True)
+                print(f"{name:<48}{partitions:>10,}{spread(values):>24}{ratio:>8.1f}", flush=True)
     if options.json:
         result = {"schema": "brokerdemo.bench.many_partitions/1", "load_average": load_average(), "lines": lines}
         print(json.dumps(result, indent=2))

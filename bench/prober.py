@@ -14,7 +14,7 @@ from statistics import median
 
 from bench.failover import running
 from bench.idle import BROKERS, LOADS_PER_S, PARTITIONS
-from bench.load import load_average
+from bench.load import load_average, spread
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
 
@@ -49,7 +49,8 @@ def main(argv: list[str] | None = None) -> int:
         result = {"load_average": load_average(), "serving_ms": durations, "ratio": with_ms / without_ms}
         print(json.dumps({"schema": "brokerdemo.bench.prober/1", **result}, indent=2))
     else:
-        print(f"{with_ms:.1f} ms with the prober, {without_ms:.1f} ms without it, ratio {with_ms / without_ms:.2f}")
+        shown = (f"{spread(values, 1)} ms {name}" for name, values in durations.items())
+        print(*shown, f"ratio {with_ms / without_ms:.2f}", sep=", ")
     return 0
 
 

@@ -21,6 +21,7 @@ from typing import Any
 from confluent_kafka import Consumer, Producer
 
 from bench.failover import TOPIC, Cluster, running
+from bench.load import spread
 
 PARTITIONS = 6
 RECORD_EVERY_S = 0.01
@@ -117,10 +118,9 @@ def main(argv: list[str] | None = None) -> int:
         finally:
             stop.set()
             writer.join()
-    print(f"{'longest pause in reading, ms':<32}{'worst partition':>16}{'median partition':>18}")
+    print(f"{'longest pause in reading, ms':<32}{'worst partition':>24}{'median partition':>24}")
     for name, runs in found.items():
-        worst = statistics.median(pauses[-1] for pauses in runs)
-        print(f"{name:<32}{worst:>16.0f}{statistics.median(statistics.median(p) for p in runs):>18.0f}")
+        print(f"{name:<32}{spread([*map(max, runs)]):>24}{spread([*map(statistics.median, runs)]):>24}")
     return 0
 
 

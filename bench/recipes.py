@@ -1,6 +1,6 @@
 """Compares the locks and queues of `coordination.recipes` with kazoo's, on the same coordination server.
 
-    python -m bench.recipes                  # about two minutes
+    python -m bench.recipes                  # about seven minutes
     python -m bench.recipes --quick --json
 
 A handover is one release of a lock and its grant to the next client, while all other clients wait. `herd` is
@@ -23,7 +23,7 @@ import trio
 from kazoo.client import KazooClient
 
 import coordination
-from bench.load import load_average
+from bench.load import load_average, spread
 from coordination.recipes import Lock, LockingQueue, Queue, SimpleLock
 from coordination.testing.server import serve
 
@@ -154,7 +154,7 @@ def main(argv: list[str] | None = None) -> int:
             medians = {who: round(statistics.median(rates), 1) for who, rates in values.items()}
             results.append({"name": name, "unit": unit, "medians": medians, "n": rounds})
             if not options.json:
-                shown = "   ".join(f"{who} {median:>9,.0f}" for who, median in medians.items())
+                shown = "   ".join(f"{who} {spread(rates)}" for who, rates in values.items())
                 print(f"{name:<24}{unit:<14}{shown}", flush=True)
     load = {"load_average": load_average(), "cores": os.cpu_count()}
     if options.json:

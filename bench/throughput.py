@@ -99,6 +99,7 @@ class Line:
             "record_bytes": self.record_bytes,
             "n": len(self.rates["ours"]),
             "mb_per_s": {name: statistics.median(values) for name, values in self.rates.items()},
+            "values": self.rates,
             "cpu_us": {name: statistics.median(values) for name, values in self.cpu_us.items()},
             "client_cpu_us": {name: statistics.median(values) for name, values in self.client_cpu_us.items()},
         }
