@@ -9,6 +9,7 @@ Kafka counterpart: KafkaZkClient.registerBroker.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 
 import trio
@@ -134,16 +135,31 @@ async def watch_registration(
 
     Raise `IdTakenError` if another process has taken over the broker id.
     """
+    was_invalid = False
     async with trio.open_nursery() as nursery:
         nursery.start_soon(lift_while_registered, zk, fence, path, epoch, unfenced)
         async with zk.watch_exists(path) as changes:
             async for stat in changes:
                 if stat is not None and stat.czxid == epoch:
+                    was_invalid |= stat.version > 0 and await _delete_if_invalid(zk, path, epoch)
                     continue
-                fence.fence(f"{path} is not this registration any more", deleted_znode=path)
+                if was_invalid:
+                    fence.fence(f"{path} was overwritten with an invalid value")
+                else:
+                    fence.fence(f"{path} is not this registration any more", deleted_znode=path)
                 if stat is not None:
                     await _raise_if_taken_over(zk, path, owner)
                 nursery.cancel_scope.cancel()
+
+
+async def _delete_if_invalid(zk: "coordination.Client", path: str, epoch: int) -> bool:
+    """Delete this registration if a client has made it unreadable, because the controller then ignores the broker."""
+    with suppress(coordination.NoNodeError, coordination.BadVersionError, *OUTCOME_UNKNOWN):
+        value, stat = await zk.get(path)
+        if stat.czxid == epoch and _owner(value, path) is None:
+            await zk.delete(path, version=stat.version)
+            return True
+    return False
 
 
 async def _raise_if_taken_over(zk: "coordination.Client", path: str, owner: str) -> None:

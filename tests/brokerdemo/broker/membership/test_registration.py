@@ -132,6 +132,17 @@ async def test_a_registration_deleted_by_hand_is_recreated(cluster: Any) -> None
     assert running.events.heard[since]["event"] == "broker_fenced"
 
 
+async def test_a_registration_overwritten_with_an_invalid_value_is_recreated(cluster: Any) -> None:
+    running = cluster.start(1)
+    await running.events.first(event="controller_elected")
+    since = len(running.events.heard)
+    await cluster.zk.set(znodes.worker_path(1), b"junk")
+    again = await running.events.first(since, event="broker_registered")
+    value, stat = await cluster.zk.get(znodes.worker_path(1))
+    assert (znodes.Worker.decode(value).port, stat.czxid) == (again["port"], again["zxid"])
+    assert "overwritten" in (await running.events.first(since, event="broker_fenced"))["reason"]
+
+
 async def test_a_broker_outlives_its_session_but_not_its_supervisor(cluster: Any) -> None:
     """Another client closes the session with the broker's death certificate. Later, the supervisor dies."""
     child = cluster.child(1)
