@@ -38,14 +38,15 @@ test-long: $(STAMP)  ## run the checks that are too slow for every commit
 LONG_PARTS := scenarios explore explore-bugs explore-healthy certify-corpus commands sequences cluster exercises \
   upgrade last-release older-releases seeds-1 broker-breakages server-breakages recipe-seeds recipe-breakages rest
 # Further seeds, which only the nightly workflow runs.
-NIGHTLY_PARTS := seeds-2
+NIGHTLY_PARTS := seeds-2 random-faults
 LONG.explore := tests/brokerdemo/explore/
 LONG.explore-bugs := tests/brokerdemo/test_corpora.py -k explore_finds
 LONG.explore-healthy := tests/brokerdemo/test_corpora.py -k explore_passes
 LONG.certify-corpus := tests/brokerdemo/test_corpora.py -k certify_finds
 LONG.commands := tests/brokerdemo/cli/ -k 'not random_sequence'
 LONG.sequences := tests/brokerdemo/cli/test_witness.py -k random_sequence
-LONG.cluster := tests/brokerdemo/cluster/
+LONG.cluster := tests/brokerdemo/cluster/ -k 'not nightly-'
+LONG.random-faults := tests/brokerdemo/cluster/test_random_faults.py -k nightly-
 LONG.exercises := tests/brokerdemo/exercise/
 LONG.upgrade := tests/upgrade/ -k 'not test_releases'
 LONG.last-release := tests/upgrade/test_releases.py -k 32000754

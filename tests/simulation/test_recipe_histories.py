@@ -23,5 +23,5 @@ def test_2000_seeds_pass_and_reach_every_rare_situation() -> None:
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("name", BREAKAGES)
-def test_the_breakage_is_found_within_200_seeds(cache: pytest.Cache, name: str) -> None:
-    find_breakage(cache, RECIPES, name)
+def test_the_breakage_is_found_within_200_seeds(name: str) -> None:
+    find_breakage(RECIPES, name)

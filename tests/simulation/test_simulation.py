@@ -1,5 +1,6 @@
 """Runs the simulation in a subprocess, because it replaces the clock and the sockets of the process that it runs in."""
 
+import json
 import re
 import shlex
 import subprocess
@@ -11,6 +12,7 @@ import pytest
 from tests.simulation.__main__ import BREAKAGES, BROKERS, SERVERS, breakages, kind_of, server_breakages
 
 ROOT = Path(__file__).parents[2]
+BREAKAGE_SEEDS = Path(__file__).with_name("breakage_seeds.json")
 
 
 def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
@@ -48,14 +50,15 @@ def test_the_breakage_still_applies_to_the_source(name: str) -> None:
         breakage = breakage.also
 
 
-def find_breakage(cache: pytest.Cache, kind: str, name: str) -> None:
-    """Check that one of 200 seeds finds a breakage. Try the seed that last found it first."""
-    key = f"breakages/{kind}/{name}"
-    seeds = sorted(range(1, 201), key=cache.get(key, 1).__ne__)
+def find_breakage(kind: str, name: str) -> None:
+    """Check that one of 200 seeds finds a breakage. Try the seed that last found it first, and store a new one."""
+    known = json.loads(BREAKAGE_SEEDS.read_text())
+    seeds = sorted(range(1, 201), key=lambda seed: seed != known.get(name))
     run = simulate(",".join(map(str, seeds)), "--first", "--only", kind, "--breakage", name)
     failure = re.search(r"^seed (\d+) FAILED ", run.stdout, re.MULTILINE)
     assert failure, run.stdout + run.stderr
-    cache.set(key, int(failure[1]))
+    if (seed := int(failure[1])) != known.get(name):
+        BREAKAGE_SEEDS.write_text(json.dumps(known | {name: seed}, indent=2, sort_keys=True) + "\n")
 
 
 def run_passing(seeds: str, kind: str) -> set[str]:
@@ -68,17 +71,15 @@ def run_passing(seeds: str, kind: str) -> set[str]:
 @pytest.mark.long
 @pytest.mark.timeout(4 * 3600)
 @pytest.mark.parametrize("kind", [BROKERS, SERVERS])
-def test_every_rare_situation_occurs_within_1000_seeds(kind: str) -> None:
-    """Run seeds 601-1000 only if a situation is still missing, so that this part takes less than half an hour."""
-    if unreached := run_passing("1-600", kind):
-        assert unreached & run_passing("601-1000", kind) == set()
+def test_the_first_seeds_pass(kind: str) -> None:
+    run_passing("1-200", kind)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(4 * 3600)
 @pytest.mark.parametrize("kind", [BROKERS, SERVERS])
-def test_the_later_seeds_pass(kind: str) -> None:
-    run_passing("601-1000", kind)
+def test_the_later_seeds_pass_and_reach_every_rare_situation(kind: str) -> None:
+    assert run_passing("201-1200", kind) == set()
 
 
 @pytest.mark.long
@@ -88,8 +89,8 @@ def test_the_later_seeds_pass(kind: str) -> None:
     [(BROKERS, name) for name in breakages.BREAKAGES if name not in breakages.FOUND_BY_TEST]
     + [(SERVERS, name) for name in server_breakages.BREAKAGES],
 )
-def test_the_breakage_is_found_within_200_seeds(cache: pytest.Cache, kind: str, name: str) -> None:
-    find_breakage(cache, kind, name)
+def test_the_breakage_is_found_within_200_seeds(kind: str, name: str) -> None:
+    find_breakage(kind, name)
 
 
 @pytest.mark.long
