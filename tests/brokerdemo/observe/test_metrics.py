@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from brokerdemo.harness.observation.view import Recovery
 from brokerdemo.observe import metrics
 from tests.brokerdemo.observe.recorded import Followed
 
@@ -104,6 +105,17 @@ def test_the_metrics_of_a_fault(fault: dict[str, Any], events: list[dict[str, An
     assert set(found) < set(metrics.BUILT_IN)
 
 
+def test_a_recovery_has_each_figure_of_its_report() -> None:
+    timeline = Followed({**KILLED, "controller": {"id": 1, "epoch": 1}})
+    elected = at(15, "controller_elected", broker=3, controller_epoch=2) | {"source": "broker 3"}
+    for event in (lost(10), elected, *KILL[1:], checked(70, lost=2, duplicates=4)):
+        timeline.feed(event)
+    one = Recovery.of(timeline.report())
+    assert (one.detected_ms, one.controller_ms, one.reassigned_ms, one.serving_ms) == (10, 15, 20, 30)
+    assert (one.first_ack_ms, one.unavailable_ms, one.new_controller, one.metrics()["elect_ms"]) == (55, 60, 3, 5)
+    assert (one.acked, one.acked_lost, one.duplicates) == (50, 2, 4)
+
+
 @given(st.permutations(range(6)), st.integers(0, 6))
 def test_no_order_of_events_makes_a_wait_shorter(order: list[int], seen: int) -> None:
     """For any subset and order of events, the wait is either unknown or at least the time until the new leader."""
@@ -126,6 +138,7 @@ def test_losses_count_once_and_only_when_everything_was_read() -> None:
     assert metrics.of_records([last(1, lost=2), of_one_fault, last(1, lost=5)])["acked_lost"] == 5
     # changing the load restarted the prober
     assert metrics.of_records([last(1, lost=5), last(2, lost=1)])["acked_lost"] == 6
+    assert metrics.of_records([last(1, duplicates=3), last(2, duplicates=4)]) == {"acked_lost": 0, "duplicates": 7}
     unread = metrics.of_records([last(1, lost=5), last(2, unreadable=88)])
     assert unread["acked_lost"] == "88 acknowledged records cannot be read"
     died = at(2, "process_exited", process="prober", expected=False)

@@ -227,7 +227,7 @@ def test_any_test_can_be_explored_and_the_marker_has_a_setup_and_accepted_points
 
 
 EXPLORE_ARGUMENTS = """
-import collections
+import collections, os, socket
 import pytest
 from confluent_kafka import Producer
 
@@ -259,6 +259,18 @@ def test_fails(brokers):
     runs["failing"] += 1
     assert write(brokers) == 0
 
+database = socket.create_server(("127.0.0.1", 0))
+ADDRESS = f"127.0.0.1:{database.getsockname()[1]}"
+
+@pytest.mark.explore(at="Produce#1:before:drop", destination=ADDRESS)
+def test_the_destination_is_behind_a_proxy(brokers):
+    assert os.environ["BROKERDEMO_DESTINATION"] != ADDRESS
+    with socket.create_connection(os.environ["BROKERDEMO_DESTINATION"].split(":")) as connection:
+        connection.sendall(b"INSERT")
+        with database.accept()[0] as accepted:
+            assert accepted.recv(6) == b"INSERT"
+    write(brokers)
+
 def test_the_first_failure_ends_the_exploration_and_is_not_repeated():
     assert runs["failing"] == 2
 """
@@ -268,7 +280,7 @@ def test_the_explore_marker_restarts_a_service_and_its_arguments_take_effect(pro
     (project / "pyproject.toml").write_text("")
     (project / "test_shop.py").write_text(EXPLORE_ARGUMENTS)
     _, out = run(project, *PLAIN)
-    assert ("1 failed, 3 passed" in out, "FAILED test_shop.py::test_fails" in out) == (True, True), out
+    assert ("1 failed, 4 passed" in out, "FAILED test_shop.py::test_fails" in out) == (True, True), out
 
 
 WITHOUT_EVIDENCE = """

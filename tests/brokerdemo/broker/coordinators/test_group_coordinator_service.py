@@ -16,6 +16,7 @@ from brokerdemo.broker.metadata.metadata_cache import CurrentTopics, MetadataCac
 from brokerdemo.broker.replicas.replica_manager import ReplicaManager
 from brokerdemo.broker.serving.request_handlers.group_offsets import offset_fetch
 from brokerdemo.broker.timers import Timers, monotonic_ms, wall_ms
+from brokerdemo.coordinator.group.classic_group import ClassicGroup, State
 from brokerdemo.coordinator.group.consumer_group import ConsumerHeartbeat
 from brokerdemo.coordinator.group.group import Join, Write
 from brokerdemo.coordinator.group.group_metadata_manager import GroupMetadataManager
@@ -106,6 +107,17 @@ async def test_a_new_coordinator_knows_what_the_last_one_stored(broker: Broker) 
     assert isinstance(second, GroupMetadataManager)
     assert second is not first
     assert second.offsets["g"]["orders", 0].offset == 5
+
+
+async def test_a_rebalance_is_measured_across_a_failed_round(broker: Broker, monkeypatch) -> None:
+    broker.reads(1, 0)
+    shard, broker.replicas.channel = await broker.shard(), Mock()
+    rounds = [(100, State.COMPLETING_REBALANCE, True), (300, State.PREPARING_REBALANCE, False)]
+    for now_ms, state, stands_still in (*rounds, (900, State.STABLE, False)):
+        monkeypatch.setattr(f"{GroupCoordinatorService.__module__}.monotonic_ms", Mock(return_value=now_ms))
+        group = Mock(ClassicGroup, group_id="g", members=["a"], state=state, stands_still=stands_still)
+        broker.groups._note_standstill(shard, group)
+    assert [call.args[0]["ms"] for call in broker.replicas.channel.emit.call_args_list] == [800]
 
 
 async def test_offset_fetch_errors_are_repeated_for_each_partition(broker: Broker) -> None:

@@ -33,6 +33,7 @@ def awaited_at_the_end(steps, *, has_successor=True, is_off=False):
             with disk.writing if "writing" in conditions else nullcontext():
                 if conditions != "paused" and watchdog.gives_up():
                     (event,) = events
+                    assert 3000 <= event["blocked_ms"] <= 3250
                     return event["waiting_for"]
     assert not events
     return None
