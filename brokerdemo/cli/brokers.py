@@ -10,10 +10,11 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.cluster.health import waits
+from brokerdemo.cluster.health import as_model, lines_of
 from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.errors import ClusterError
 from brokerdemo.observe.events import JSON, describe_given_up, some
+from brokerdemo.observe.statements.conditions import offline
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import Status
@@ -68,7 +69,8 @@ def restart(
     if brokers := {one["broker"] for one in restarted if "broker" in one}:
         status = opt.client().call(verbs.status())
         if not status.get("external"):
-            for line in waits(status):  # a broker that lost its disk may be in the last ISR, yet unable to lead
+            # A broker that lost its disk may be in the last ISR, yet unable to lead.
+            for line in lines_of(offline(as_model(status))):
                 screen.say(line)
             _wait_for_shares(brokers, status)
     if as_json:

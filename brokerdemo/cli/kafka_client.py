@@ -7,6 +7,7 @@ import signal
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from difflib import get_close_matches
 from typing import TYPE_CHECKING, TypeVar
 
 import trio
@@ -165,7 +166,7 @@ async def _reach(connections: Connections, cluster: Access) -> None:
 
 async def find_topic(topic: str, connections: Connections, *, create: bool) -> MetadataResponseTopic:
     """Return a topic's metadata, retrying while it is being created. Raise ClusterError if unavailable."""
-    error, is_missing = ErrorCode.BROKER_NOT_AVAILABLE, False
+    error, is_missing, hint = ErrorCode.BROKER_NOT_AVAILABLE, False, ""
     with trio.move_on_after(FOUND_WITHIN_S):
         while True:
             with suppress(ConnectionEnded):
@@ -178,11 +179,13 @@ async def find_topic(topic: str, connections: Connections, *, create: bool) -> M
                     return found
                 is_missing |= error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
                 if (is_missing and not create) or error is ErrorCode.INVALID_TOPIC_EXCEPTION:
+                    names = [one.name for one in (await connections.metadata(None)).topics if one.name]
+                    hint = "".join(f"; did you mean {name}?" for name in get_close_matches(topic, names, 1))
                     break
             await trio.sleep(RETRY_S)
     is_silent = error is ErrorCode.BROKER_NOT_AVAILABLE
     do = "brokerdemo status" if is_silent else f"brokerdemo topics create {shlex.quote(topic)}"
-    raise ClusterError(Code.NOT_FOUND, f"the topic {topic!r} cannot be used", error.message, do)
+    raise ClusterError(Code.NOT_FOUND, f"the topic {topic!r} cannot be used{hint}", error.message, do)
 
 
 async def on_interrupt(act: Callable[[], None], *, task_status: trio.TaskStatus[None]) -> None:

@@ -16,7 +16,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.brokers import warn_of_lost_records
 from brokerdemo.client.admin import AdminClient
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.cluster.health import brokers_are, returning_brokers
+from brokerdemo.cluster.health import returning_brokers
 from brokerdemo.cluster.up_options import parse_broker_ids
 from brokerdemo.cluster.waiting import LAST_CHECK_S, Obstacle, Timeout, wait_until
 from brokerdemo.controller.placement import MovePlan
@@ -26,6 +26,7 @@ from brokerdemo.kafka.api.metadata import MetadataResponsePartition
 from brokerdemo.kafka.api.reassignments import OngoingPartitionReassignment
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.observe.events import partition_name, some
+from brokerdemo.observe.fault_kinds import processes_are
 from brokerdemo.plurals import plural
 from brokerdemo.topic_partition import PartitionKey
 from coordination.text_files import TextFileError, decode, parse_json, read_bytes, read_stream
@@ -238,7 +239,7 @@ class _Progress:
         self._absent = set()
         for where in moving.keys() & partitions.keys():
             self._absent |= _needed_and_absent(partitions[where], moving[where], live)
-        absent = f"; {brokers_are(self._absent)} not live" if self._absent else ""
+        absent = f"; {processes_are(self._absent)} not live" if self._absent else ""
         self._report(f"{plural(len(moving), 'partition')} not yet in sync{absent}")
         return f"the replicas of {some(partition_name(*where) for where in sorted(moving))} to be in sync"
 
@@ -248,7 +249,7 @@ class _Progress:
         if down and self._is_local and (status := _local_status()):
             down -= returning_brokers(status)
         if down:
-            return Obstacle(f"{brokers_are(down)} needed, but not live", "brokerdemo status")
+            return Obstacle(f"{processes_are(down)} needed, but not live", "brokerdemo status")
         return None
 
     def _report(self, text: str) -> None:

@@ -18,6 +18,7 @@ from brokerdemo.cluster import health
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.durations import clock
 from brokerdemo.errors import Code
+from brokerdemo.observe.statements.types import ProcessesAre
 from brokerdemo.plurals import noun_for
 from coordination.connect_string import host_and_port
 
@@ -64,8 +65,8 @@ def status(
 def _problems(found: "Status") -> list[str]:
     if not found.get("external"):
         return health.problems(found) + health.under_replicated(found)
-    down = [f"broker {broker['id']} is {broker['state']}" for broker in found["brokers"] if broker["state"] != "live"]
-    return down + health.under_replicated(found)
+    down = (ProcessesAre((broker["id"],), broker["state"]) for broker in found["brokers"] if broker["state"] != "live")
+    return health.lines_of(down) + health.under_replicated(found)
 
 
 def ps(as_json: opt.Json = False) -> None:
@@ -148,8 +149,7 @@ def _lines(found: "Status", *, wide: bool) -> list[str]:
         reached = prober.get("reached_per_s")
         limited = "" if reached is None else paint(f"   only {reached:g}/s are reached; the rest is skipped", "warn")
         lines.append(f"prober {prober['rate_per_s']:g} writes/s to {prober['topic']}{limited}")
-        if stalled := health.stalled_writes(found):
-            lines.append(paint(stalled, "bad"))
+        lines += [paint(text, "bad") for text in health.lines_of(health.stalled(found))]
     lines += [paint(f"UNSAFE  {text}", "bad") for text in found.get("unsafe", ())]
     lines += _broker_lines(found["brokers"], controller["id"], wide=wide)
     if remote := [str(broker["id"]) for broker in found["brokers"] if not broker.get("local", True)]:
@@ -211,7 +211,7 @@ def _role(member: "MemberStatus") -> str:
 def _moves(found: "Status") -> list[str]:
     """Describe the replica moves, and suggest how to bring back a lost broker before its replicas move."""
     paint = screen.look().paint
-    lines = [paint(f"  {text}", "accent") for text in health.replica_moves(found)]
+    lines = [paint(f"  {text}", "accent") for text in health.lines_of(health.planned(found, health.as_model(found)))]
     for number, due in enumerate(found.get("replica_moves_due", ())):  # these are the first lines
         if due["reason"] == "broker_lost" and (commands := _repairs(found, due["broker"])):
             lines[number] += screen.typeable(f": {', then '.join(commands)}")

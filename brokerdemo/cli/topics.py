@@ -9,7 +9,8 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.config import ask
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.cluster.health import brokers_are, degraded
+from brokerdemo.cluster.health import degraded
+from brokerdemo.observe.fault_kinds import processes_are
 from brokerdemo.plurals import plural
 
 if TYPE_CHECKING:
@@ -129,7 +130,7 @@ def describe(
         missing = [broker for broker in one["replicas"] if broker not in one["isr"]]
         trouble = "offline " if one["leader"] < 0 else ""
         if missing:
-            trouble += f"{brokers_are(missing)} not in sync"
+            trouble += f"{processes_are(missing)} not in sync"
         rows.append((one["partition"], *cells_of(one), trouble))
     screen.print_table(("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC", ""), rows, right=(0, 1, 2))
     for setting in config:

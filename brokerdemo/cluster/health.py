@@ -14,7 +14,6 @@ from brokerdemo.observe.model.state import MIN_ISR, TOPIC_CONFIGS, State
 from brokerdemo.observe.statements import conditions
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.wording import say
-from brokerdemo.plurals import noun_for
 from brokerdemo.topic_partition import TopicPartition
 
 if TYPE_CHECKING:
@@ -84,11 +83,11 @@ def planned(status: "Status", state: State) -> Iterator[t.Condition]:
     yield from conditions.moving(state)
 
 
-def stalled(status: "Status") -> list[t.ProberWaits]:
+def stalled(status: "Status") -> list[t.PartitionsAre]:
     """Return the prober's stalls. They are no problem of their own, because it may be backing off after a repair."""
     prober = status.get("prober")
     names = tuple(partition_name(prober["topic"], number) for number in prober.get("stalled", ())) if prober else ()
-    return [t.ProberWaits(names)] if names else []
+    return [t.PartitionsAre(names, t.PartitionState.PROBER_WAITS)] if names else []
 
 
 def lines_of(selected: Iterable[t.Condition]) -> list[str]:
@@ -109,18 +108,6 @@ def problems(status: "Status") -> list[str]:
 
 def under_replicated(status: "Status") -> list[str]:
     return lines_of(conditions.under_replicated(_topics_as_model(status)))
-
-
-def waits(status: "Status") -> list[str]:
-    return lines_of(conditions.offline(as_model(status)))
-
-
-def replica_moves(status: "Status") -> list[str]:
-    return lines_of(planned(status, as_model(status)))
-
-
-def stalled_writes(status: "Status") -> str:
-    return "".join(lines_of(stalled(status)))
 
 
 def state_of(broker: "BrokerStatus") -> str:
@@ -150,8 +137,3 @@ def repairs(targets: Collection[int | str], states: Mapping[int | str, str], fau
         if names := [str(process) for process in states if states[process] == state]:
             commands.append(f"brokerdemo {verb} {','.join(names)}")
     return commands
-
-
-def brokers_are(ids: Collection[int]) -> str:
-    """Return the subject and verb of a sentence about these brokers, such as `brokers 1,2 are`."""
-    return f"{noun_for(len(ids), 'broker')} {','.join(map(str, sorted(ids)))} {noun_for(len(ids), 'is', 'are')}"

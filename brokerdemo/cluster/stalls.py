@@ -1,4 +1,4 @@
-"""Describes the work that a cluster is failing to finish, in sentences for `status`."""
+"""Finds the work that a cluster is failing to finish, for `status`."""
 
 import os
 import time
@@ -9,9 +9,10 @@ from pathlib import Path
 
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe.events import some
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.entities import BrokerChange, ConditionChange
+from brokerdemo.observe.statements.conditions import grouped
+from brokerdemo.observe.statements.types import KeepsFencing, PartitionsAre, PartitionState, Processes, TopicUnplaced
 from brokerdemo.topic_partition import TopicPartition
 
 NO_PROGRESS_S = 10
@@ -20,41 +21,37 @@ REPEATED_FENCINGS = 3
 FENCING_WINDOW_TIMEOUTS = 5
 
 
-def topics_without_partitions(state: ClusterState) -> Iterator[str]:
-    """Describe the topics that were requested, and that the controller has not placed."""
+def topics_without_partitions(state: ClusterState) -> Iterator[TopicUnplaced]:
+    """Yield the topics that were requested, and that the controller has not placed."""
     for name, request in sorted(state.unplaced.items()):
-        why = "the controller has not placed it yet"
-        if request.replication_factor > len(state.racks):
-            why = f"it needs {request.replication_factor} brokers, and {len(state.racks)} can take replicas"
-        yield f"topic {name} has no partitions: {why}"
+        yield TopicUnplaced(name, request.replication_factor, len(state.racks))
 
 
-def stalled_moves(state: ClusterState, live: Container[int], data_dirs: Mapping[int, Path]) -> Iterator[str]:
-    """Describe the reassignments that make no progress. `data_dirs` has the directories of this host's brokers."""
-    stalled = defaultdict(list)
-    for key, partition in sorted(state.partitions.items()):
-        if partition.moving and (why := _why_stalled(state, key, live, data_dirs)):
-            stalled[why].append(str(key))
-    for why, names in stalled.items():
-        yield f"the reassignment of {some(names)} makes no progress: {why}"
+def stalled_moves(state: ClusterState, live: Container[int], data_dirs: Mapping[int, Path]) -> list[PartitionsAre]:
+    """Return the reassignments that make no progress. `data_dirs` has the directories of this host's brokers."""
+    moving = sorted(key for key, partition in state.partitions.items() if partition.moving)
+    stalls = grouped((_stall(state, key, live, data_dirs), str(key)) for key in moving)
+    return [PartitionsAre(names, *stall) for stall, names in stalls]
 
 
-def _why_stalled(state: ClusterState, key: TopicPartition, live: Container[int], data_dirs: Mapping[int, Path]) -> str:
+def _stall(
+    state: ClusterState, key: TopicPartition, live: Container[int], data_dirs: Mapping[int, Path]
+) -> tuple[PartitionState, Processes] | None:
     (topic, number), partition = key, state.partitions[key]
     copying = [broker for broker in partition.adding if broker not in partition.isr]
     if partition.leader < 0:
-        return "there is no leader to copy from"
+        return PartitionState.MOVE_LACKS_LEADER, ()
     if down := [broker for broker in copying if broker not in live]:
-        return f"broker {down[0]} is not live"
+        return PartitionState.MOVE_LACKS_BROKER, (down[0],)
     if not data_dirs.keys() >= set(copying):
-        return ""  # the progress of a broker on another host is unknown
+        return None  # the progress of a broker on another host is unknown
     written_s = [_last_write_s(data_dirs[broker] / f"{topic}-{number}") for broker in copying]
     if time.time() - max([state.assigned_ms.get(topic, 0) / 1000, *written_s]) < NO_PROGRESS_S:
-        return ""
+        return None
     if copying:
-        return f"broker {copying[0]} has copied nothing for more than {NO_PROGRESS_S} s"
+        return PartitionState.MOVE_COPIES_NOTHING, (copying[0],)
     behind = [broker for broker in partition.target if broker not in partition.isr]
-    return f"broker {behind[0]} is not in sync" if behind else ""
+    return (PartitionState.MOVE_AWAITS_ISR, (behind[0],)) if behind else None
 
 
 def _last_write_s(log_directory: Path) -> float:
@@ -64,8 +61,8 @@ def _last_write_s(log_directory: Path) -> float:
     return 0
 
 
-def repeated_fencing(model: ClusterModel, session_timeout_ms: int) -> Iterator[str]:
-    """Describe the brokers that keep fencing themselves since the last fault began or ended. They often look live."""
+def repeated_fencing(model: ClusterModel, session_timeout_ms: int) -> Iterator[KeepsFencing]:
+    """Yield the brokers that keep fencing themselves since the last fault began or ended. They often look live."""
     window_ms = max(FENCING_WINDOW_TIMEOUTS * session_timeout_ms, NO_PROGRESS_S * 1000)
     reasons = defaultdict[int, list[str]](list)
     for change in model.changes_since(time.monotonic_ns() - window_ms * NS_PER_MS):
@@ -75,4 +72,4 @@ def repeated_fencing(model: ClusterModel, session_timeout_ms: int) -> Iterator[s
             reasons.clear()
     for broker in sorted(reasons):
         if len(reasons[broker]) >= REPEATED_FENCINGS:
-            yield f"broker {broker} keeps fencing itself: {reasons[broker][-1]}"
+            yield KeepsFencing(broker, reasons[broker][-1])

@@ -15,7 +15,7 @@ from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements import measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.changes import Observed, observed_in
-from brokerdemo.observe.statements.types import Method, ProcessStep, ReplicaStep, WritesStep
+from brokerdemo.observe.statements.types import ProcessStep, ReplicaStep, WritesStep
 from brokerdemo.observe.statements.wording import explain, say, sentence
 
 READING_S: Final = 1.6
@@ -34,6 +34,8 @@ _LABELS: Final[Mapping[object, str]] = {
     ReplicaStep.JOINED_ISR: "in sync", ReplicaStep.REMOVED: "moved", WritesStep.ALL_RESUMED: "writes",
 }  # fmt: skip
 """The labels on the replay's time axis."""
+_FREQUENT: Final = (t.ProcessChanged, t.ReplicaChanged, t.LeaderChanged, t.Truncated)
+_NEVER_SHOWN: Final = (t.SlowWrites, ProcessStep.STARTED, ProcessStep.DISCONNECTED, WritesStep.RESUMED)
 
 
 class Caption(NamedTuple):
@@ -71,10 +73,8 @@ def captions_of(
     captions: dict[int, list[Caption]] = {}
     shown: set[object] = set()
     for event, statement in sorted(selected, key=lambda pair: position[id(pair[0])]):
-        kind = getattr(statement, "step", type(statement))
-        is_repeated = kind in shown and isinstance(
-            statement, t.ProcessChanged | t.ReplicaChanged | t.LeaderChanged | t.Truncated
-        )
+        kind = t.variant_of(statement)
+        is_repeated = kind in shown and isinstance(statement, _FREQUENT)
         shown.add(kind)
         label, stands_s = ("", GLANCE_S) if is_repeated else (_LABELS.get(kind, ""), READING_S)
         title, detail = title_of(statement), _detail(statement, reports)
@@ -100,26 +100,13 @@ def _of_changes(
     replaced: dict[str, int] = {}  # the partitions whose new leader does not serve yet, with their old leader
     deposed: set[int] = set()
     shows_outage = False
-    for _, statement, event in changes:
+    statement: t.Statement
+    for _, statement, event in (one for one in changes if _can_be_caption(one, own)):
         match statement:
-            case t.FaultBegan(_, injected) if injected["fault"] in own:
+            case t.WritesChanged(step=WritesStep.ALL_RESUMED) if not shows_outage:
                 continue
-            case t.SlowWrites() | t.ProcessChanged(step=ProcessStep.STARTED | ProcessStep.DISCONNECTED):
-                continue
-            case t.WritesChanged(step=WritesStep.ALL_RESUMED):
-                if not shows_outage:
-                    continue
-                shows_outage = False
-            case t.WritesChanged(step=WritesStep.STOPPED) if event["event"] == "fault_injected" and (
-                event["fault"] not in own or ends_process(event)
-            ):
-                continue
-            case t.WritesChanged(step=WritesStep.RESUMED):
-                continue
-            case t.WritesChanged():
-                shows_outage = True
-            case t.LeaderChanged() | t.ReplicaChanged() | t.Truncated() if is_internal(statement.subjects[0]):
-                continue
+            case t.WritesChanged(_, step):
+                shows_outage = step is not WritesStep.ALL_RESUMED
             case t.ReplicaChanged(_, broker, ReplicaStep.LEFT_ISR) if broker in deposed:
                 continue
             case t.ReplicaChanged(_, broker, ReplicaStep.JOINED_ISR):
@@ -133,25 +120,32 @@ def _of_changes(
                 statement = statement._replace(subjects=tuple(old_leaders))
                 name, old = min(old_leaders.items())
                 if is_unsafe and old in cut_off:
-                    yield event, t.TwoLeaders((name,), broker, old)
-                    continue
+                    statement = t.TwoLeaders((name,), broker, old)
             case t.FaultHealed():
                 cut_off.clear()
         yield event, statement
 
 
+def _can_be_caption(change: Observed, own_faults: set[str]) -> bool:
+    _, statement, event = change
+    match statement:
+        case t.FaultBegan(_, injected):
+            return injected["fault"] not in own_faults  # they share the opening caption
+        case t.WritesChanged(step=WritesStep.STOPPED) if event["event"] == "fault_injected":
+            return event["fault"] in own_faults and not ends_process(event)
+        case t.LeaderChanged(names) | t.ReplicaChanged(names) | t.Truncated(names):
+            return not is_internal(names[0])
+    return t.variant_of(statement) not in _NEVER_SHOWN
+
+
 def _of_events(reports: Sequence[FaultReport], events: Sequence[Event]) -> Iterator[tuple[Event, t.Statement]]:
     """Yield the clients' measurements, and the controller's timer if the replay shows the moves."""
     own = {report["fault"] for report in reports}
-    moved = {
-        broker for e in events if e["event"] == "assignment_planned" and e["moves"] for broker in e.get("brokers", ())
-    }
+    plans = (event for event in events if event["event"] == "assignment_planned" and event["moves"])
+    moved = {broker for plan in plans for broker in plan.get("brokers", ())}
     # A new controller corrects its first announcement once it has read since when the broker has been lost.
-    timers = {
-        event["broker"]: event
-        for event in events
-        if event["event"] == "replica_moves_scheduled" and event["reason"] == "broker_lost"
-    }
+    announced = (event for event in events if event["event"] == "replica_moves_scheduled")
+    timers = {event["broker"]: event for event in announced if event["reason"] == "broker_lost"}
     outcome: object = None
     for event in events:
         ms = (event["t_ns"] - reports[0]["t_ns"]) / NS_PER_MS
@@ -160,12 +154,10 @@ def _of_events(reports: Sequence[FaultReport], events: Sequence[Event]) -> Itera
                 yield event, t.MovesDue(event["broker"], event["in_ms"], is_lost=True)
             case "client_checked" if event["fault"] in own:
                 yield event, t.RecordsChecked(ms, event["acked"], event["lost"], acks=event["acks"])
-            case "records_checked" if event.get("fault") in own and outcome != (
-                event["lost"],
-                bool(event["unreadable"]),
-            ):
-                outcome = event["lost"], bool(event["unreadable"])
-                yield event, t.RecordsChecked(ms, event["acked"], event["lost"], event["unreadable"])
+            case "records_checked" if event.get("fault") in own:
+                previous, outcome = outcome, (event["lost"], bool(event["unreadable"]))
+                if outcome != previous:
+                    yield event, t.RecordsChecked(ms, event["acked"], event["lost"], event["unreadable"])
     if (acked_ms := measurements.stage_ms(reports, "first_ack")) is not None:
         by_ns = reports[0]["t_ns"] + (acked_ms + 0.01) * NS_PER_MS
         is_shown = any(event["event"] != "records_checked" and event["t_ns"] > by_ns - NS_PER_MS for event in events)
@@ -179,12 +171,8 @@ def _detail(statement: t.Statement, reports: Sequence[FaultReport]) -> str:
         case t.FaultBegan(_, injected) if injected is reports[0] and (roles := roles_of(reports)):
             return f"Roles: {roles}. {explain(statement)}".strip()
         case t.ProcessChanged(processes, ProcessStep.EXITED):
-            methods = (
-                m for report in reports if report["target"] in processes for m in measurements.circumstances(report)
-            )
-            related = next(
-                (m for m in methods if m in (Method.CERTIFICATE, Method.SIMULATED_POWER_CUT, Method.TIMEOUT)), None
-            )
+            methods = (measurements.detection(report) for report in reports if report["target"] in processes)
+            related = next(filter(None, methods), None)
         case t.RecordsChecked(acks=None):
             related = measurements.longest_wait(reports)
     return explain(statement) if related is None else sentence(say(related))

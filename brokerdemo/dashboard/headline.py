@@ -16,8 +16,8 @@ from brokerdemo.plurals import plural
 DETAIL_MAX: Final = 150
 """The number of characters that fit into two lines of the projector view."""
 _PRECEDENCE: Final = (
-    t.MemberSilent, t.Copying, t.MemberExpired, t.OwnerChanged, t.Truncated, t.ReplicaChanged, t.WatermarkWaits,
-    t.TransactionOpen,
+    t.MemberSilent, t.Copying, t.MemberExpired, t.OwnerChanged, t.Truncated, t.ReplicaChanged,
+    t.PartitionState.WATERMARK_WAITS, t.PartitionState.TRANSACTION_OPEN,
 )  # fmt: skip
 """What can be the title while all partitions take writes."""
 _NOT_UP: Final = {
@@ -67,7 +67,7 @@ def select(
     """Return the statement for the title, and the conditions below it. Users' producers displace the prober."""
     model, total = health.as_model(status), len(health.partitions_of(status["topics"]))
     # Like Kafka's metric, the page does not call a partition under-replicated while its new replica fills.
-    moves = {(one.subjects, one.to) for one in conditions.moving(model)}
+    moves = {(one.subjects, one.brokers) for one in conditions.moving(model)}
     behind = (one for one in conditions.under_replicated(model) if (one.subjects, one.brokers) not in moves)
     stalled, troubles = health.stalled(status), [*health.unhealthy(status, model), *behind]
     # The reason why clients cannot write comes first, so that it always fits.
@@ -75,7 +75,7 @@ def select(
     prober = [] if has_writers(values) else stalled
     titles: list[t.Statement] = [
         *_outages(status, troubles, total),
-        *(one for kind in _PRECEDENCE for one in current if isinstance(one, kind)),
+        *(one for kind in _PRECEDENCE for one in current if kind in (type(one), t.variant_of(one))),
         *prober,
         t.Availability("led" if troubles or stalled or status.get("stalls") else "served", total, total),
     ]

@@ -74,7 +74,7 @@ class Traffic:
         self._groups = groups
         self._owners = {key: owner for key, owner in self._owners.items() if key[0] in groups}
 
-    def _waiting_watermarks(self, leaders: Values, values: Values, now_ns: int) -> list[t.WatermarkWaits]:
+    def _waiting_watermarks(self, leaders: Values, values: Values, now_ns: int) -> list[t.PartitionsAre]:
         before, self._awaited = self._awaited, {}
         waiting = []
         for name, log in leaders.items():
@@ -85,16 +85,16 @@ class Traffic:
             self._awaited[name, partition["epoch"]] = offset, since_ns
             if now_ns - since_ns >= WATERMARK_WAITS_NS:
                 behind = (b for b in sorted(partition["isr"]) if (values.get(f"log {name} {b}") or log)[END] < offset)
-                waiting.append((t.WatermarkWaits((), tuple(behind)), name))
+                waiting.append((t.PartitionsAre((), t.PartitionState.WATERMARK_WAITS, tuple(behind)), name))
         return [condition._replace(subjects=names) for condition, names in grouped(waiting)]
 
-    def _open_transactions(self, leaders: Values, values: Values, now_ns: int) -> Iterator[t.TransactionOpen]:
+    def _open_transactions(self, leaders: Values, values: Values, now_ns: int) -> Iterator[t.PartitionsAre]:
         offsets = ((name, values.get(f"stable {name} {values[f'partition {name}']['leader']}")) for name in leaders)
         self._stable_ns = {
             (name, at): self._stable_ns.get((name, at), now_ns) for name, at in offsets if at is not None
         }
         if names := tuple(name for (name, _), t_ns in self._stable_ns.items() if now_ns - t_ns >= TRANSACTION_OPEN_NS):
-            yield t.TransactionOpen(names)
+            yield t.PartitionsAre(names, t.PartitionState.TRANSACTION_OPEN)
 
     def _changes_of(self, name: str, group: Values, now_ns: int) -> Iterator[t.Statement]:
         present = {member["member_id"] for member in group["members"]}
@@ -102,7 +102,7 @@ class Traffic:
             if member["member_id"] not in present and member.get("session"):
                 expires_ms, timeout_ms = member["session"]
                 if expires_ms * NS_PER_MS <= now_ns:
-                    yield t.MemberExpired(member["letter"], name, timeout_ms)
+                    yield t.MemberExpired((member["letter"],), name, timeout_ms)
         for member in group["members"]:
             owner, owned = member["member_id"], member["partitions"]
             if taken := tuple(one for one in owned if self._owners.get((name, one), owner) != owner):

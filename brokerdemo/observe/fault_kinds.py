@@ -104,9 +104,9 @@ KINDS: Final = {
         name="slow", part="network", label="slow link",
         happens="get[s|] slow links",
         sentences={
-            "both": "{who} and {peers} hear each other {delay_ms}{jitter} ms late",
-            "out": "{peers} hear {who} {delay_ms}{jitter} ms late",
-            "in": "{who} hears {peers} {delay_ms}{jitter} ms late",
+            "both": "messages between {who} and {peers} take {delay_ms}{jitter} ms longer",
+            "out": "messages from {who} to {peers} take {delay_ms}{jitter} ms longer",
+            "in": "messages from {peers} to {who} take {delay_ms}{jitter} ms longer",
         },
         request=ControlRequest("slow", {"delay_ms": 200}),
         button=Button("Slow network", "every message comes 200 ms late"),
@@ -173,6 +173,11 @@ def processes_name(targets: Sequence[object]) -> str:
     elif brokers:
         names.insert(0, f"{noun_for(len(brokers), 'broker')} {','.join(map(str, brokers))}")
     return listed(names)
+
+
+def processes_are(targets: Sequence[object]) -> str:
+    """Return the subject and the verb of a sentence about these processes, such as `brokers 1,2 are`."""
+    return f"{processes_name(targets)} {noun_for(len(targets), 'is', 'are')}"
 
 
 def listed(names: Sequence[object], conjunction: str = "and") -> str:

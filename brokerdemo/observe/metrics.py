@@ -8,11 +8,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, cast
 
 from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.observe.events import JSON, in_display_order
-from brokerdemo.observe.fault_kinds import listed
+from brokerdemo.observe.events import JSON
 from brokerdemo.observe.model.entities import PartitionChange
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.moments import REPLICATED, SERVING, WRITABLE
+from brokerdemo.observe.statements import wording
 from brokerdemo.plurals import plural
 from brokerdemo.topic_partition import TopicPartition
 
@@ -130,19 +130,13 @@ def of_moments(fault: "FaultReport") -> dict[str, Value]:
     if later := moments.get("later_outages"):
         writable_ms = later[-1][1]
     partitions = [name for outage in moments["outages"] for name in outage["partitions"]]
-    outage = f"{name_partitions(partitions)} had an outage" if partitions else "this moment had not been reached"
+    outage = f"{wording.partitions(partitions)} had an outage" if partitions else "this moment had not been reached"
     unwritable = moments.get("not_measured", f"at the end, {outage}; wait with `await cluster.writable(fault)`")
     behind = "at the end, some replicas were not in sync; wait with `await cluster.replicated(fault)`"
     return {
         "writable_ms": unwritable if writable_ms is None else writable_ms,
         "replicated_ms": behind if replicated_ms is None else replicated_ms,
     }
-
-
-def name_partitions(partitions: Iterable[str], most: int = 3) -> str:
-    """Name the first partitions and count the others, as in `demo/0, demo/1, demo/4 and 2 more`."""
-    names = in_display_order(partitions)
-    return listed(names if len(names) <= most else [*names[:most], f"{len(names) - most} more"])
 
 
 def _no_first_ack(fault: "FaultReport", why: str) -> str:

@@ -9,9 +9,10 @@ from typing import Final, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS, readable_ms
 from brokerdemo.observe.events import JSON
-from brokerdemo.observe.metrics import name_partitions
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.outages import Cause
+from brokerdemo.observe.statements.types import OutageLasted
+from brokerdemo.observe.statements.wording import say
 from brokerdemo.scenario.thresholds import Threshold
 
 OUTAGES_SHOWN: Final = 3
@@ -66,14 +67,10 @@ def warnings(by_run: Mapping[int, Sequence[Outage]], passed: Iterable[Threshold]
     found.sort(key=lambda one: -one[1].length_ms)
     for number, longest, partitions in found[:OUTAGES_SHOWN]:
         exceeded = max((one for one in limits if one.limit < longest.length_ms), key=lambda one: one.limit)
-        effect = "kept writes waiting over 1 s during" if longest.is_slow else "took no writes for"
-        up_to = " up to" if len(partitions) > 1 else ""
+        lasted = OutageLasted(tuple(partitions), longest.began_ms, longest.length_ms, longest.is_slow)
         run = f" in run {number}" if len(by_run) > 1 else ""
         end = "" if longest.is_over else " until the scenario ended"
-        yield (
-            f"{name_partitions(partitions)} {effect}{up_to} {readable_ms(longest.length_ms)}, from "
-            f"+{readable_ms(longest.began_ms)}{run}{end}, although {exceeded.metric} {exceeded.expr} passed"
-        )
+        yield f"{say(lasted)}{run}{end}, although {exceeded.metric} {exceeded.expr} passed"
     if len(found) > OUTAGES_SHOWN:
         yield f"{len(found)} outages in all lasted longer than {readable_ms(lowest_ms)}"
 

@@ -154,6 +154,6 @@ def _missing(fault: Fault) -> list[str]:
 
 def not_recovered(unmet: Unmet, reports: list[FaultReport]) -> ClusterError:
     """Return the error for a recovery that has not happened. Its `result` has the reports so far."""
-    names = ", ".join(str(report["target"]) for report in reports if not report["settled"])
+    names = ", ".join(str(report["target"]) for report in reports)
     do = "brokerdemo status\nbrokerdemo events --since last-fault"
     return unmet.error(f"not recovered from losing {names}", do, result={"faults": reports})

@@ -34,6 +34,8 @@ from brokerdemo.observe.model.entities import NO_LEADER, Broker
 from brokerdemo.observe.model.outages import has_leader
 from brokerdemo.observe.model.remedies import timers
 from brokerdemo.observe.model.state import State
+from brokerdemo.observe.statements.types import Condition
+from brokerdemo.observe.statements.wording import say
 from brokerdemo.topic_partition import TopicPartition
 from coordination.connect_string import host_and_port
 
@@ -93,7 +95,7 @@ async def status(context: ClusterContext, request: Request) -> Status:
         "supervisor": {"pid": os.getpid(), "zygote_pid": context.zygote_pid, "rss_mib": _mib(os.getpid())},
         "faults": [*map(_active, context.faults.present), *context.request_faults.present_json()],
         "problems": list(state.problems),
-        "stalls": _stalls(context, state, brokers) if fresh else [],
+        "stalls": [*map(say, _stalls(context, state, brokers))] if fresh else [],
         "unsafe": known.safety_off.now,
         "config_rejected": context.rejected_settings.now(state.unreadable if fresh else None),
         "as_of_ms": round((time.monotonic_ns() - state.read_ns) / 1e6, 3) if not fresh else 0.0,
@@ -167,7 +169,7 @@ def _replica_moves_due(context: ClusterContext, state: ClusterState) -> list[Sch
     ]
 
 
-def _stalls(context: ClusterContext, state: ClusterState, brokers: list[BrokerStatus]) -> list[str]:
+def _stalls(context: ClusterContext, state: ClusterState, brokers: list[BrokerStatus]) -> list[Condition]:
     live = {broker["id"] for broker in brokers if broker["state"] == "live"}
     data_dirs = {broker_id: broker.data_dir for broker_id, broker in context.brokers.by_id.items()}
     return [

@@ -80,10 +80,9 @@ def _statements(entry: Entry, *, is_external: bool) -> Iterator[Listed]:
             yield t.WritesChanged((str(key),), WritesStep.TOO_FEW_IN_SYNC)
         case OutageChange(key, before=None):
             yield t.WritesChanged((str(key),), WritesStep.STOPPED)
-        case entities.ConditionChange() | Occurrence() if statement := _of_event(
-            entry.evidence, is_external=is_external
-        ):
-            yield statement
+        case entities.ConditionChange() | Occurrence():
+            if statement := _of_event(entry.evidence, is_external=is_external):
+                yield statement
 
 
 def _of_broker(change: BrokerChange, *, is_external: bool) -> Iterator[Listed]:
@@ -218,14 +217,13 @@ def _without_brief_outages(history: Sequence[Entry]) -> Iterator[Entry]:
 
 
 def _without_internal(changes: Sequence[Observed]) -> Iterator[Observed]:
-    def is_of_internal(statement: Listed) -> bool:
-        return (
-            isinstance(statement, _OF_PARTITIONS) and is_internal(statement.subjects[0]) and not _is_barrier(statement)
-        )
+    """Leave out a change of an internal partition if a user's partition has a similar one at about the same time."""
 
-    def kind(statement: Listed) -> object:
-        step = getattr(statement, "step", type(statement))
-        return WritesStep.RESUMED if step is WritesStep.ALL_RESUMED else step
+    def is_of_internal(change: Listed) -> bool:
+        return isinstance(change, _OF_PARTITIONS) and is_internal(change.subjects[0]) and not _is_barrier(change)
+
+    def kind(change: Listed) -> object:
+        return WritesStep.RESUMED if t.variant_of(change) is WritesStep.ALL_RESUMED else t.variant_of(change)
 
     of_users = {(kind(one.statement), one.t_ns // BURST_NS) for one in changes if not is_of_internal(one.statement)}
     for one in changes:
@@ -273,7 +271,7 @@ def _precondition(statement: Listed) -> object:
 
 
 def _window_ns(statement: Listed) -> int:
-    begins_outage = isinstance(statement, t.WritesChanged) and statement.step is WritesStep.STOPPED
+    begins_outage = t.variant_of(statement) is WritesStep.STOPPED
     return BURST_NS if isinstance(statement, _OF_PARTITIONS) and not begins_outage else TOGETHER_NS
 
 
@@ -281,7 +279,7 @@ def _is_barrier(statement: Listed) -> bool:
     """Return True if no earlier change may be merged with a later one: a command begins, or the last outage ends."""
     if isinstance(statement, t.FaultBegan):
         return statement.injected["fault"] not in statement.injected.get("injected_with", ())[1:]
-    return isinstance(statement, t.WritesChanged) and statement.step is WritesStep.ALL_RESUMED
+    return t.variant_of(statement) is WritesStep.ALL_RESUMED
 
 
 def _merge_key(statement: Listed) -> object:
@@ -318,9 +316,8 @@ def _slow_writes(history: Iterable[Entry]) -> Iterator[Observed]:
     for period in periods:
         began_ns, longest_ns = min(one.began_ns for one in period), max(one.longest_ns for one in period)
         names, ended = tuple({str(one.key): None for one in period}), period[-1].evidence
-        yield Observed(
-            began_ns, t.SlowWrites(names, longest_ns / NS_PER_MS, (ended["t_ns"] - began_ns) / NS_PER_MS), ended
-        )
+        lasted_ms = (ended["t_ns"] - began_ns) / NS_PER_MS
+        yield Observed(began_ns, t.SlowWrites(names, longest_ns / NS_PER_MS, lasted_ms), ended)
 
 
 def _votes(history: Iterable[Entry], voters: int) -> Iterator[Observed]:

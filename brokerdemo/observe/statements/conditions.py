@@ -49,6 +49,8 @@ def _trouble(broker: Broker) -> str | None:
         return None if broker.state == "live" else broker.state
     if broker.is_fenced:
         return "fenced"
+    if broker.process is Process.DEAD:
+        return "dead but registered"
     return "suspect" if broker.is_registered else "unregistered"
 
 
@@ -76,7 +78,7 @@ def unwritable(state: State) -> list[t.Unwritable]:
     return [t.Unwritable(names, effect, reason) for (effect, reason), names in grouped(reasons)]
 
 
-def of_outages(outages: Iterable["Outage"]) -> list[t.Unwritable | t.ProberWaits]:
+def of_outages(outages: Iterable["Outage"]) -> list[t.Unwritable | t.PartitionsAre]:
     """Return the conditions for the outages of a report or a check. Those of users' partitions come first."""
     reasons = (
         ((one.get("cause") == Cause.STALLED.name.lower(), one["effect"], one["why"]), name)
@@ -84,22 +86,22 @@ def of_outages(outages: Iterable["Outage"]) -> list[t.Unwritable | t.ProberWaits
         for name in one["partitions"]
     )
     conditions = [
-        t.ProberWaits(names) if is_stall else t.Unwritable(names, effect, reason)
+        t.PartitionsAre(names, t.PartitionState.PROBER_WAITS) if is_stall else t.Unwritable(names, effect, reason)
         for (is_stall, effect, reason), names in grouped(reasons)
     ]
     return sorted(conditions, key=lambda condition: all(map(is_internal, condition.subjects)))
 
 
-def under_replicated(state: State) -> list[t.UnderReplicated]:
+def under_replicated(state: State) -> list[t.PartitionsAre]:
     """Return the user partitions that have a leader, but lack an in-sync replica."""
     led = ((key, one) for key, one in _users(state) if one.leader != NO_LEADER)
     missing = ((tuple(sorted(set(one.replicas) - set(one.isr))), str(key)) for key, one in led)
-    return [t.UnderReplicated(names, brokers) for brokers, names in grouped(missing)]
+    return [t.PartitionsAre(names, t.PartitionState.UNDER_REPLICATED, brokers) for brokers, names in grouped(missing)]
 
 
-def moving(state: State) -> list[t.Moving]:
+def moving(state: State) -> list[t.PartitionsAre]:
     adding = ((tuple(sorted(one.adding)), str(key)) for key, one in _users(state))
-    return [t.Moving(names, to) for to, names in grouped(adding)]
+    return [t.PartitionsAre(names, t.PartitionState.MOVING, to) for to, names in grouped(adding)]
 
 
 def _users(state: State) -> list[tuple[TopicPartition, Partition]]:

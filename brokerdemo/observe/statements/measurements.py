@@ -5,6 +5,7 @@ field that a supervisor of an earlier release omits is left out, never guessed.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
+from math import inf
 from typing import Final
 
 from brokerdemo.durations import NS_PER_MS
@@ -33,7 +34,7 @@ def _verdict(reports: Reports) -> tuple[Verdict, float | None]:
     if not checked:
         return _verdict_from_stages(reports)
     if outages := _outages(reports):
-        is_slow = all(isinstance(condition, t.ProberWaits) for condition in of_outages(outages))
+        is_slow = not any(isinstance(condition, t.Unwritable) for condition in of_outages(outages))
         return Verdict.IS_SLOW if is_slow else Verdict.NOT_RECOVERED, None
     if any("not_measured" in moments for _, moments in checked):
         return Verdict.NEEDS_LOAD, None
@@ -114,10 +115,8 @@ def records(reports: Reports) -> t.RecordsChecked | None:
     checks = []
     for report in reports:
         if check := report.get("last_check"):
-            at_ms = _since_first(reports, report, check["ms"])
-            checks.append(
-                t.RecordsChecked(at_ms, check["acked"], check["lost"], check["unreadable"], check["duplicates"])
-            )
+            counts = check["acked"], check["lost"], check["unreadable"], check["duplicates"]
+            checks.append(t.RecordsChecked(_since_first(reports, report, check["ms"]), *counts))
         elif (acked := report.get("acked")) is not None and (lost := report["acked_lost"]) is not None:
             checks.append(t.RecordsChecked(0.0, acked, lost, 0, report["duplicates"] or 0))
     return max(checks, key=lambda check: (check.lost, check.duplicates, check.at_ms), default=None)
@@ -136,11 +135,15 @@ def pending(reports: Reports) -> Iterator[t.Statement]:
     for report in reports:
         moves = report.get("replica_moves")
         if moves and (in_ms := moves.get("in_ms")) is not None:
-            ends_sooner = report["healed_ms"] is None and report.get("for_ms", moves["due_ms"] or 0) < (
-                moves["due_ms"] or 0
-            )
-            if not ends_sooner:
+            lasts_ms = report.get("for_ms", inf) if report["healed_ms"] is None else inf
+            if lasts_ms >= (moves["due_ms"] or 0):
                 yield t.MovesDue(int(report["target"]), in_ms, is_lost=True)
+
+
+def detection(report: FaultReport) -> Method | None:
+    if report.get("detected_by") == "certificate":
+        return Method.SIMULATED_POWER_CUT if report.get("damage") == POWER_CUT else Method.CERTIFICATE
+    return Method.TIMEOUT if report.get("detected_by") == "session_timeout" else None
 
 
 def circumstances(report: FaultReport) -> Iterator[t.Statement]:
@@ -149,10 +152,8 @@ def circumstances(report: FaultReport) -> Iterator[t.Statement]:
         yield Method.DELETION_SEEN
     elif report.get("kind") == "exit":
         yield Method.EXIT_SEEN
-    if report.get("detected_by") == "certificate":
-        yield Method.SIMULATED_POWER_CUT if report.get("damage") == POWER_CUT else Method.CERTIFICATE
-    elif report.get("detected_by") == "session_timeout":
-        yield Method.TIMEOUT
+    if method := detection(report):
+        yield method
     conditions = report.get("conditions")
     if conditions and conditions["cpus"] and conditions["machine_load"] > BUSY * conditions["cpus"]:
         yield t.MachineBusy(conditions["machine_load"], conditions["cpus"])

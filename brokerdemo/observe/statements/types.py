@@ -109,6 +109,18 @@ class WritesChanged(NamedTuple):
     step: WritesStep
 
 
+class MemberExpired(NamedTuple):
+    subjects: Names
+    group: str
+    timeout_ms: int
+
+
+class OwnerChanged(NamedTuple):
+    subjects: Names
+    member: str
+    group: str
+
+
 # --- measurements. A time counts from the first fault that is displayed.
 
 
@@ -125,6 +137,24 @@ class SlowWrites(NamedTuple):
     subjects: Names
     longest_ms: float
     lasted_ms: float
+
+
+class ProducerGap(NamedTuple):
+    """By the brokers: for how long after a fault they acknowledged none of a producer's writes to a partition."""
+
+    producer: str
+    partition: str
+    ms: float
+    is_ongoing: bool
+
+
+class OutageLasted(NamedTuple):
+    """By the supervisor: the longest of these partitions' outages. If `is_slow`, only the prober's waits show it."""
+
+    subjects: Names
+    began_ms: float
+    ms: float
+    is_slow: bool
 
 
 class Verdict(Enum):
@@ -199,6 +229,12 @@ class Method(Enum):
 
 # --- present conditions
 
+PartitionState = Enum(
+    "PartitionState",
+    "UNDER_REPLICATED PROBER_WAITS WATERMARK_WAITS TRANSACTION_OPEN MOVING MOVE_LACKS_LEADER MOVE_LACKS_BROKER"
+    " MOVE_COPIES_NOTHING MOVE_AWAITS_ISR",
+)
+
 
 class FaultActive(NamedTuple):
     fault: JSON
@@ -207,7 +243,7 @@ class FaultActive(NamedTuple):
 class ProcessesAre(NamedTuple):
     subjects: Processes
     state: str
-    """`dead`, `paused`, `silent`, `fenced`, `suspect`, `unregistered` or `draining`."""
+    """`dead`, `paused`, `silent`, `fenced`, `suspect`, `unregistered`, `draining` or `dead but registered`."""
 
 
 class Missing(Enum):
@@ -232,8 +268,23 @@ class Unwritable(NamedTuple):
     why: str
 
 
-class ProberWaits(NamedTuple):
+class PartitionsAre(NamedTuple):
+    """`brokers` are those that the partitions wait for, or move to."""
+
     subjects: Names
+    state: PartitionState
+    brokers: Processes = ()
+
+
+class TopicUnplaced(NamedTuple):
+    topic: str
+    replication_factor: int
+    brokers: int
+
+
+class KeepsFencing(NamedTuple):
+    broker: int
+    reason: str
 
 
 class TwoLeaders(NamedTuple):
@@ -242,16 +293,6 @@ class TwoLeaders(NamedTuple):
     subjects: Names
     leader: int
     stale: int
-
-
-class UnderReplicated(NamedTuple):
-    subjects: Names
-    brokers: Processes
-
-
-class Moving(NamedTuple):
-    subjects: Names
-    to: Processes
 
 
 class MovesDue(NamedTuple):
@@ -268,26 +309,12 @@ class SettingRejected(NamedTuple):
     rejection: JSON
 
 
-# --- what only the dashboard says, mostly from samples of the logs and the clients
-
-
 class Availability(NamedTuple):
     """`partitions` of the `total` are in this state. `led` is `served` in a cluster that has other problems."""
 
     state: Literal["served", "led", "offline", "not writable"]
     partitions: int
     total: int
-
-
-class WatermarkWaits(NamedTuple):
-    """A record has been above the high watermark for a second. `brokers` are the in-sync replicas that lack it."""
-
-    subjects: Names
-    brokers: Processes
-
-
-class TransactionOpen(NamedTuple):
-    subjects: Names
 
 
 class Copying(NamedTuple):
@@ -308,40 +335,22 @@ class MemberSilent(NamedTuple):
     lag: int | None
 
 
-class MemberExpired(NamedTuple):
-    member: str
-    group: str
-    timeout_ms: int
-
-
-class OwnerChanged(NamedTuple):
-    subjects: Names
-    member: str
-    group: str
-
-
-class ProducerGap(NamedTuple):
-    """By the brokers: for how long after a fault they acknowledged none of a producer's writes to a partition."""
-
-    producer: str
-    partition: str
-    ms: float
-    is_ongoing: bool
-
-
-OfTraffic: TypeAlias = (
-    Availability | WatermarkWaits | TransactionOpen | Copying | MemberSilent | MemberExpired | OwnerChanged
-    | ProducerGap
-)  # fmt: skip
 Change: TypeAlias = (
     FaultBegan | FaultHealed | ProcessChanged | ZnodeChanged | ControllerElected | ConfigChanged | TopicChanged
-    | RoleChanged | Voted | LeaderChanged | ReplicaChanged | Truncated | RecordsGivenUp | WritesChanged
+    | RoleChanged | Voted | LeaderChanged | ReplicaChanged | Truncated | RecordsGivenUp | WritesChanged | MemberExpired
+    | OwnerChanged
 )  # fmt: skip
 Measurement: TypeAlias = (
-    Rebalanced | SlowWrites | Recovery | Replicated | FirstAck | LongestWait | RecordsChecked | MachineBusy | Method
-)
-Condition: TypeAlias = (
-    FaultActive | ProcessesAre | Missing | Offline | Unwritable | ProberWaits | TwoLeaders | UnderReplicated | Moving
-    | MovesDue | SettingRejected
+    Rebalanced | SlowWrites | ProducerGap | OutageLasted | Recovery | Replicated | FirstAck | LongestWait
+    | RecordsChecked | MachineBusy | Method
 )  # fmt: skip
-Statement: TypeAlias = Change | Measurement | Condition | OfTraffic
+Condition: TypeAlias = (
+    FaultActive | ProcessesAre | Missing | Offline | Unwritable | PartitionsAre | TopicUnplaced | KeepsFencing
+    | TwoLeaders | MovesDue | SettingRejected | Availability | Copying | MemberSilent
+)  # fmt: skip
+Statement: TypeAlias = Change | Measurement | Condition
+
+
+def variant_of(statement: Statement) -> object:
+    """Return the key of a statement in a table: its step or its partitions' state, or else its type."""
+    return statement.state if isinstance(statement, PartitionsAre) else getattr(statement, "step", type(statement))

@@ -16,6 +16,7 @@ from brokerdemo.plurals import noun_for, plural
 
 NEEDS_LOAD: Final = "only writes can show the effect of a slow link or a disk fault, and there was no load"
 REPLICAS_MOVE: Final = "replicas move"
+_NO_PROGRESS: Final = "the reassignment of {partitions} makes no progress: "
 
 # In these templates, `[is|are]` stands for the singular and the plural.
 _WORDS: Final[Mapping[object, str]] = {
@@ -64,6 +65,15 @@ _WORDS: Final[Mapping[object, str]] = {
     Missing.CONTROLLER: "there is no controller",
     Missing.ENSEMBLE_LEADER: "no coordination server leads the others",
     Missing.COORDINATION: "the coordination service does not answer, so this is the last known state",
+    t.PartitionState.UNDER_REPLICATED: "{partitions} [is|are] under-replicated: {brokers} {are} not in sync",
+    t.PartitionState.PROBER_WAITS: "the prober's writes to {count} of its partitions wait for more than 1 s",
+    t.PartitionState.WATERMARK_WAITS: "the high watermark of {partitions} waits for {brokers}",
+    t.PartitionState.TRANSACTION_OPEN: "a transaction is open on {partitions}",
+    t.PartitionState.MOVING: "moving replicas: {partitions} to {brokers}",
+    t.PartitionState.MOVE_LACKS_LEADER: _NO_PROGRESS + "there is no leader to copy from",
+    t.PartitionState.MOVE_LACKS_BROKER: _NO_PROGRESS + "{brokers} is not live",
+    t.PartitionState.MOVE_COPIES_NOTHING: _NO_PROGRESS + "{brokers} has copied nothing for more than 10 s",
+    t.PartitionState.MOVE_AWAITS_ISR: _NO_PROGRESS + "{brokers} is not in sync",
     Cause.NO_LEADER: "there is no leader",
     Cause.LEADER_GONE: "the leader does not serve",
     Cause.LEADER_PAUSED: "the leader does not respond",
@@ -115,8 +125,8 @@ _TERMS: Final[Mapping[object, str]] = {
     t.Truncated: "A follower removes records that the leader lacks. Those acknowledged with acks=1 are lost.",
     t.MovesDue: "The controller waits for reassign.delay.ms, because most brokers come back.",
     t.FirstAck: "The prober is a built-in client that writes continuously, with acks=all.",
-    t.WatermarkWaits: "Consumers read up to the high watermark, which is the offset that all in-sync replicas have.",
-    t.TransactionOpen: "With read_committed, consumers read only up to the last stable offset (LSO).",
+    t.PartitionState.WATERMARK_WAITS: "Consumers read up to the high watermark, which all in-sync replicas have.",
+    t.PartitionState.TRANSACTION_OPEN: "With read_committed, consumers read only up to the last stable offset (LSO).",
     t.MemberSilent: "A member of a group keeps its partitions for as long as its session lasts.",
     t.MemberExpired: "The coordinator removes a member that sends no heartbeat for session.timeout.ms.",
     t.OwnerChanged: "In a rebalance, partitions change hands. A new owner starts at the committed offset.",
@@ -131,8 +141,6 @@ def say(statement: t.Statement, most: int = 3) -> str:
         return _change(statement, most)
     if isinstance(statement, t.Measurement):
         return _measurement(statement, most)
-    if isinstance(statement, t.OfTraffic):
-        return _of_traffic(statement, most)
     return _condition(statement, most)
 
 
@@ -142,9 +150,7 @@ def explain(statement: t.Statement) -> str:
         return _VOTE_ORDER[statement.by]
     if isinstance(statement, t.FaultBegan):
         return kind_of(statement.injected).explanation
-    if isinstance(statement, t.RoleChanged):
-        return _TERMS.get(statement.role, "")
-    return _TERMS.get(getattr(statement, "step", type(statement)), "")
+    return _TERMS.get(statement.role if isinstance(statement, t.RoleChanged) else t.variant_of(statement), "")
 
 
 def sentence(text: str) -> str:
@@ -208,6 +214,11 @@ def _change(change: t.Change, most: int) -> str:
             return "; ".join(describe_given_up(given_up))
         case t.WritesChanged(names, writes_step):
             return _inflect(_WORDS[writes_step], names).format(partitions=partitions(names, most))
+        case t.MemberExpired(members, group, timeout_ms):
+            return f"the session of consumer {members[0]} of {group} has expired after {timeout_ms / 1000:g} s"
+        case t.OwnerChanged(names, member, group):
+            taken = partitions(names, most) if len(names) <= most else plural(len(names), "partition")
+            return f"consumer {member} of {group} takes over {taken}"
 
 
 def _fault(began: t.FaultBegan) -> str:
@@ -231,6 +242,12 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
         case t.SlowWrites(names, longest_ms, lasted_ms):
             period = f", during the next {readable_ms(lasted_ms)}" if lasted_ms > 1.5 * longest_ms else ""
             return f"the prober waits up to {readable_ms(longest_ms)} for an ack from {partitions(names, most)}{period}"
+        case t.ProducerGap(producer, partition, ms, is_ongoing):
+            return f"longest gap of {producer}: {readable_ms(ms)}{' so far' if is_ongoing else ''}, on {partition}"
+        case t.OutageLasted(names, began_ms, ms, is_slow):
+            effect = "kept writes waiting over 1 s during" if is_slow else "took no writes for"
+            length = f"{_inflect('[|up to ]', names)}{readable_ms(ms)}"
+            return f"{partitions(names, most)} {effect} {length}, from +{readable_ms(began_ms)}"
         case t.Recovery(verdict, recovered_ms, overlapping):
             text = _WORDS[verdict].format(time=readable_ms(recovered_ms or 0))
             return text + (f" (overlapping faults: {some(overlapping, 6)})" if overlapping else "")
@@ -268,15 +285,18 @@ def _condition(condition: t.Condition, most: int) -> str:
             return f"{offline}, waiting for {processes_name(brokers)}, which may have records that no live broker has"
         case t.Unwritable(names, effect, reason):
             return f"{partitions(names, most)} {_inflect(_EFFECTS[effect], names)}: {reason}"
-        case t.ProberWaits(names):
-            return f"the prober's writes to {len(names)} of its partitions wait for more than 1 s"
+        case t.PartitionsAre(names, partition_state, brokers):
+            who, are = processes_name(brokers) or "the ISR", _inflect("[is|are]", brokers)
+            template = _inflect(_WORDS[partition_state], names)
+            return template.format(partitions=partitions(names, most), count=len(names), brokers=who, are=are)
+        case t.TopicUnplaced(topic, needed, available) if needed > available:
+            return f"topic {topic} has no partitions: it needs {needed} brokers, and {available} can take replicas"
+        case t.TopicUnplaced(topic):
+            return f"topic {topic} has no partitions: the controller has not placed it yet"
+        case t.KeepsFencing(broker, reason):
+            return f"broker {broker} keeps fencing itself: {reason}"
         case t.TwoLeaders(names, leader, stale):
             return f"{partitions(names, most)} {_inflect('[has|have]', names)} two leaders, {leader} and {stale}"
-        case t.UnderReplicated(names, brokers):
-            behind = f"{processes_name(brokers)} {_inflect('[is|are]', brokers)} not in sync"
-            return f"{partitions(names, most)} {_inflect('[is|are]', names)} under-replicated: {behind}"
-        case t.Moving(names, brokers):
-            return f"moving replicas: {partitions(names, most)} to {processes_name(brokers)}"
         case t.MovesDue(broker, in_ms, is_lost, is_removed):
             when = f"in {max(1, round(in_ms / 1000))} s"
             if is_lost:
@@ -286,10 +306,6 @@ def _condition(condition: t.Condition, most: int) -> str:
         case t.SettingRejected(brokers, one):
             setting = f"{one['key']}={one['value']!r} in {one['znode']}" if one["key"] else one["znode"]
             return f"rejected by {processes_name(brokers)}: {setting}: {one['reason']}"
-
-
-def _of_traffic(statement: t.OfTraffic, most: int) -> str:
-    match statement:
         case t.Availability(total=0):
             return "the cluster has no topic yet"
         case t.Availability("served" | "led" as state):
@@ -297,18 +313,7 @@ def _of_traffic(statement: t.OfTraffic, most: int) -> str:
         case t.Availability(state, count, total):
             words = state if state == "offline" else "not writable with acks=all"
             return f"{count} of {plural(total, 'partition')} {noun_for(count, 'is', 'are')} {words}"
-        case t.WatermarkWaits(names, brokers):
-            return f"the high watermark of {partitions(names, most)} waits for {processes_name(brokers) or 'the ISR'}"
-        case t.TransactionOpen(names):
-            return f"a transaction is open on {partitions(names, most)}"
         case t.Copying(names, broker, offset, leader_end):
             return f"broker {broker} fills its new replica of {names[0]}: offset {offset} of {leader_end}"
         case t.MemberSilent(member, group, member_state, lag):
             return f"consumer {member} of {group} is {member_state}" + (f", with a lag of {lag}" if lag else "")
-        case t.MemberExpired(member, group, timeout_ms):
-            return f"the session of consumer {member} of {group} has expired after {timeout_ms / 1000:g} s"
-        case t.OwnerChanged(names, member, group):
-            taken = partitions(names, most) if len(names) <= most else plural(len(names), "partition")
-            return f"consumer {member} of {group} takes over {taken}"
-        case t.ProducerGap(producer, partition, ms, is_ongoing):
-            return f"longest gap of {producer}: {readable_ms(ms)}{' so far' if is_ongoing else ''}, on {partition}"

@@ -72,6 +72,7 @@ def test_up_reports_each_step_and_then_the_cluster(up: Ran) -> None:
     assert [step["step"]["name"] for step in steps] == ["coordination", "brokers 1-3", "controller", "topic demo"]
     assert last["schema"] == "brokerdemo.up/1"
     assert len(last["brokers"]) == 3
+    assert 0 < max(last["where_ms"].values()) <= last["ms"] + 1
     assert last["controller"]["epoch"] == 1
     assert last["bootstrap"].split(",") == [f"127.0.0.1:{broker['port']}" for broker in last["brokers"]]
 
@@ -309,6 +310,7 @@ def test_produce_and_consume_in_pipes(home: Path, cli: Cli, up: Ran) -> None:
         assert sorted(consumer.stdout.readline() for _ in range(100)) == sorted(f"{n}=c\n" for n in range(100))
         consumer.send_signal(signal.SIGINT)
         assert consumer.wait() == 130
+    assert "did you mean piped?" in cli("consume pipde").err
     resumed = cli("consume piped -g shop -e")
     assert (resumed.code, resumed.out) == (0, ""), "the group resumes from its committed offsets"
     with subprocess.Popen([*BROKERDEMO, "consume", "piped", "-e", "--json"], **pipes) as consumer:

@@ -46,6 +46,12 @@ def test_status_suggests_how_to_bring_a_lost_broker_back(
     assert cli("status").lines[-1].endswith(f"unless it returns: {command}")
 
 
+def test_heal_names_a_server_that_is_still_paused(fake: Fake, cli: Cli) -> None:
+    service = {**STATUS["coordination"], "members": {"coordination:2": {"state": "paused"}}}
+    fake.answers |= {"heal": lambda _: {"healed": []}, "status": lambda _: {**STATUS, "coordination": service}}
+    assert "coordination:2 is still paused: brokerdemo resume all" in cli("heal").err
+
+
 def test_ps_shows_partitions(fake: Fake, cli: Cli) -> None:
     assert "demo/5          3      0  1,2,3     1,2,3" in cli("ps").out
 
@@ -55,6 +61,7 @@ def test_ps_shows_partitions(fake: Fake, cli: Cli) -> None:
     [
         ({"controller": {"id": None, "epoch": None}}, "there is no controller"),
         ({"brokers": [{**STATUS["brokers"][0], "state": "dead"}]}, "broker 1 is dead"),
+        ({"brokers": [{**STATUS["brokers"][0], "state": "suspect", "pid": None}]}, "broker 1 is dead but registered"),
         ({"coordination": {**STATUS["coordination"], "state": "unreachable"}}, "coordination service does not answer"),
         (
             {"coordination": {**STATUS["coordination"], "members": {"coordination:2": {"state": "dead"}}}},

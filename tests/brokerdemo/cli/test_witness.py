@@ -26,7 +26,7 @@ from brokerdemo.dashboard.headline import headline
 from brokerdemo.dashboard.recording import Recording
 from brokerdemo.observe.fault_kinds import KINDS
 from brokerdemo.observe.statements import conditions
-from brokerdemo.observe.statements.types import Statement
+from brokerdemo.observe.statements.types import PartitionsAre, PartitionState, Statement
 from brokerdemo.observe.timeline import timeline_of
 from tests.brokerdemo.cli.conftest import Cli, stop_all_clusters
 from tests.brokerdemo.cli.witness import Witness
@@ -238,7 +238,7 @@ def test_the_sequences_draw_from_every_kind_of_fault() -> None:
 
 
 def test_the_witness_has_a_check_for_every_type_of_statement() -> None:
-    assert CHECKS.keys() == set(get_args(Statement))
+    assert CHECKS.keys() == {*get_args(Statement), *PartitionState} - {PartitionsAre}
 
 
 @pytest.mark.parametrize(
@@ -249,6 +249,7 @@ def test_the_witness_has_a_check_for_every_type_of_statement() -> None:
         pytest.param(["cut 3 coordination", "pause all"], marks=pytest.mark.long),
         pytest.param(["kill 2 -s TERM", "kill 3 -s TERM"], marks=pytest.mark.long),
         pytest.param(["zk delete /workers/2", "cut 1,2 3", "heal"], marks=pytest.mark.long),
+        pytest.param(["add", "kill 4", "!reassign 1", "zk set /workers/2 junk"], marks=pytest.mark.long),
         pytest.param(["kill 1", "pause 2", "kill 3", "restart 1", "elect --unclean demo"], marks=pytest.mark.long),
     ],
     ids=lambda commands: ", ".join(commands),

@@ -21,6 +21,7 @@ from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.types import Method, Missing, ProcessStep, ReplicaStep, Verdict, WritesStep
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.observe.timeline import timeline_of
+from brokerdemo.scenario import hidden_outages
 from tests.brokerdemo.cli.witness import state_path
 from tests.brokerdemo.cli.witness_claims import LATE_S, OUTAGE_S, Sequence
 
@@ -75,6 +76,11 @@ class Seen:
             self.sequence.succeeds_throughout(n, self.began - LATE_S, self.ended + LATE_S) for n in self.own(names)
         )
 
+    def may_be_down(self, broker):
+        """Return True if a broker's registration is gone or about to expire, or a fault can have fenced it."""
+        registrations = self.values(f"/workers/{broker}", after=self.sequence.session_timeout_s + LATE_S)
+        return None in registrations or self.was_typed(f"{DELAYING}|coordination")
+
     def may_be_stalled(self, names):
         """Return True if a fault can delay writes, or the znodes show that one of these partitions lacked a broker."""
         isrs = [state["isr"] for name in names for state in self.states(name, after=3 * LATE_S)]
@@ -100,15 +106,31 @@ def false_statements(sequence: Sequence) -> Iterator[str]:
         t0 = frames[0].t_ns / 1e9
         times = [(frame.caption.statement, frame.event["t_ns"] / 1e9) for frame in frames if frame.caption]
         said += [(statement, Seen(sequence, at, at, t0)) for statement, at in times]
+    for one in hidden_outages.measure(sequence.events, round(began * 1e9), round(sequence.snapshots[-1].began * 1e9)):
+        lasted = t.OutageLasted((one.partition,), one.began_ms, one.length_ms, one.is_slow)
+        said.append((lasted, Seen(sequence, began, began, began)))
     for shot in sequence.snapshots:
-        said += [(condition, Seen(sequence, shot.began, shot.ended, began)) for condition in shot.conditions]
+        conditions = [*shot.conditions, *map(parse_stall, shot.status["stalls"])]
+        said += [(condition, Seen(sequence, shot.began, shot.ended, began)) for condition in conditions]
         for timeline in shot.timelines:
             said += [
                 (result, Seen(sequence, shot.began, shot.ended, timeline.t0_ns / 1e9)) for result in timeline.results
             ]
     for statement, seen in [*said, *_headlines(sequence)]:
-        if not CHECKS[type(statement)](statement, seen):
+        if not CHECKS[statement.state if isinstance(statement, t.PartitionsAre) else type(statement)](statement, seen):
             yield f"at {seen.began:.2f} s, {seen.began - seen.t0:.2f} s after its fault: {say(statement, most=9)}"
+
+
+def parse_stall(text: str) -> t.Condition:
+    """Return the statement for an entry of a status's `stalls`, which the supervisor has already worded."""
+    if found := re.fullmatch(r"broker (\d+) keeps fencing itself: (.*)", text):
+        return t.KeepsFencing(int(found[1]), found[2])
+    if found := re.match(r"topic (\S+) has no partitions", text):
+        return t.TopicUnplaced(found[1], 0, 0)
+    names, brokers = tuple(re.findall(r"\S+/\d+", text)), tuple(map(int, re.findall(r"broker (\d+)", text)))
+    candidates = (t.PartitionsAre(names, state, brokers) for state in t.PartitionState)
+    (statement,) = (one for one in candidates if say(one).endswith(text[text.index("makes no progress") :]))
+    return statement
 
 
 def unchecked_lines(events: list[dict], printed: dict[str, str]) -> Iterator[str]:
@@ -300,6 +322,15 @@ def _(measured, seen):
     return 1000 <= measured.longest_ms <= measured.lasted_ms + 1 and seen.may_be_stalled(measured.subjects)
 
 
+@checks(t.OutageLasted)
+def _(outage, seen):
+    began, ended = seen.t0 + outage.began_ms / 1000, seen.t0 + (outage.began_ms + outage.ms) / 1000
+    if outage.is_slow:
+        return Seen(seen.sequence, began, ended, seen.t0).may_be_stalled(outage.subjects)
+    writes = (write for name in seen.own(outage.subjects) for write in seen.sequence.witness.writes[name].values())
+    return not any(began + LATE_S < write.sent < write.acked < ended - LATE_S for write in writes)
+
+
 @checks(t.Recovery)
 def _(recovery, seen):
     names = seen.sequence.witness.partitions
@@ -386,6 +417,8 @@ def _(condition, seen):
     brokers = [process for process in condition.subjects if isinstance(process, int)]
     if condition.state in ("dead", "unregistered"):
         return all(None in seen.values(f"/workers/{broker}") for broker in brokers)
+    if condition.state == "dead but registered":
+        return all(any(seen.values(f"/workers/{broker}")) and seen.may_be_down(broker) for broker in brokers)
     if condition.state in ("paused", "draining"):
         return seen.was_typed("pause" if condition.state == "paused" else "--drain")
     led = [name for name in seen.sequence.witness.partitions if seen.states(name)[0]["leader"] in brokers]
@@ -411,7 +444,7 @@ def _(condition, seen):
     return not seen.succeeds(condition.subjects)
 
 
-@checks(t.ProberWaits)
+@checks(t.PartitionState.PROBER_WAITS)
 def _(condition, seen):
     return seen.may_be_stalled(condition.subjects)
 
@@ -424,18 +457,40 @@ def _(condition, seen):
     )
 
 
-@checks(t.UnderReplicated)
+@checks(t.PartitionState.MOVE_COPIES_NOTHING)
+@checks(t.PartitionState.MOVE_AWAITS_ISR)
+@checks(t.PartitionState.UNDER_REPLICATED)
 def _(condition, seen):
     return all(
         any(set(condition.brokers).isdisjoint(one["isr"]) for one in seen.states(name)) for name in condition.subjects
     )
 
 
-@checks(t.Moving)
+@checks(t.PartitionState.MOVING)
 def _(condition, seen):
     return all(
-        any(set(condition.to) < set(replicas) for replicas in seen.replicas(name)) for name in condition.subjects
+        any(set(condition.brokers) < set(replicas) for replicas in seen.replicas(name)) for name in condition.subjects
     )
+
+
+@checks(t.PartitionState.MOVE_LACKS_LEADER)
+def _(condition, seen):
+    return all(any(seen.may_be_down(state["leader"]) for state in seen.states(name)) for name in condition.subjects)
+
+
+@checks(t.PartitionState.MOVE_LACKS_BROKER)
+def _(condition, seen):
+    return CHECKS[t.PartitionState.MOVING](condition, seen) and all(map(seen.may_be_down, condition.brokers))
+
+
+@checks(t.TopicUnplaced)
+def _(condition, seen):
+    return any(seen.values(f"/topics/{condition.topic}")) and None in seen.values(state_path(f"{condition.topic}/0"))
+
+
+@checks(t.KeepsFencing)
+def _(condition, seen):
+    return seen.was_typed("slow|cut")
 
 
 @checks(t.MovesDue)
@@ -489,7 +544,7 @@ def _(condition, seen):
     return condition.partitions <= condition.total - sum(seen.succeeds([name]) for name in names)
 
 
-@checks(t.WatermarkWaits)
+@checks(t.PartitionState.WATERMARK_WAITS)
 def _(condition, seen):
     writes = (write for name in seen.own(condition.subjects) for write in seen.sequence.witness.writes[name].values())
     were_in_sync = all(
@@ -498,7 +553,7 @@ def _(condition, seen):
     return were_in_sync and not any(seen.began - 0.7 < write.sent < write.acked < seen.began for write in writes)
 
 
-@checks(t.TransactionOpen)
+@checks(t.PartitionState.TRANSACTION_OPEN)
 def _(condition, seen):
     return not seen.own(condition.subjects)  # only the witness writes there, and without transactions
 

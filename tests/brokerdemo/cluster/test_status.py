@@ -13,6 +13,7 @@ from brokerdemo.cluster.operations.status import _replica_moves_due
 from brokerdemo.controller.model import Draining
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.entities import Partition
+from brokerdemo.observe.statements.wording import say
 from brokerdemo.topic_partition import TopicPartition
 from brokerdemo.znodes import BalancedBrokers, Worker
 from tests.brokerdemo.observe.recorded import Log
@@ -61,7 +62,7 @@ def test_a_move_without_progress_is_reported(
         segment.parent.mkdir()
         segment.touch()
         os.utime(segment, (0, time.time() - written_s_ago))
-    reported = list(stalls.stalled_moves(state, live={1, 2, 3}, data_dirs={2: tmp_path}))
+    reported = [*map(say, stalls.stalled_moves(state, live={1, 2, 3}, data_dirs={2: tmp_path}))]
     assert reported == ([f"the reassignment of t/0 makes no progress: {why}"] if why else [])
 
 
@@ -79,5 +80,5 @@ def test_a_broker_that_keeps_fencing_itself_is_reported(history: list[int | str]
             t_ns = time.monotonic_ns() - entry * 10**9
             model.apply({"event": "broker_fenced", "broker": 2, "t_ns": t_ns, "reason": "not heard"})
             model.apply({"event": "broker_unfenced", "broker": 2, "t_ns": t_ns})
-    reported = list(stalls.repeated_fencing(model, 1500))
+    reported = [*map(say, stalls.repeated_fencing(model, 1500))]
     assert reported == ["broker 2 keeps fencing itself: not heard"] * is_reported

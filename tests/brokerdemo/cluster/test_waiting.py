@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -161,8 +162,13 @@ def fails_at_once(cluster, verb, **arguments):
 
 def test_no_command_waits_for_what_cannot_happen_and_its_hint_works(up):
     cluster = up(brokers=2, topics=(TopicSpec(name="t", partitions=1, rf=2),), session_timeout_ms=LONG_TIMEOUT_MS)
+    began_s = time.monotonic()
+    assert cluster.call("status")["as_of_ms"] == 0
     error = fails_at_once(cluster, "pause", targets="coordination", wait=True)
+    paused_s = time.monotonic()
     assert error.do == "brokerdemo resume coordination"
+    assert "if it is paused: brokerdemo resume all" in brokerdemo("heal").stderr
+    assert time.monotonic() - paused_s < cluster.call("status")["as_of_ms"] / 1000 < time.monotonic() - began_s
     cluster.call("resume", targets="coordination")
 
     cluster.call("kill", targets=1)

@@ -1,12 +1,14 @@
 """Compares all that is said about recorded clusters with the transcripts beside them, and checks the invariants.
 
-A transcript has the conditions after each command, the gaps in the witness's writes, each timeline, and the captions.
+A transcript has the conditions after each command, the gaps in the witness's writes, each timeline, the captions,
+and every number in the reports and metrics of the faults.
 Set `TRANSCRIPTS=write` to regenerate them, and read the difference. `record_transcripts.py` makes the recordings.
 """
 
 import json
 import lzma
 import os
+import textwrap
 from pathlib import Path
 
 import pytest
@@ -14,6 +16,7 @@ import pytest
 from brokerdemo.cluster.health import lines_of
 from brokerdemo.dashboard.recording import Recording
 from brokerdemo.observe.fault_kinds import kind_of
+from brokerdemo.observe.metrics import of_fault, of_moments
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.remedies import timers
 from brokerdemo.observe.statements import conditions
@@ -64,6 +67,19 @@ def transcript_of(recording):
         yield f"\nThe replay of {name}: {verdict['title']} {verdict['detail']}".rstrip()
         for step in (step for step in replay["steps"] if step["title"]):
             yield f"{step['ms']:8.0f} ms  {step['title']} {step['detail']}".rstrip()
+    for name, fault in model.faults.items():
+        report = model.report(fault)
+        measured = {key: value for key, value in report.items() if key not in fault.injected and key != "moved"}
+        figures = " ".join(numbers_in(measured | of_fault(report) | of_moments(report)))
+        yield "\n" + textwrap.fill(f"The figures of {name}: {figures}", 120, subsequent_indent="  ")
+
+
+def numbers_in(value, path=""):
+    if isinstance(value, dict | list | tuple):
+        for key, inner in value.items() if isinstance(value, dict) else enumerate(value):
+            yield from numbers_in(inner, f"{path}.{key}")
+    elif type(value) in (int, float):
+        yield f"{path[1:]}={value:.0f}"
 
 
 def test_the_transcript_is_unchanged(name):

@@ -34,7 +34,7 @@ def test_simultaneous_outages_share_a_warning():
     found = warnings({1: first, 2: second}, [parse_flag("writable_ms:max<1000")])
     assert [sentence.partition(", although")[0] for sentence in found] == [
         "b/0 took no writes for 7.00 s, from +2.00 s in run 2 until the scenario ended",
-        "a/0 and a/1 took no writes for up to 2.50 s, from +500 ms in run 1",
+        "a/0, a/1 took no writes for up to 2.50 s, from +500 ms in run 1",
         "a/0 kept writes waiting over 1 s during 1.50 s, from +4.00 s in run 1",
         "4 outages in all lasted longer than 1.00 s",
     ]
