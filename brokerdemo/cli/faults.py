@@ -7,6 +7,7 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.cluster.health import paused_servers
 from brokerdemo.observe.fault_kinds import lasting_fault, processes_are
 
 if TYPE_CHECKING:
@@ -228,8 +229,6 @@ def heal(
     local = [broker for broker in status["brokers"] if broker.get("local", True)]
     if dead := [broker["id"] for broker in local if broker["pid"] is None]:
         screen.say(f"  {processes_are(dead)} still dead: brokerdemo restart dead")
-    servers = [name for name, one in status["coordination"].get("members", {}).items() if one["state"] == "paused"]
+    servers = [] if status.get("external") else paused_servers(status)
     if paused := [*(broker["id"] for broker in local if broker["state"] == "paused"), *servers]:
         screen.say(f"  {processes_are(paused)} still paused: brokerdemo resume all")
-    elif status["coordination"]["state"] != "connected" and not found["healed"]:
-        screen.say("  the coordination service does not answer; if it is paused: brokerdemo resume all")

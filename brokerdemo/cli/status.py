@@ -148,7 +148,8 @@ def _lines(found: "Status", *, wide: bool) -> list[str]:
     if prober:
         reached = prober.get("reached_per_s")
         limited = "" if reached is None else paint(f"   only {reached:g}/s are reached; the rest is skipped", "warn")
-        lines.append(f"prober {prober['rate_per_s']:g} writes/s to {prober['topic']}{limited}")
+        at_least = "at least " if found.get("faults") and not limited else ""  # it writes faster during a fault
+        lines.append(f"prober {at_least}{prober['rate_per_s']:g} writes/s to {prober['topic']}{limited}")
         lines += [paint(text, "bad") for text in health.lines_of(health.stalled(found))]
     lines += [paint(f"UNSAFE  {text}", "bad") for text in found.get("unsafe", ())]
     lines += _broker_lines(found["brokers"], controller["id"], wide=wide)
@@ -167,8 +168,7 @@ def _next_steps(found: "Status") -> list[str]:
     faults = found.get("faults", ())
     timed = {fault["target"] for fault in faults if "left_ms" in fault}
     covered = {due["broker"] for due in found.get("replica_moves_due", ()) if due["reason"] == "broker_lost"}
-    members = found["coordination"].get("members") or {}
-    states: dict[int | str, str] = {name: "paused" for name, one in members.items() if one["state"] == "paused"}
+    states: dict[int | str, str] = dict.fromkeys(health.paused_servers(found), "paused")
     for broker in found["brokers"]:
         if broker.get("local", True) and broker["id"] not in covered and "resumes_in_ms" not in broker:
             states[broker["id"]] = broker["state"]

@@ -54,6 +54,8 @@ def as_model(status: "Status") -> State:
     processes = {"live": Process.RUNNING, "paused": Process.PAUSED, "dead": Process.DEAD}
     for name, member in service.get("members", {}).items():
         state.servers[name] = Server(processes[member["state"]], cast("ServerRole | None", member.get("role")))
+    if service.get("is_paused"):
+        state.servers["coordination"] = Server(Process.PAUSED)
     for broker in status["brokers"]:
         process = processes.get(broker["state"], Process.DEAD if broker["pid"] is None else Process.STARTING)
         epoch = None if broker["state"] == "dead" else broker["epoch"]
@@ -108,6 +110,12 @@ def problems(status: "Status") -> list[str]:
 
 def under_replicated(status: "Status") -> list[str]:
     return lines_of(conditions.under_replicated(_topics_as_model(status)))
+
+
+def paused_servers(status: "Status") -> list[str]:
+    service = status["coordination"]
+    members = [name for name, member in service.get("members", {}).items() if member["state"] == "paused"]
+    return ["coordination"] if service.get("is_paused") else members
 
 
 def state_of(broker: "BrokerStatus") -> str:

@@ -84,6 +84,8 @@ class CoordinationStatus(TypedDict):
     """The pid of the first running server."""
     members: dict[str, MemberStatus]
     """By name; empty unless the service is an embedded ensemble."""
+    is_paused: NotRequired[bool]
+    """Present and true if the service is one embedded server, which is paused."""
 
 
 class ControllerStatus(TypedDict):

@@ -3,7 +3,7 @@
 Declare a new kind here. The code that applies network and disk faults inside a process is in `coordination.faults`.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
@@ -164,7 +164,7 @@ def process_name(target: object) -> str:
     return f"broker {target}" if isinstance(target, int) else str(target)
 
 
-def processes_name(targets: Sequence[object]) -> str:
+def processes_name(targets: Collection[object]) -> str:
     """Return the name of one or several targets for use in a sentence, such as `brokers 1-3 and coordination`."""
     brokers = sorted(target for target in targets if isinstance(target, int))
     names = sorted(str(target) for target in targets if not isinstance(target, int))
@@ -175,7 +175,7 @@ def processes_name(targets: Sequence[object]) -> str:
     return listed(names)
 
 
-def processes_are(targets: Sequence[object]) -> str:
+def processes_are(targets: Collection[object]) -> str:
     """Return the subject and the verb of a sentence about these processes, such as `brokers 1,2 are`."""
     return f"{processes_name(targets)} {noun_for(len(targets), 'is', 'are')}"
 

@@ -104,6 +104,8 @@ async def status(context: ClusterContext, request: Request) -> Status:
         reply["faults"] = []
         for broker in reply["brokers"]:
             broker["state"] = "suspect" if broker["state"] == "paused" else broker["state"]
+    elif context.ensemble is None and any(one["state"] == "paused" for one in servers.values()):
+        reply["coordination"]["is_paused"] = True
     return reply
 
 

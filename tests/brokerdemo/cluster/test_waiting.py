@@ -167,7 +167,7 @@ def test_no_command_waits_for_what_cannot_happen_and_its_hint_works(up):
     error = fails_at_once(cluster, "pause", targets="coordination", wait=True)
     paused_s = time.monotonic()
     assert error.do == "brokerdemo resume coordination"
-    assert "if it is paused: brokerdemo resume all" in brokerdemo("heal").stderr
+    assert "next: brokerdemo resume coordination" in brokerdemo("status").stdout
     assert time.monotonic() - paused_s < cluster.call("status")["as_of_ms"] / 1000 < time.monotonic() - began_s
     cluster.call("resume", targets="coordination")
 
