@@ -218,7 +218,13 @@ class FaultInjector:
         either sent one, or its session has expired and the controller has reported that.
         """
         await trio.sleep(self.session_timeout_ms / 2000)
-        if not fault.settled and fault.detected_by is None:
+        while "disk" in fault.injected and isinstance(fault.target, int) and fault.failover.is_own:
+            broker = self._model.state.broker(fault.target)
+            if not (broker.is_fenced and broker.is_registered):
+                break
+            await self._log.wait_change()  # its last slow write can still make it give up its session
+        is_expiring = fault.failover.is_own and fault.failover.seen.gave_up
+        if not fault.settled and fault.detected_by is None and not is_expiring:
             self._log.emit({"event": "fault_unnoticed", "fault": fault.id})
 
     # --- network and disk faults

@@ -14,6 +14,7 @@ from brokerdemo.dashboard.captions import Caption, captions_of
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.events import partition_of
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.history import Entry, entries_of
@@ -150,13 +151,15 @@ def _first_followed_ns(events: Iterable[Event]) -> dict[int, int]:
     """Return when a broker first started to follow a partition of each assignment, keyed by the assignment's time.
 
     A new replica needs no new leader epoch, so it belongs to the write if it starts between the plan and the write.
+    That holds only if the plan begins the partition's move. Other followers start because of an earlier write.
     """
     first_ns: dict[int, int] = {}
     since_plan: dict[tuple[str, int], int] = {}
+    moving: set[str] = set()
     for event in sorted(events, key=lambda event: event["t_ns"]):
         if event["event"] == "assignment_planned":
-            since_plan = {}
-        elif event["event"] == "follower_started":
+            since_plan, moving = {}, set(event.get("moving", ()))
+        elif event["event"] == "follower_started" and partition_of(event) in moving:
             since_plan.setdefault((event["topic"], event["partition"]), event["t_ns"])
         elif event["event"] == "assignment_written":
             assigned = [(topic, number) for topic, number, _ in event.get("replicas", ())]

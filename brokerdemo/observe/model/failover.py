@@ -179,6 +179,8 @@ class Failover:
                     seen.dismissed = t_ns
             case "disk_failed" if is_target:
                 seen.disk_failed = seen.disk_failed or t_ns
+            case "session_given_up" if is_target:
+                seen.gave_up = t_ns
             case "session_closed" if is_target and event.get("outcome") == "closed":
                 seen.certificate = seen.certificate or t_ns
             case "registration_ended" if is_target:
@@ -219,7 +221,7 @@ class Failover:
 
     def _dismiss(self) -> None:
         """Stop waiting for the failover of a healed fault, unless one has begun that it shares."""
-        shares_failover = self.reached.detected is not None and (self.is_own or is_signal(self._injected))
+        shares_failover = (self.reached.detected or self.seen.gave_up) and (self.is_own or is_signal(self._injected))
         if self.seen.healed is not None and not shares_failover:
             self.seen.dismissed = self.seen.healed
             self.partitions.end_waits(self.seen.healed)

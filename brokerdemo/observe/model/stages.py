@@ -38,6 +38,8 @@ class Milestones:
     rival: int | None = None
     """Something else began that can end the target's session or process, before a loss was detected."""
     disk_failed: int | None = None
+    gave_up: int | None = None
+    """The target has stopped its heartbeats for good, so its session ends even if the fault is healed."""
     exited: int | None = None
     returned: int | None = None
     """The target has registered again (a broker), or accepts clients again (a coordination server)."""

@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import pairwise
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from brokerdemo import znodes
@@ -48,7 +49,8 @@ class Observed(NamedTuple):
 
 def observed_in(history: Sequence[Entry], state: State) -> list[Observed]:
     """Return the changes in these entries. Those of internal topics are left out where a user's topic has the same."""
-    dated = sorted(_dated(list(_without_brief_outages(history)), state), key=lambda one: one.t_ns)
+    entries = _without_corrections([*_without_brief_outages(history)])
+    dated = sorted(_dated(entries, state), key=lambda one: one.t_ns)
     merged = [*_merged(_without_internal(dated)), *_slow_writes(history), *_votes(history, len(state.voters()))]
     return sorted(merged, key=lambda one: one.t_ns)
 
@@ -214,6 +216,13 @@ def _without_brief_outages(history: Sequence[Entry]) -> Iterator[Entry]:
         elif beginning_of[id(entry)] in notable or (entry.was_last and is_any_listed):
             is_any_listed = not entry.was_last
             yield entry
+
+
+def _without_corrections(history: Sequence[Entry]) -> list[Entry]:
+    """Leave out the end of a controller's term if a read has then found the same `/master`, and that finding too."""
+    pairs = pairwise(entry for entry in history if isinstance(entry, ControllerChange))
+    void = {id(one) for end, read in pairs if end.before and end.before == read.after for one in (end, read)}
+    return [entry for entry in history if id(entry) not in void]
 
 
 def _without_internal(changes: Sequence[Observed]) -> Iterator[Observed]:

@@ -418,7 +418,9 @@ def _(condition, seen):
     if condition.state in ("dead", "unregistered"):
         return all(None in seen.values(f"/workers/{broker}") for broker in brokers)
     if condition.state == "dead but registered":
-        return all(any(seen.values(f"/workers/{broker}")) and seen.may_be_down(broker) for broker in brokers)
+        writes = (write for of_one in seen.sequence.witness.writes.values() for write in of_one.values())
+        answers = any(one.leader in brokers and seen.ended < one.sent < one.acked < seen.ended + 0.1 for one in writes)
+        return not answers and all(any(seen.values(f"/workers/{broker}")) for broker in brokers)
     if condition.state in ("paused", "draining"):
         return seen.was_typed("pause" if condition.state == "paused" else "--drain")
     led = [name for name in seen.sequence.witness.partitions if seen.states(name)[0]["leader"] in brokers]

@@ -64,6 +64,37 @@ def test_without_load_a_slow_link_or_disk_has_no_writable_ms(kind: str, fields: 
     assert log.summary()["outcome"] == "not judged"
 
 
+def test_a_session_that_was_given_up_causes_a_failover_after_the_fault_is_healed() -> None:
+    log = Log(load=True)
+    log.inject(0, "disk", 1, **SLOW_DISK)
+    log.add(4_500, "session_given_up", 1, waiting_for="disk", blocked_ms=4_500)
+    log.heal(5_000, "f1")
+    log.add(5_750, "fault_unnoticed", fault="f1")
+    log.lose(6_000, 1, "session_timeout")
+    log.elect(6_010, 2, [2, 3])
+    assert of_fault(log.report())["recovery_ms"] == 6_020
+
+
+def test_a_master_znode_that_outlives_its_registration_is_no_election() -> None:
+    log = Log()
+    log.inject(0, "delete", 4, znode="/workers/4")
+    log.add(1, "registration_ended", broker=4, by="unknown")
+    log.add(80, "znodes_read", controller={"id": 4, "epoch": 1})
+    log.add(700, "controller_elected", 2, controller_epoch=2)
+    rows = [" ".join(line.split()) for line in log.text().splitlines() if "/master" in line]
+    assert rows == ["+700 ms /master is deleted", "broker 2 creates /master, controller epoch 2"]
+
+
+def test_a_replay_does_not_date_the_end_of_a_move_by_a_follower_that_starts_late() -> None:
+    log = Log()
+    log.inject(0, "slow", 1, **SLOW_LINK)
+    log.add(100, "assignment_planned", 4, controller_epoch=1, moves=0, lower_bound=0, partitions=["t/0"])
+    log.add(110, "follower_started", 2, topic="t", partition=0, leader=1, leader_epoch=0)
+    log.add(200, "assignment_written", 4, controller_epoch=1, partitions=["t/0"], replicas=[["t", 0, [1, 2]]])
+    steps = Recording(log.events).replay("f1")["steps"]
+    assert [step["ms"] for step in steps if "loses its replica" in step["title"]] == [200]
+
+
 def test_a_stalled_write_is_an_outage_from_when_it_was_due() -> None:
     log = Log(load=True)
     log.inject(0, "disk", 1, **SLOW_DISK)
