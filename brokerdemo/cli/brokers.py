@@ -114,7 +114,7 @@ def _wait_for_shares(brokers: set[int], status: "Status") -> None:
         return
     holders = {broker for topic in status["topics"] for one in topic["partitions"] for broker in one["replicas"]}
     for broker in sorted(empty - holders):
-        screen.say(f"broker {broker} no longer holds any replicas; waiting for new ones")
+        screen.say(f"broker {broker} holds no replica of your topics; waiting for its share")
     with suppress(ClusterError):  # on timeout, the copying continues in the background
         while empty & (_due_for_a_share(status) | _receiving(status)):
             within_ms = max(0.0, deadline - time.monotonic()) * 1000

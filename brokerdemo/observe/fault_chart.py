@@ -91,6 +91,7 @@ def _detail(name: str, fault: FaultReport) -> tuple[str, bool]:
     """Return the text for a stage that was reached, and whether it gets a bar."""
     moved = {partition_name(move["topic"], move["partition"]): move["to"] for move in fault.get("moved", ())}
     shown = _users_first(list(moved))
+    of_yours = " of yours" if fault.get("probed") else ""  # the prober's partitions are in neither list
     match name:
         case "detected":
             return _how_detected(fault), True
@@ -101,11 +102,11 @@ def _detail(name: str, fault: FaultReport) -> tuple[str, bool]:
         case "reassigned" if fault.get("offline"):
             return "no replica can take over", True
         case "reassigned" if fault.get("led") == []:
-            return "removed from the ISRs" if fault.get("follows") else "it was in no ISR", True
+            return "removed from the ISRs" if fault.get("follows") else f"it was in no ISR{of_yours}", True
         case "reassigned":
             return "the new states are written", True
         case "serving" if fault.get("led") == []:
-            return "it led no partition", False
+            return f"it led no partition{of_yours}", False
         case "serving":
             internal = f" + {len(moved) - len(shown)} internal" if len(shown) < len(moved) else " led at a new epoch"
             return f"{plural(len(shown), 'partition')}{internal}", True

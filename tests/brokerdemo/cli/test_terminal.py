@@ -137,7 +137,8 @@ def test_up_and_status_watch_show_a_kill_from_another_terminal(terminal: Callabl
     status.until("(epoch 2)")  # the final state, in which the dead broker is the only problem
     status.type(b"\x03")
     assert status.exit_code() == 130
-    assert status.shown.rstrip().endswith("is dead\x1b[0m")  # the last status stays on the screen
+    condition, advice = status.shown.rstrip().splitlines()[-2:]  # the last status stays on the screen
+    assert (condition.endswith("is dead\x1b[0m"), advice[:-2]) == (True, "  next: brokerdemo restart")
     window.type(b"\x03\x03")  # twice: kill
     assert window.exit_code() == 130
 

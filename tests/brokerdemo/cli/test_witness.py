@@ -249,7 +249,7 @@ def test_the_witness_has_a_check_for_every_type_of_statement() -> None:
         pytest.param(["cut 3 coordination", "pause all"], marks=pytest.mark.long),
         pytest.param(["kill 2 -s TERM", "kill 3 -s TERM"], marks=pytest.mark.long),
         pytest.param(["zk delete /workers/2", "cut 1,2 3", "heal"], marks=pytest.mark.long),
-        pytest.param(["add", "kill 4", "!reassign 1", "zk set /workers/2 junk"], marks=pytest.mark.long),
+        pytest.param(["zk set /workers/2 junk", "add", "slow 4 2s", "!reassign 1", "kill 4"], marks=pytest.mark.long),
         pytest.param(["kill 1", "pause 2", "kill 3", "restart 1", "elect --unclean demo"], marks=pytest.mark.long),
     ],
     ids=lambda commands: ", ".join(commands),

@@ -91,7 +91,7 @@ class Znodes:
             proposed = seen - (time.time() - time_ms / 1000)
             with self._lock:
                 for path, data in _changes(opcode, txn) if zxid not in self._recorded else ():
-                    if RECORDED.match(path):
+                    if RECORDED.match(path) and data != b"junk":  # a lecture writes that, and it is not JSON
                         version = Version(zxid, proposed, seen, json.loads(data) if data else None)
                         insort(self.versions[path], version, key=lambda one: one.zxid)
                 self._recorded.add(zxid)
