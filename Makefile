@@ -37,9 +37,10 @@ test-long: $(STAMP)  ## run the checks that are too slow for every commit
 # The parts of `make test-long`. Each runs alone as `make test-long-NAME`, and `rest` has all other long tests.
 LONG_PARTS := scenarios explore explore-bugs explore-healthy certify-corpus commands sequences cluster exercises \
   upgrade last-release older-releases seeds-1 broker-breakages server-breakages recipe-seeds recipe-breakages rest
-# Further seeds, which only the nightly workflow runs.
-NIGHTLY_PARTS := seeds-2 random-faults
-LONG.explore := tests/brokerdemo/explore/
+# Further seeds and exhaustive searches, which only the nightly workflow runs.
+NIGHTLY_PARTS := seeds-2 random-faults explore-ourselves
+LONG.explore := tests/brokerdemo/explore/ -k 'not test_ourselves'
+LONG.explore-ourselves := tests/brokerdemo/explore/test_ourselves.py
 LONG.explore-bugs := tests/brokerdemo/test_corpora.py -k explore_finds
 LONG.explore-healthy := tests/brokerdemo/test_corpora.py -k explore_passes
 LONG.certify-corpus := tests/brokerdemo/test_corpora.py -k certify_finds
@@ -59,8 +60,9 @@ LONG.recipe-seeds := tests/simulation/test_recipe_histories.py -k 2000_seeds
 LONG.recipe-breakages := tests/simulation/test_recipe_histories.py -k 200_seeds
 LONG.rest = tests/ $(patsubst %,--deselect=%,$(sort $(filter tests/%,$(foreach part,$(LONG_PARTS:rest=),$(LONG.$(part))))))
 LONG_WORKERS = $(shell $(PYTHON) -c 'import os; print(os.cpu_count() or 1)')
-# A sequence mostly waits, and the simulation uses all cores by itself.
-test-long-sequences: LONG_WORKERS = $(WORKERS)
+# These parts often wait, and the simulation uses all cores by itself.
+WAITING_PARTS := explore certify-corpus commands sequences exercises upgrade last-release older-releases
+$(WAITING_PARTS:%=test-long-%): LONG_WORKERS = $(WORKERS)
 test-long-seeds-%: LONG_WORKERS = 0
 test-long-recipe-seeds: LONG_WORKERS = 0
 test-long-%-breakages: LONG_WORKERS = 0
