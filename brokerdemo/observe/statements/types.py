@@ -269,7 +269,7 @@ class Unwritable(NamedTuple):
 
 
 class PartitionsAre(NamedTuple):
-    """`brokers` are those that the partitions wait for, or move to."""
+    """Some partitions are in the same state. `brokers` are those that they wait for, or are being moved to."""
 
     subjects: Names
     state: PartitionState
@@ -352,5 +352,5 @@ Statement: TypeAlias = Change | Measurement | Condition
 
 
 def variant_of(statement: Statement) -> object:
-    """Return the key of a statement in a table: its step or its partitions' state, or else its type."""
+    """Return the enum member that refines a statement, such as `ReplicaStep.LEFT_ISR`, or else the statement's type."""
     return statement.state if isinstance(statement, PartitionsAre) else getattr(statement, "step", type(statement))
