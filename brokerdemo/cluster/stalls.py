@@ -12,10 +12,16 @@ from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.entities import BrokerChange, ConditionChange
 from brokerdemo.observe.statements.conditions import grouped
-from brokerdemo.observe.statements.types import KeepsFencing, PartitionsAre, PartitionState, Processes, TopicUnplaced
+from brokerdemo.observe.statements.types import (
+    NO_PROGRESS_S,
+    KeepsFencing,
+    PartitionsAre,
+    PartitionState,
+    Processes,
+    TopicUnplaced,
+)
 from brokerdemo.topic_partition import TopicPartition
 
-NO_PROGRESS_S = 10
 # This many fencings count as repeated if they fall within this many session timeouts, or within `NO_PROGRESS_S`.
 REPEATED_FENCINGS = 3
 FENCING_WINDOW_TIMEOUTS = 5

@@ -41,7 +41,10 @@ class Discard(enum.StrEnum):
 
     # The follower finds these reasons.
     COMPACTED_BY_LOST_RECORDS = "compacted_by_lost_records"
-    """Compaction may have removed records because of newer ones that an election has lost."""
+    """Compaction may have replaced a key's old record by a newer one, and a leader without that one was then elected.
+
+    If the follower only truncated the newer record, it would have no record of the key, unlike the leader.
+    """
     UNVERIFIABLE = "unverifiable"
     """The log ends with uncommitted records of an earlier leader, and the leader has deleted those offsets.
 

@@ -229,6 +229,9 @@ class Method(Enum):
 
 # --- present conditions
 
+NO_PROGRESS_S = 10
+"""The time after which a reassignment that has copied nothing counts as stalled."""
+
 PartitionState = Enum(
     "PartitionState",
     "UNDER_REPLICATED PROBER_WAITS WATERMARK_WAITS TRANSACTION_OPEN MOVING MOVE_LACKS_LEADER MOVE_LACKS_BROKER"

@@ -72,7 +72,8 @@ _WORDS: Final[Mapping[object, str]] = {
     t.PartitionState.MOVING: "moving replicas: {partitions} to {brokers}",
     t.PartitionState.MOVE_LACKS_LEADER: _NO_PROGRESS + "there is no leader to copy from",
     t.PartitionState.MOVE_LACKS_BROKER: _NO_PROGRESS + "{brokers} is not live",
-    t.PartitionState.MOVE_COPIES_NOTHING: _NO_PROGRESS + "{brokers} has copied nothing for more than 10 s",
+    t.PartitionState.MOVE_COPIES_NOTHING: _NO_PROGRESS
+    + f"{{brokers}} has copied nothing for more than {t.NO_PROGRESS_S} s",
     t.PartitionState.MOVE_AWAITS_ISR: _NO_PROGRESS + "{brokers} is not in sync",
     Cause.NO_LEADER: "there is no leader",
     Cause.LEADER_GONE: "the leader does not serve",
