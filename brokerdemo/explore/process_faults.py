@@ -51,6 +51,7 @@ class ProcessFault:
     second_exit_code: int | None = None
     """Set if the second instance has exited without being told to."""
     second_has_crashed: bool = False
+    _second_stopped_ns: int = 0
     _steps: Steps | None = None
     _now_ns: int = 0
 
@@ -84,6 +85,19 @@ class ProcessFault:
         if not self.second_started_ns:
             return {}
         return self._kafka.history.members_since(self.second_started_ns)
+
+    def awaits_rebalance(self, now_ns: int) -> bool:
+        """Return whether input is left, and the first instance has yet to learn that the second has left the group.
+
+        It learns that at its next heartbeat, by default after up to 3 s. Until then nobody processes the second
+        instance's partitions, although their records may count as read: the second instance may have fetched them, or a
+        broker may have responded to its last fetch after it had exited.
+        """
+        kafka, stopped_ns = self._kafka, self._second_stopped_ns
+        if not stopped_ns or now_ns > stopped_ns + kafka.pause_ns_max or kafka.is_committed:
+            return False
+        members = kafka.history.members_since(0).values()
+        return not any(member.last_ns > stopped_ns and not member.has_left for member in members)
 
     @property
     def next_instalment(self) -> range:
@@ -155,7 +169,7 @@ class ProcessFault:
         yield from self._wait(within_ns, lambda: self.skipped or self._has_second_worked())
         yield Step.FEED  # the first instance gets its partitions back after the second has worked on them
         yield from self._wait(within_ns, lambda: self.skipped or self._has_second_worked())
-        yield Step.STOP_SECOND
+        yield from self._stop_second()
 
     def _pause(self) -> Steps:
         paused_ns = self._now_ns
@@ -173,7 +187,7 @@ class ProcessFault:
         yield Step.RESUME
         yield Step.RELEASE
         yield from self._wait(FETCHED_WITHIN_NS)  # the time for it to act on what it knew before the pause
-        yield Step.STOP_SECOND
+        yield from self._stop_second()
 
     def _start_second(self) -> Steps:
         self.second_started_ns = self._now_ns
@@ -181,6 +195,11 @@ class ProcessFault:
         yield from self._wait(STARTUP_NS, self._has_second_joined)
         if not self._has_second_joined():
             self.skipped = f"the second instance did not join the group in {STARTUP_NS // NS_PER_S} s"
+
+    def _stop_second(self) -> Steps:
+        yield Step.STOP_SECOND
+        if self.second_members:
+            self._second_stopped_ns = self._now_ns
 
     def _has_second_joined(self) -> bool:
         history = self._kafka.history

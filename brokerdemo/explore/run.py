@@ -160,7 +160,7 @@ class Run:
         kafka.note_progress()
         was_awaiting = kafka.awaits_destination
         kafka.awaits_destination = self.destination.struck is not None and not self.destination.recovered_ns
-        if was_awaiting and not kafka.awaits_destination:
+        if (was_awaiting and not kafka.awaits_destination) or self.fault.awaits_rebalance(now_ns):
             kafka.disturbed(now_ns)
 
     def _decide(self, now_ns: int) -> Event | Step:

@@ -123,6 +123,29 @@ def test_a_second_instance_is_stopped_once_the_group_has_rebalanced_and_worked(c
     assert service.failures() == "passed"
 
 
+@pytest.mark.parametrize("point", [JOINED, PAUSED])
+@pytest.mark.parametrize(("heartbeat_s", "waited_s"), [(5, 2), (None, 17)])
+def test_a_run_does_not_end_before_the_first_instance_knows_that_the_second_has_left(point, heartbeat_s, waited_s):
+    service = with_second_instance(point)
+    service.step("assigned", member="m2")
+    while (step := service.wait()) is not Step.STOP_SECOND:
+        if step is Step.FEED:
+            service.feed_next()
+        service.bill(0)
+    assert service.wait() is Step.FEED
+    service.feed_next()
+    service.now_ms += 1
+    service.bill(0, 11)
+    service.bill(11, commits=False)  # as far as the requests show, nothing is left to read or to write
+    if heartbeat_s:
+        for _ in range(10 * heartbeat_s):
+            service.compare()
+            assert service.run.next_step(service.now_ns) is Step.WAIT
+            service.now_ms += 100
+        service.step("heartbeat")
+    assert (service.wait(), service.waited_s) == (Step.END, waited_s)
+
+
 def test_a_second_instance_that_gets_no_partitions_is_stopped_in_the_end():
     service = with_second_instance(JOINED)
     service.bill(0, 8, commits=False)
