@@ -182,13 +182,20 @@ def _given_up(batches: list[SentBatch], history: ProgramHistory) -> Iterator[Adv
     # A limit on retries gives each record the same number of attempts. A timeout leaves fewer to those that queued.
     is_limited = attempts[max(attempts)] > 0.8 * attempts.total()
     is_quick = failed_ns - history.wanted_ns(most) < TIMEOUT_NS_MIN
-    names = ["delivery.timeout.ms", "retries"]
-    if error and is_limited and (len(batches) > 2 or is_quick):
-        names.reverse()
+    # A timeout can also expire while a rejected batch waits for its retry, for example until its new leader is known.
+    had_retries_left = max(attempts) < _attempts_allowed(history, most.client_id)
+    blames_retries = bool(error) and is_limited and not had_retries_left and (len(batches) > 2 or is_quick)
+    names = ["retries", "delivery.timeout.ms"] if blames_retries else ["delivery.timeout.ms", "retries"]
     likely, other = map(history.library(most.client_id).setting, names)
-    is_certain = is_quick or (len(batches) > 2 and attempts.total() >= RECORDS_FOR_A_PATTERN)
+    is_certain = blames_retries and (is_quick or attempts.total() >= RECORDS_FOR_A_PATTERN)
     is_ambiguous = error and is_limited and not is_certain and likely != other
     yield Advice(names[0], f"{why}; a low value of {other} has the same effect" if is_ambiguous else why)
+
+
+def _attempts_allowed(history: ProgramHistory, client_id: str) -> int:
+    """Return how many attempts a client's settings allow at least. Most libraries require retries for idempotence."""
+    batches = (batch for batch in history.writes.batches if batch.client_id == client_id)
+    return max(max(len(batch.sent_ns), 2 if batch.producer else 1) for batch in batches)
 
 
 def _attempts(batches: list[SentBatch], history: ProgramHistory) -> Counter[int]:

@@ -39,7 +39,13 @@ def advice(clients):
     ("software", "errors", "pause_ms", "header", "expected"),
     [
         ("", [NOT_LEADER], 0, None, "retries: 1 record was not retried after NOT_LEADER_OR_FOLLOWER"),
-        ("", [NOT_LEADER], 0, IDEMPOTENT, "retries: {} 1 attempt, with NOT_LEADER_OR_FOLLOWER"),
+        (
+            "",
+            [NOT_LEADER],
+            0,
+            IDEMPOTENT,
+            "delivery.timeout.ms: {} 1 attempt, with NOT_LEADER_OR_FOLLOWER; {}retries{}",
+        ),
         ("", [NOT_LEADER] * 2, 0, None, "retries: {} 2 attempts, with NOT_LEADER_OR_FOLLOWER"),
         ("", [None] * 2, 0, None, "delivery.timeout.ms: {} 2 attempts, with no response in time"),
         (
@@ -98,6 +104,15 @@ def test_a_producer_that_has_retried_another_record_is_not_told_that_it_never_re
     for error in (*errors, 0):
         clients.write("invoices", "b", made_ms=100_000, error=error)
     assert advice(clients).startswith(expected)
+
+
+@pytest.mark.parametrize(("other", "setting"), [("app", "delivery.timeout.ms"), ("another client", "retries")])
+def test_retries_are_not_blamed_if_the_producer_has_sent_another_batch_more_often(clients, other, setting):
+    for error in (NOT_LEADER, NOT_LEADER, 0):
+        clients.write("invoices", "a", made_ms=100_000, error=error, client_id=other)
+    for error in (NOT_LEADER, NOT_LEADER):
+        clients.write("invoices", "b", made_ms=100_000, error=error)
+    assert advice(clients).startswith(f"{setting}: 1 record was given up after up to 2 attempts")
 
 
 def test_a_reused_sequence_number_has_no_setting(clients):
