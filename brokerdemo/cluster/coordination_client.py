@@ -5,6 +5,7 @@ Losing and regaining the connection emit `coordination_suspended` and `coordinat
 """
 
 import time
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -32,6 +33,7 @@ RETRY_AFTER_S = 0.2
 # The pause between two reads of a changing cluster, for each partition beyond those of a small cluster.
 REREAD_PAUSE_S = 0.0002
 SMALL_CLUSTER_PARTITIONS = 100
+CONCURRENT_READS_MAX = 32
 SOURCE = "znodes"
 """The `source` of events that are inferred from changed znodes."""
 _T = TypeVar("_T")
@@ -50,6 +52,8 @@ class CoordinationClient:
         self._zk_error: ClusterError | None = None
         self._last_known_at: tuple[int, int] | None = None
         """The session id and the server's zxid just before `last_known` was read."""
+        self._corrections: deque[tuple[int, int]] = deque(maxlen=CONCURRENT_READS_MAX)
+        """When each of the latest reads that corrected the model began and ended, in ns."""
 
     async def run(self, connect: str, connect_timeout_ms: int) -> None:
         """Maintain a session until cancelled.
@@ -171,8 +175,15 @@ class CoordinationClient:
         ), False
 
     def _correct_model(self, read: cluster_state.ClusterState, began_ns: int) -> None:
+        """Emit the differences between a read and the model, except in values that a concurrent read has corrected.
+
+        Two concurrent reads can reach a znode in either order, so the one that began later may have the older value.
+        """
+        valid_ns = min([began_ns, *(began - 1 for began, ended in self._corrections if ended > began_ns)])
         workers = {b: Broker(epoch=epoch, host=one.host, port=one.port) for b, (one, epoch) in read.workers.items()}
-        if event := self._log.model.state.compare(began_ns, read.controller, workers, read.partitions):
+        if event := self._log.model.state.compare(valid_ns, read.controller, workers, read.partitions):
+            self._corrections.append((began_ns, time.monotonic_ns()))
+            event["t_ns"] = began_ns
             self._log.emit(event, SOURCE)
 
 
