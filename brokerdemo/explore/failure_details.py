@@ -175,7 +175,9 @@ def _crash(run: Run) -> str:
 
 def _hang(run: Run) -> str:
     if run.timeout:
-        return f"{run.timeout.what} after {run.timeout.waited_ns / NS_PER_S:.0f} s; --within allows more time"
+        is_cut_short = run.timeout.waited_ns < run.plan.within_ns  # a known hang of the client library
+        hint = "--strict waits longer" if is_cut_short else "--within allows more time"
+        return f"{run.timeout.what} after {run.timeout.waited_ns / NS_PER_S:.0f} s; {hint}"
     if run.needed_restart:
         return "it fell idle, and wrote the missing records only after another start"
     if run.state is State.EXITED:

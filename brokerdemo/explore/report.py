@@ -136,7 +136,7 @@ def _not_tried(exploration: Exploration) -> list[str]:
     if _tree_comparison(exploration):
         items.append("effects outside ZooKeeper and Kafka (--check)")
         if clean.zookeeper.baseline.has_ephemerals:
-            items.append("the exclusion that a lock or an election is to give outside ZooKeeper (--check)")
+            items.append("whether two holders of a lock, or two leaders, work at the same time (--check)")
     if clean.baseline.runs_alone and plan.instances == 1 and not exploration.are_chosen:
         items.append(f"a second instance ({clean.baseline.runs_alone})")
     if clean.would_use_transactions_v2 and exploration.cluster.kafka_version < 4:

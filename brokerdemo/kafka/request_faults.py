@@ -153,7 +153,7 @@ _SENTENCES: Final[Mapping[tuple[Action, bool], str]] = {
     (Action.KILL_BROKER, False): "the broker is killed before it takes effect",
     (Action.KILL_BROKER, True): "it takes effect, and the broker is killed before it responds",
     (Action.KILL_LEADER_AHEAD, True): "the leader appends it, and is killed before its followers fetch",
-    (Action.KILL_CLIENT, False): "the request is held, and the client is killed",
+    (Action.KILL_CLIENT, False): "the request is held until the client is killed",
     (Action.KILL_CLIENT, True): "it takes effect, and the client is killed before the response",
     (Action.EXPEL, False): "the member is first removed from its group",
     (Action.EXPIRE, False): "the transaction first times out",

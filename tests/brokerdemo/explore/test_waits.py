@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.explore import failure_details
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.plan import Baseline, Kind, Plan
 from brokerdemo.explore.run_states import Step
@@ -149,6 +150,7 @@ def test_a_known_hang_is_not_waited_for_unless_it_counts_as_a_failure(software, 
     service.ask("Metadata")
     service.feed_next()
     assert (service.wait(), service.waited_s, service.failures()) == (Step.END, seconds, ["stuck"])
+    assert ("--within" in failure_details._hang(service.run)) is (seconds == 15)
 
 
 @pytest.mark.parametrize(
