@@ -20,7 +20,8 @@ PYTEST := env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest
 SCENARIOS := config_change full_disk isolate_leader_from_coordination kill_coordination_leader kill_leader_under_load \
   kill_master lost_disk pause_leader_under_load power_cut reassign_while_killing slow_follower
 
-.PHONY: up test test-long long-parts simulate unit check format examples bench reference pictures peers dist clean
+.PHONY: up test test-long long-real long-simulated long-parts simulate unit check format examples bench reference \
+  pictures peers dist clean
 
 up: $(PRODUCT)  ## run five brokers in the foreground; Ctrl-C stops them
 	@$(COMPILE)
@@ -32,11 +33,23 @@ test: $(STAMP)  ## run the suite: unit tests, real processes, and then the scena
 	$(PYTEST) -n 2 $(SCENARIOS:%=scenarios/%.py)
 
 test-long: $(STAMP)  ## run the checks that are too slow for every commit
-	@$(MAKE) --no-print-directory --keep-going -j1 $(LONG_PARTS:%=test-long-%)
+	@$(MAKE) --no-print-directory --keep-going -j2 long-real long-simulated
+
+# The parts with real processes wait for half of their time. Load cannot change the result of a simulation, so the
+# simulated parts run meanwhile, at the lowest priority. Their output is held back, so that the two do not interleave.
+run_parts = failed=; for part in $(1); do $(2) $(MAKE) test-long-$$part || failed="$$failed test-long-$$part"; done; \
+  [ -z "$$failed" ] || { echo "to repeat the failed parts: make$$failed"; exit 1; }
+
+long-real:
+	+@$(call run_parts,$(filter-out $(SIMULATED_PARTS),$(LONG_PARTS)))
+
+long-simulated:
+	+@output=$$(exec 2>&1; $(call run_parts,$(SIMULATED_PARTS),nice -n 19)); status=$$?; printf '\n%s\n' "$$output"; exit $$status
 
 # The parts of `make test-long`. Each runs alone as `make test-long-NAME`, and `rest` has all other long tests.
 LONG_PARTS := scenarios explore explore-bugs explore-healthy certify-corpus commands sequences cluster exercises \
   upgrade last-release older-releases seeds-1 broker-breakages server-breakages recipe-seeds recipe-breakages rest
+SIMULATED_PARTS := seeds-1 broker-breakages server-breakages recipe-seeds recipe-breakages
 # Further seeds and exhaustive searches, which only the nightly workflow runs.
 NIGHTLY_PARTS := seeds-2 random-faults explore-ourselves
 LONG.explore := tests/brokerdemo/explore/ -k 'not test_ourselves'
@@ -63,9 +76,7 @@ LONG_WORKERS = $(shell $(PYTHON) -c 'import os; print(os.cpu_count() or 1)')
 # These parts often wait, and the simulation uses all cores by itself.
 WAITING_PARTS := explore certify-corpus commands sequences exercises upgrade last-release older-releases
 $(WAITING_PARTS:%=test-long-%): LONG_WORKERS = $(WORKERS)
-test-long-seeds-%: LONG_WORKERS = 0
-test-long-recipe-seeds: LONG_WORKERS = 0
-test-long-%-breakages: LONG_WORKERS = 0
+$(SIMULATED_PARTS:%=test-long-%) test-long-seeds-2: LONG_WORKERS = 0
 
 long-parts:  ## print all parts as JSON, for the nightly workflow
 	@$(PYTHON) -c 'import json, sys; print(json.dumps(sys.argv[1:]))' $(LONG_PARTS) $(NIGHTLY_PARTS)

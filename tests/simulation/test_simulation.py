@@ -32,6 +32,7 @@ def test_some_seeds_pass_and_one_replays_exactly_whatever_ran_before_it(kind: st
 
 
 @pytest.mark.long
+@pytest.mark.timeout(3600)
 def test_a_failure_shows_its_last_events_and_a_command_that_replays_it() -> None:
     run = simulate("1-200", "--first", "--jobs", "1", "--breakage", "commits-without-followers")
     assert run.returncode == 1
@@ -94,6 +95,7 @@ def test_the_breakage_is_found_within_200_seeds(kind: str, name: str) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.timeout(3600)
 @pytest.mark.parametrize("name", breakages.FOUND_BY_TEST)
 def test_the_breakage_is_found_by_its_test(name: str) -> None:
     path, keyword = breakages.FOUND_BY_TEST[name]
