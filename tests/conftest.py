@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-from brokerdemo.cli import app
+from brokerdemo.__main__ import main
 from brokerdemo.cluster.processes import fork_server, launcher
 from brokerdemo.pytest_plugin.fixtures import Clusters
 
@@ -119,7 +119,7 @@ def run_command(capsys: pytest.CaptureFixture[str]) -> Callable[..., subprocess.
             patch.setenv("BROKERDEMO_CLUSTER", "")  # `--cluster` sets it
             patch.setattr("sys.stdin", io.StringIO(stdin))
             try:
-                code = app.run(arguments)
+                code = main(arguments)
             finally:
                 signal.signal(signal.SIGINT, handler)
         return subprocess.CompletedProcess(arguments, code, *capsys.readouterr())

@@ -5,15 +5,13 @@ import os
 import shlex
 import signal
 import socket
-import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
 from brokerdemo.cluster import state_dir
-from tests.brokerdemo.cli.conftest import Cli, Ran, environ_of, stop_all_clusters
+from tests.brokerdemo.cli.conftest import Cli, Ran, stop_all_clusters
 
 UP = "up -d --base-port auto --load 0 --session-timeout 3s"
 Shell = Callable[..., Ran]
@@ -28,18 +26,10 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.fixture
 def shell(home: Path, cli: Cli) -> Iterator[Shell]:
-    """Run a command line and check its exit code. Only `up` gets a process of its own."""
+    """Run a command line and check its exit code."""
 
     def run(line: str, stdin: str = "", code: int = 0) -> Ran:
-        words = shlex.split(line)
-        if words[0] == "up":
-            command = [sys.executable, "-m", "brokerdemo", *words]
-            done = subprocess.run(
-                command, stdin=subprocess.DEVNULL, capture_output=True, text=True, env=environ_of(home)
-            )
-            ran = Ran(done.returncode, done.stdout, done.stderr)
-        else:
-            ran = cli(words, stdin.encode())
+        ran = cli(shlex.split(line), stdin.encode())
         assert ran.code == code, ran.err
         return ran
 

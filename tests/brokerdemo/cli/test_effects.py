@@ -2,7 +2,6 @@
 
 import json
 import shlex
-import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -13,7 +12,7 @@ import pytest
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
-from tests.brokerdemo.cli.conftest import Cli, Ran, in_a_process, stop_all_clusters
+from tests.brokerdemo.cli.conftest import Cli, Ran, stop_all_clusters
 
 Shell = Callable[..., Ran]
 
@@ -153,14 +152,10 @@ def test_elect_and_rebalance_move_leaders_and_replicas(shell: Shell, tmp_path: P
 
 
 def test_data_is_deleted_only_on_request(home: Path, cli: Cli) -> None:
-    def up() -> None:
-        words = "-m brokerdemo up -d -n 2 --name own --topic t:1:2 --base-port auto --load 0 --session-timeout 20s"
-        ran = in_a_process(home, [sys.executable, *words.split()])
-        assert ran.code == 0, ran.err
-
+    up = "up -d -n 2 --name own --topic t:1:2 --base-port auto --load 0 --session-timeout 20s"
     shell, place = shell_of(cli, "own"), state_dir.layout("own")
     witness = place.broker_dir(2) / "data" / "witness"
-    up()
+    shell(up)
     shell("produce t", "paid\n")
     shell("kill 1")
     shell("reset --heal-only")
@@ -177,7 +172,7 @@ def test_data_is_deleted_only_on_request(home: Path, cli: Cli) -> None:
         assert witness.exists() == is_kept, line
 
     shell("down --keep-data")
-    up()
+    shell(up)
     assert shell("consume t --exit").out == "paid\n"
     shell("remove 2")
     assert not witness.parent.exists()
@@ -187,8 +182,7 @@ def test_data_is_deleted_only_on_request(home: Path, cli: Cli) -> None:
 
 def test_down_keeps_the_directory_of_the_data_option(home: Path, cli: Cli, tmp_path: Path) -> None:
     shell = shell_of(cli, "kept")
-    words = f"-m brokerdemo up -d -n 1 --name kept --topic t:1:1 --base-port auto --load 0 --data {tmp_path}"
-    assert in_a_process(home, [sys.executable, *words.split()]).code == 0
+    shell(f"up -d -n 1 --name kept --topic t:1:1 --base-port auto --load 0 --data {tmp_path}")
     shell("produce t", "paid\n")
     shell("reset", code=4)
     shell("down")

@@ -1,13 +1,22 @@
 """Well-known ZooKeeper incidents, staged with the `zookeeper` fixture and noticed by kazoo."""
 
+import inspect
+
 import pytest
 from kazoo.client import KazooClient
 
 import coordination
 from brokerdemo.errors import ClusterError
+from brokerdemo.pytest_plugin import fixtures
 from brokerdemo.scenario import NotInTime
 
 pytestmark = pytest.mark.brokers(coordination=3)
+
+
+@pytest.fixture(scope="module")
+def _zookeeper_ensembles():
+    """The plugin's fixture, but stopped after this module, because an idle ensemble keeps using CPU time."""
+    yield from inspect.unwrap(fixtures._zookeeper_ensembles)()
 
 
 @pytest.fixture
