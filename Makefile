@@ -51,7 +51,7 @@ LONG_PARTS := scenarios explore explore-bugs explore-healthy certify-corpus comm
   upgrade last-release older-releases seeds-1 broker-breakages server-breakages recipe-seeds recipe-breakages rest
 SIMULATED_PARTS := seeds-1 broker-breakages server-breakages recipe-seeds recipe-breakages
 # Further seeds and exhaustive searches, which only the nightly workflow runs.
-NIGHTLY_PARTS := seeds-2 random-faults explore-ourselves
+NIGHTLY_PARTS := seeds-2 recipe-seeds-2 random-faults explore-ourselves
 LONG.explore := tests/brokerdemo/explore/ -k 'not test_ourselves'
 LONG.explore-ourselves := tests/brokerdemo/explore/test_ourselves.py
 LONG.explore-bugs := tests/brokerdemo/test_corpora.py -k explore_finds
@@ -69,14 +69,15 @@ LONG.seeds-1 := tests/simulation/test_simulation.py -k 'not later_seeds and not 
 LONG.seeds-2 := tests/simulation/test_simulation.py -k later_seeds
 LONG.broker-breakages := tests/simulation/test_simulation.py -k '200_seeds and not servers'
 LONG.server-breakages := tests/simulation/test_simulation.py -k '200_seeds and servers'
-LONG.recipe-seeds := tests/simulation/test_recipe_histories.py -k 2000_seeds
+LONG.recipe-seeds := tests/simulation/test_recipe_histories.py -k first_seeds
+LONG.recipe-seeds-2 := tests/simulation/test_recipe_histories.py -k later_seeds
 LONG.recipe-breakages := tests/simulation/test_recipe_histories.py -k 200_seeds
 LONG.rest = tests/ $(patsubst %,--deselect=%,$(sort $(filter tests/%,$(foreach part,$(LONG_PARTS:rest=),$(LONG.$(part))))))
 LONG_WORKERS = $(shell $(PYTHON) -c 'import os; print(os.cpu_count() or 1)')
 # These parts often wait, and the simulation uses all cores by itself.
 WAITING_PARTS := explore certify-corpus commands sequences exercises upgrade last-release older-releases
 $(WAITING_PARTS:%=test-long-%): LONG_WORKERS = $(WORKERS)
-$(SIMULATED_PARTS:%=test-long-%) test-long-seeds-2: LONG_WORKERS = 0
+$(SIMULATED_PARTS:%=test-long-%) test-long-seeds-2 test-long-recipe-seeds-2: LONG_WORKERS = 0
 
 long-parts:  ## print all parts as JSON, for the nightly workflow
 	@$(PYTHON) -c 'import json, sys; print(json.dumps(sys.argv[1:]))' $(LONG_PARTS) $(NIGHTLY_PARTS)
