@@ -33,7 +33,8 @@ RETRY_AFTER_S = 0.2
 # The pause between two reads of a changing cluster, for each partition beyond those of a small cluster.
 REREAD_PAUSE_S = 0.0002
 SMALL_CLUSTER_PARTITIONS = 100
-CONCURRENT_READS_MAX = 32
+# How many corrections of the model are remembered for the reads that overlap them.
+CORRECTIONS_KEPT = 32
 SOURCE = "znodes"
 """The `source` of events that are inferred from changed znodes."""
 _T = TypeVar("_T")
@@ -52,7 +53,7 @@ class CoordinationClient:
         self._zk_error: ClusterError | None = None
         self._last_known_at: tuple[int, int] | None = None
         """The session id and the server's zxid just before `last_known` was read."""
-        self._corrections: deque[tuple[int, int]] = deque(maxlen=CONCURRENT_READS_MAX)
+        self._corrections: deque[tuple[int, int]] = deque(maxlen=CORRECTIONS_KEPT)
         """When each of the latest reads that corrected the model began and ended, in ns."""
 
     async def run(self, connect: str, connect_timeout_ms: int) -> None:
