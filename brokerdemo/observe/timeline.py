@@ -42,6 +42,9 @@ def timeline_of(command: Sequence[FaultReport], incident: Incident | None = None
     """
     fault, everything = command[0], incident["reports"] if incident else command
     reports = command if brief or len(everything) <= len(command) else everything
+    if brief and measurements.recovery(reports).verdict in (Verdict.NO_OUTAGE, Verdict.NO_OUTAGE_SO_FAR):
+        # The list also has the changes of later faults, so the verdict must not deny their outages.
+        reports = [*command, *(report for report in everything if report.get("t_ns", 0) > command[-1].get("t_ns", 0))]
     recovery = measurements.recovery(reports, [report["fault"] for report in everything] if incident else ())
     # While the coordination service is disturbed, the stages say more about that than about the broker.
     is_charted = len(reports) == 1 and has_chart(fault) and all(isinstance(r["target"], int) for r in everything)

@@ -483,3 +483,13 @@ def test_without_load_a_very_slow_link_hides_the_end_of_a_later_outage(delay_ms:
 @pytest.mark.parametrize("name", ["broker_lost", "fault_injected", "leader_started"])
 def test_an_event_that_a_test_emits_is_no_evidence(name: str) -> None:
     assert not Log().model.apply({"event": name, "source": "runner", "t_ns": 1, "seq": 99}).changes
+
+
+def test_a_command_does_not_deny_the_outage_of_a_later_fault_that_it_lists() -> None:
+    log = Log(load=True)
+    log.inject(0, "disk", "coordination", disk={"kind": "slow", "delay_ms": 50})
+    log.check(50)
+    assert "no outage was seen so far" in log.text("f1", brief=True)
+    log.fail_over(80, 1, leader=2, isr=[2, 3])
+    log.check(200)
+    assert "the last outage ended at +110 ms (overlapping faults: f1, f2)" in log.text("f1", brief=True)
