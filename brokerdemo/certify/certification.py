@@ -51,6 +51,7 @@ from brokerdemo.harness.programs.program import Program as Program
 from brokerdemo.harness.programs.program_output import PORT_IN_USE
 from brokerdemo.judge.advice import advise, portability_warnings
 from brokerdemo.judge.expectations import Expectation
+from brokerdemo.judge.known_bugs import stalled_transaction
 from brokerdemo.judge.reads import Member
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from coordination.exception_groups import first_leaf
@@ -402,6 +403,7 @@ class _Certification:
         with (self._directory / "events.ndjson").open("a", encoding="utf-8") as file:
             file.writelines(json.dumps(event) + "\n" for event in events)
         outcome.advice = advise(outcome.findings, history, events)
+        outcome.client_bug = stalled_transaction(history) if outcome.missing else ""
         outcome.warnings = portability_warnings(history)
         if outcome.not_judged or outcome.fault == STOP_PROGRAM:
             return

@@ -21,6 +21,8 @@ class Outcome:
     """The activities that the program did not resume after the fault, such as "to write a record"."""
     waited_s: float = 0
     """How long the program had to resume its work."""
+    client_bug: str = ""
+    """A note on the known bug of a client library that may have kept the program from resuming its work."""
     exit_code: int | None = None
     """The program's exit code, or None if it was still running."""
     ended: str = ""
@@ -71,6 +73,8 @@ class Outcome:
         notes += [f"it did not go on {what}" for what in self.missing]
         if self.missing and self.waited_s:
             notes.append(f"certify waited {self.waited_s:.0f} s for that; --within allows more time")
+        if self.client_bug:
+            notes.append(self.client_bug)
         return [*notes, *self.findings.lines()]
 
     def as_junit(self) -> Case:

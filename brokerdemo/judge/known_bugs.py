@@ -96,8 +96,13 @@ def _new_coordinator_is_never_asked(point: Point, strike: LogEntry, history: Pro
 
 
 def _offsets_are_never_sent(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
-    added = next(reversed(history.sent("AddOffsetsToTxn")), None)
-    if not point.kills_broker or added is None or added.error or history.sent("TxnOffsetCommit", added.arrived_ns):
+    return _client_with_unsent_offsets(history) if point.kills_broker else None
+
+
+def _client_with_unsent_offsets(history: ProgramHistory, since_ns: int = 0) -> str | None:
+    """Return the id of a client whose last AddOffsetsToTxn has succeeded, and was not followed by a TxnOffsetCommit."""
+    added = next(reversed(history.sent("AddOffsetsToTxn", since_ns)), None)
+    if added is None or added.error or history.sent("TxnOffsetCommit", added.arrived_ns):
         return None
     return added.client_id
 
@@ -135,6 +140,15 @@ def hangs_by_chance(history: ProgramHistory) -> bool:
     return is_silent and first.member == second.member and not (history.strike and history.strike.api == "SyncGroup")
 
 
+def stalled_transaction(history: ProgramHistory) -> str:
+    """Return a note if a program that has not resumed after a fault of `certify` shows librdkafka's stall, or ""."""
+    client_id = _client_with_unsent_offsets(history, history.fault_ns)
+    if client_id is None or history.library(client_id).name != "librdkafka":
+        return ""
+    return f"it sent no TxnOffsetCommit after its last AddOffsetsToTxn, which matches a known bug: {_STALL}"
+
+
+_STALL = "librdkafka stalls after AddOffsetsToTxn if the group's coordinator has been down, as it does on Apache Kafka"
 _TRANSACTION_REQUESTS = ("InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "TxnOffsetCommit", "EndTxn")
 KNOWN_BUGS: Final = (
     KnownBug(
@@ -149,9 +163,7 @@ KNOWN_BUGS: Final = (
         _sequence_is_reused_after_abort, is_proved_by_requests=True,
     ),
     KnownBug(
-        "librdkafka", ((2, 16), (2, 16)), "stuck",
-        "librdkafka stalls after AddOffsetsToTxn if the group's coordinator has been down, as it does on Apache Kafka",
-        _offsets_are_never_sent, is_proved_by_requests=True,
+        "librdkafka", ((2, 16), (2, 16)), "stuck", _STALL, _offsets_are_never_sent, is_proved_by_requests=True,
     ),
     KnownBug(
         "aiokafka", ((0, 14), (0, 15)), "lost",

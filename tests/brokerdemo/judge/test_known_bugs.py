@@ -4,7 +4,8 @@ from functools import partial
 
 import pytest
 
-from brokerdemo.judge.known_bugs import hangs_by_chance, known_bug
+from brokerdemo.certify.outcome import Outcome
+from brokerdemo.judge.known_bugs import hangs_by_chance, known_bug, stalled_transaction
 from brokerdemo.judge.libraries import Library
 from tests.brokerdemo.judge.clients import MESSAGE_TOO_LARGE, NOT_ENOUGH_REPLICAS, TRANSACTION, Clients
 
@@ -306,3 +307,24 @@ def test_only_the_client_of_the_last_rejoin_can_hang_by_chance(clients):
             "SyncGroup", client_id=client_id, software="kafka-python 3.0" if client_id == "other" else "kgo 1.6"
         )
     assert not hangs_by_chance(clients.history)
+
+
+@pytest.mark.parametrize(
+    ("software", "requests", "is_named"),
+    [
+        ("librdkafka 2.16", "fault AddOffsetsToTxn FindCoordinator", True),
+        ("librdkafka 2.16", "fault AddOffsetsToTxn TxnOffsetCommit", False),
+        ("librdkafka 2.16", "AddOffsetsToTxn fault", False),
+        ("sarama 1.6", "fault AddOffsetsToTxn", False),
+    ],
+)
+def test_certify_names_a_stalled_transaction(clients, software, requests, is_named):
+    clients.software = software
+    for request in requests.split():
+        clients.now_ms += 1
+        if request == "fault":
+            clients.history.begin(clients.now_ns)
+        else:
+            clients.ask(request)
+    outcome = Outcome("rolling_restart", missing=["to write"], client_bug=stalled_transaction(clients.history))
+    assert ("stalls after AddOffsetsToTxn" in outcome.notes()[-1]) is is_named
