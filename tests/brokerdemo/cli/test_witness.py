@@ -129,6 +129,8 @@ class Lecture:
 
     def _from_outside(self, verb: str, broker: str, name: str = "") -> None:
         pid = next(one["pid"] for one in self.status["brokers"] if one["id"] == int(broker))
+        if pid is None and verb != "!reassign":
+            raise ProcessLookupError(f"broker {broker} has exited")
         if verb == "!signal":
             os.kill(pid, signal.Signals[f"SIG{name}"])
         elif verb == "!break-disk":
