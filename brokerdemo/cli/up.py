@@ -30,7 +30,8 @@ def add(app: typer.Typer) -> None:
             "brokerdemo up --dashboard           # also open the dashboard",
             "brokerdemo up --topic orders:12:3 --session-timeout 6s",
             "brokerdemo up --load 200/s          # measure outages under a higher load",
-            "brokerdemo up --no-certificates     # detect crashes only by timeout",
+            "brokerdemo up --like-kafka          # fail over as slowly as Apache Kafka",
+            "brokerdemo up --set num.partitions=3",
             "brokerdemo up --coordination 3      # use three coordination servers",
             "brokerdemo up --connect zk1:2181    # use an existing ZooKeeper",
             "brokerdemo up --tls --sasl me:pw    # add a listener with TLS and SASL",
@@ -164,4 +165,5 @@ def _print_config(settings: dict[str, Setting], as_json: bool) -> None:
         values = {name: setting._asdict() for name, setting in settings.items()}
         screen.emit({"settings": values}, schema="brokerdemo.config/1")
     else:
-        screen.print_table(("SETTING", "VALUE", "FROM"), [(n, s.value or "-", s.origin) for n, s in settings.items()])
+        rows = [(name, line, origin) for name, (text, origin) in settings.items() for line in text.splitlines() or "-"]
+        screen.print_table(("SETTING", "VALUE", "FROM"), rows)

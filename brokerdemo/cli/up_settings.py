@@ -2,7 +2,7 @@
 
 import inspect
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple, TypeVar
 
@@ -13,9 +13,12 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.up_options import KAFKA_VERSIONS, UpOption, UpOptions, up_options
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.settings.like_kafka import LIKE_KAFKA_OPTIONS
 
 OPTIONS = {option.name: option for option in up_options().values()}
 """The cluster options by name. Each can be set on the command line, in the environment or in a file."""
+_REPEATABLE = ("topic", "set")
+_NEGATABLE = ("certificates", "like-kafka")
 
 Given = Mapping[str, str | bool | list[str] | None]
 """The option values as typer passes them to a command, keyed by parameter name."""
@@ -33,18 +36,24 @@ def with_up_options(command: _Command) -> _Command:
 
 def _parameter(option: UpOption) -> inspect.Parameter:
     kind, default = str, ""  # type: Any, Any
-    flag = f"--{option.name}"
     if option.is_flag:
-        kind, default = bool, False
-        flag = f"--no-{option.name}" if option.default == "true" else flag
-    elif option.name == "topic":
+        kind, default = bool | None, None
+    elif option.name in _REPEATABLE:
         kind, default = list[str] | None, None
-    names = [option.short, flag] if option.short else [flag]
-    if option.name == "wait":
-        names.append("--within")  # the name that all other commands use
-    info = typer.Option(*names, metavar=option.metavar or None, help=option.does)
+    annotation = Annotated[kind, command_line_option(option.name)]
     name = option.name.replace("-", "_")
-    return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=Annotated[kind, info])
+    return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=annotation)
+
+
+def command_line_option(name: str) -> Any:
+    """Return the typer declaration of an option of `up`, such as `like-kafka`. A flag's value is None if not given."""
+    option = OPTIONS[name]
+    flags = [f"--{name}/--no-{name}" if name in _NEGATABLE else f"--{name}"]
+    if option.short:
+        flags.insert(0, option.short)
+    if name == "wait":
+        flags.append("--within")  # the name that all other commands use
+    return typer.Option(*flags, metavar=option.metavar or None, help=option.does, show_default=False)
 
 
 class Setting(NamedTuple):
@@ -61,9 +70,15 @@ def read_options(given: Given) -> UpOptions:
 
 def parse_settings(settings: Mapping[str, Setting]) -> UpOptions:
     """Parse the result of `find_settings`. Raise ClusterError for an invalid value, naming where it was set."""
+    return UpOptions(**parse_fields(settings))
+
+
+def parse_fields(settings: Mapping[str, Setting]) -> dict[str, Any]:
+    """Parse some options into arguments for `UpOptions`. Raise ClusterError like `parse_settings`."""
     values: dict[str, Any] = {}
     for field, option in up_options().items():
-        setting = settings[option.name]
+        if (setting := settings.get(option.name)) is None:
+            continue
         text = setting.value or option.default
         origin = setting.origin if setting.origin.startswith(("--", "$")) else f"{setting.origin}: {option.name}"
         try:
@@ -77,49 +92,89 @@ def parse_settings(settings: Mapping[str, Setting]) -> UpOptions:
         except ClusterError as error:
             what = error.what.removeprefix(f"{origin}: ")
             raise ClusterError(error.code, f"{origin}: {what}", error.why, error.do) from None
-    return UpOptions(**values)
+    return values
 
 
 def find_settings(given: Given, defaults: Mapping[str, str] | None = None) -> dict[str, Setting]:
     """Return each option's value, by precedence: command line, environment, ./brokerdemo.toml, user config, default."""
-    config_home = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))
-    paths = [Path("brokerdemo.toml"), config_home / "brokerdemo/config.toml"]
-    files = {path.absolute(): _read_file(path.absolute()) for path in paths if os.path.isfile(path)}
-    settings = {}
-    for name, option in OPTIONS.items():
-        flag, variable = given[name.replace("-", "_")], "BROKERDEMO_" + name.replace("-", "_").upper()
+    chosen = _chosen_settings(given, _read_files())
+    settings = {name: Setting((defaults or {}).get(name, one.default), "default") for name, one in OPTIONS.items()}
+    if _is_like_kafka(chosen):
+        settings |= {name: Setting(value, "like-kafka") for name, value in LIKE_KAFKA_OPTIONS.items()}
+    return settings | chosen
+
+
+def _chosen_settings(given: Given, files: Mapping[Path, Mapping[str, str]]) -> dict[str, Setting]:
+    """Return the options that the user has set, each from the source with the highest precedence."""
+    chosen = {}
+    for name in OPTIONS:
+        flag, variable = given.get(name.replace("-", "_")), "BROKERDEMO_" + name.replace("-", "_").upper()
         sources = [
-            (f"--{name}", _text(option.default == "false" if flag is True else flag) if flag else None),
+            (f"--{name}", _text(name, flag) if flag or flag is False else None),
             (f"${variable}", os.environ.get(variable)),
             *((str(path), values.get(name)) for path, values in files.items()),
-            ("default", (defaults or {}).get(name, option.default)),
         ]
-        settings[name] = next(Setting(value, origin) for origin, value in sources if value is not None)
-    return settings
+        found = [Setting(value, origin) for origin, value in sources if value is not None]
+        if name == "set" and len(found) > 1:
+            # Precedence applies to each key, so that one --set does not discard the other settings of a file.
+            assignments = "\n".join(one.value for one in reversed(found) if one.value)
+            chosen[name] = Setting(assignments, ", ".join(one.origin for one in found))
+        elif found:
+            chosen[name] = found[0]
+    return chosen
+
+
+def _is_like_kafka(chosen: Mapping[str, Setting]) -> bool:
+    switch = {name: setting for name, setting in chosen.items() if name == "like-kafka"}
+    return bool(parse_fields(switch).get("like_kafka"))
+
+
+def chosen_behaviour(**flags: str | bool | list[str] | None) -> dict[str, Setting]:
+    """Return those options for the brokers' behaviour that the user has set. `parse_fields` parses the result.
+
+    This is for `certify`, `explore` and `scenario run`, which ignore most of the environment and of the config files.
+    They look for `like-kafka`, `set` and `kafka-version` where `up` does. They take `session-timeout` and
+    `certificates` from the command line, and from the other sources only to override `like-kafka`.
+
+    An invalid config file does not stop these commands. It is ignored with a warning.
+
+    Args:
+        **flags: The values of the command's own options, such as `like_kafka=True` or `set=["num.partitions=3"]`.
+
+    Raises:
+        ClusterError: If a value is invalid. The message says where it was set.
+    """
+    try:
+        chosen = _chosen_settings(flags, _read_files())
+    except ClusterError as error:
+        chosen = _chosen_settings(flags, {})
+        if "kafka-version" not in chosen:
+            screen.warn(f"{error.what}, so no Kafka version is read from a file, nor any other option")
+    from_anywhere = {"like-kafka", "set", "kafka-version", *(LIKE_KAFKA_OPTIONS if _is_like_kafka(chosen) else ())}
+    chosen = {
+        name: setting
+        for name, setting in chosen.items()
+        if setting.value and (name in from_anywhere or setting.origin == f"--{name}")
+    }
+    version = chosen.get("kafka-version")
+    if version and version.value not in map(str, KAFKA_VERSIONS):
+        what = f"{version.origin}: {version.value!r} is not a Kafka version that can be chosen"
+        raise opt.usage(what, "use the major version, 3 or 4")
+    parse_fields(chosen)
+    return chosen
 
 
 def chosen_kafka_version(flag: str) -> str:
-    """Return the Kafka version that the user has chosen, "3" or "4", or "" if none is set.
+    """Return the Kafka version that the user has chosen, "3" or "4", or "" if none is set."""
+    version = chosen_behaviour(kafka_version=flag).get("kafka-version")
+    return version.value if version else ""
 
-    This is for `certify`, `explore` and `scenario run`. They ignore the other settings of `up`, but look for the
-    version where `up` does: in `flag` (the value of `--kafka-version`), then in $BROKERDEMO_KAFKA_VERSION, and then in
-    brokerdemo.toml and the user's config file.
 
-    An invalid config file does not stop these commands. It is ignored, with a warning if neither the flag nor the
-    variable is set. Raise ClusterError (usage) for an unknown version; the message says where it was set.
-    """
-    given = dict.fromkeys((name.replace("-", "_") for name in OPTIONS), "") | {"kafka_version": flag}
-    try:
-        version, origin = find_settings(given, {"kafka-version": ""})["kafka-version"]
-    except ClusterError as error:
-        variable = "BROKERDEMO_KAFKA_VERSION"
-        version, origin = (flag, "--kafka-version") if flag else (os.environ.get(variable, ""), f"${variable}")
-        if not version:
-            screen.warn(f"{error.what}, so no Kafka version is read from a file")
-    if version and version not in map(str, KAFKA_VERSIONS):
-        what = f"{origin}: {version!r} is not a Kafka version that can be chosen"
-        raise opt.usage(what, "use the major version, 3 or 4")
-    return version
+def _read_files() -> dict[Path, dict[str, str]]:
+    """Return the options in ./brokerdemo.toml and in the user's config file, in the order of their precedence."""
+    config_home = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))
+    paths = [Path("brokerdemo.toml"), config_home / "brokerdemo/config.toml"]
+    return {path.absolute(): _read_file(path.absolute()) for path in paths if os.path.isfile(path)}
 
 
 def _read_file(path: Path) -> dict[str, str]:
@@ -150,14 +205,23 @@ def _read_file(path: Path) -> dict[str, str]:
         if name not in OPTIONS:
             what, why = f"{path}: {key!r} is not a setting of `up`", f"there are {', '.join(OPTIONS)}"
             raise ClusterError(Code.USAGE, what, why, do)
-        if isinstance(value, dict):
+        if isinstance(value, dict) and name != "set":
             raise opt.usage(f"{path}: {key!r} is a table, and must be a value", do)
-        values[name] = _text(value)
+        values[name] = _text(name, list(_assignments(value)) if isinstance(value, dict) else value)
     return values
 
 
-def _text(value: object) -> str:
-    """Convert a value to its command-line spelling."""
+def _assignments(table: Mapping[str, object], prefix: str = "") -> Iterator[str]:
+    """Yield `KEY=VALUE` for each entry of a `[set]` table. TOML reads `num.partitions = 3` as a nested table."""
+    for key, value in table.items():
+        if isinstance(value, dict):
+            yield from _assignments(value, f"{prefix}{key}.")
+        else:
+            yield f"{prefix}{key}={_text(key, value)}"
+
+
+def _text(name: str, value: object) -> str:
+    """Convert the value of an option to the text that its parser reads."""
     if isinstance(value, list):
-        return ",".join(map(str, value))
+        return ("\n" if name == "set" else ",").join(map(str, value))
     return str(value).lower() if isinstance(value, bool) else str(value)

@@ -129,6 +129,7 @@ class ClusterContext:
             "advertise": format_endpoints(options.advertised_at(port_place)),
             "request_log": os.fspath(directory / "requests.ndjson") if options.certifies else None,
             "kafka_version": options.kafka_version,
+            "like_kafka": options.like_kafka,
             "fences": options.unsafe != NO_FENCE,
         }
         if options.tls or options.sasl:

@@ -19,6 +19,7 @@ import trio
 import brokerdemo
 import coordination
 from brokerdemo import znodes
+from brokerdemo.broker.config.config_znodes import change_config
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.data_directories import up_arguments
@@ -43,6 +44,7 @@ from brokerdemo.listeners import PLAINTEXT, SECURE_LISTENERS, Address, added_lis
 from brokerdemo.observe.events import partition_name, some
 from brokerdemo.observe.model.entities import Leadership
 from brokerdemo.plurals import plural
+from brokerdemo.settings.assignments import as_texts
 from coordination.connect_string import host_and_port
 from coordination.exception_groups import first_leaf
 
@@ -131,6 +133,7 @@ class Startup:
             security_files.make(context.paths.security_dir, [options.host, *names], options)
         brokers = [context.new_broker(broker_id) for broker_id in options.ids]
         await self._connect()
+        await self._store_settings()
         await self._reserve_topics()
         controller = await self._start_brokers(brokers, since)
         await drain.clean_up(context, options.ids)  # the last supervisor may have ended during a drain
@@ -339,6 +342,12 @@ class Startup:
         except* (ClusterError, coordination.CoordinationError) as group:
             if not self._context.brokers.stopping:
                 print(f"the prober was not started: {first_leaf(group)}", file=sys.stderr, flush=True)
+
+    async def _store_settings(self) -> None:
+        """Write the settings of `--set` before the brokers start, so that no client is served without them."""
+        if settings := as_texts(dict(self._options.settings)):
+            async with self._context.coordination.client("up") as zk:
+                await change_config(zk, znodes.CONFIG_CLUSTER, lambda stored: {**stored, **settings})
 
     async def _reserve_topics(self) -> None:
         """Reserve the names of the initial topics, so that the brokers do not create them automatically.

@@ -19,6 +19,7 @@ from brokerdemo.listeners import (
 )
 from brokerdemo.observe.events import NO_FENCE
 from brokerdemo.plurals import plural
+from brokerdemo.settings.like_kafka import LIKE_KAFKA_OPTIONS
 
 DEFAULT_BASE_PORT = 19092
 DEFAULT_COORDINATION_PORT = 12181
@@ -104,7 +105,7 @@ class UpOption:
 
     @property
     def is_flag(self) -> bool:
-        """True for a boolean option. Its command-line flag takes no value and inverts the default."""
+        """True for a boolean option. Its command-line flag takes no value."""
         return self.default in ("true", "false")
 
 
@@ -122,6 +123,8 @@ def _option(
     """Define a field of `UpOptions` that users can set. `text` overrides the default for the command line."""
     text = text or ("" if default in (None, ()) else str(default).lower())
     option = UpOption(name, does.replace("DEFAULT", text), metavar, short, text, read, secret)
+    if name in LIKE_KAFKA_OPTIONS:
+        default = None  # `UpOptions.__post_init__` chooses it
     return field(default=default, repr=not secret, metadata={"option": option})
 
 
@@ -174,6 +177,21 @@ def _topics(text: str) -> tuple[TopicSpec, ...]:
     return () if text == "none" else tuple(TopicSpec.parse(word) for word in _words(text))
 
 
+def _assignments(text: str) -> tuple[tuple[str, str], ...]:
+    """Parse `KEY=VALUE` pairs, of which the last wins for each key.
+
+    A line break separates two pairs. So does a comma, except within a value such as `compact,delete`.
+    """
+    pairs = {}
+    for assignment in re.split(r"\n|,(?=\s*[\w.-]+=)", text):
+        key, equals, value = assignment.partition("=")
+        if not key.strip() or not equals:
+            what = f"{assignment!r} is not KEY=VALUE"
+            raise ClusterError(Code.USAGE, what, "", "brokerdemo up --set num.partitions=3")
+        pairs[key.strip()] = value.strip()
+    return tuple(pairs.items())
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UpOptions:
     """The options of a new cluster. The constructor validates them and raises a usage error.
@@ -186,6 +204,8 @@ class UpOptions:
     * Without `data`, the data is stored in the state directory and `down` deletes it.
     * `advertise` lists the addresses that brokers give to clients. It defaults to `host`. A port is the first broker's.
     * `topics=None` creates `demo` with 6 partitions and up to 3 replicas. An empty tuple creates no topic.
+    * `like_kafka` chooses the defaults of `session_timeout_ms`, `certificates` and `kafka_version` in the constructor.
+      `dataclasses.replace` passes all three, so it cannot turn the switch on or off.
     """
 
     brokers: int = _option(5, _integer, "brokers", "N", "Number of brokers (default: DEFAULT).", short="-n")
@@ -213,6 +233,17 @@ class UpOptions:
         "N/s",
         "Rate of the test writes that measure outages; 0 disables them (default: DEFAULT).",
         text="20/s",
+    )
+    like_kafka: bool = _option(
+        False,
+        _boolean,
+        "like-kafka",
+        "",
+        "Use the defaults of Apache Kafka 4 wherever a client can notice a difference. A failover then takes about "
+        "9 s. Other options override these defaults.",
+    )
+    settings: tuple[tuple[str, str], ...] = _option(
+        (), _assignments, "set", "KEY=VALUE", "Cluster setting to apply before the first client connects. Repeatable."
     )
     session_timeout_ms: int = _option(
         1_500,
@@ -300,6 +331,10 @@ class UpOptions:
     """The process group of the command that starts the cluster. The commands of one script share it."""
 
     def __post_init__(self) -> None:
+        for name, option in up_options().items():
+            if option.name in LIKE_KAFKA_OPTIONS and getattr(self, name) is None:
+                default = LIKE_KAFKA_OPTIONS[option.name] if self.like_kafka else option.default
+                object.__setattr__(self, name, option.read(default))
         for mistake in self._errors():
             raise ClusterError(Code.USAGE, *mistake)
 
@@ -334,6 +369,8 @@ class UpOptions:
                 "use the major version, 3 or 4",
                 "brokerdemo up --kafka-version 4",
             )
+        if self.settings:
+            yield from self._invalid_settings()
         if self.coordination not in (1, 3, 5, 7):
             yield (
                 f"{self.coordination} coordination servers cannot be started",
@@ -383,6 +420,16 @@ class UpOptions:
         except ValueError as error:
             do = "brokerdemo up --advertise localhost,DOCKER://host.docker.internal:29092"
             yield (f"--advertise {self.advertise} cannot be used", str(error), do)
+
+    def _invalid_settings(self) -> Iterator[tuple[str, str, str]]:
+        # These are imported late, because most commands do not need the definitions of the settings.
+        from brokerdemo.settings.assignments import check_initial_settings
+        from brokerdemo.settings.definitions import chosen_defaults
+
+        defaults = chosen_defaults(self.kafka_version, like_kafka=self.like_kafka)
+        for rejected in check_initial_settings(dict(self.settings), defaults):
+            do = f"--set {rejected.hint}=..." if rejected.hint else ""
+            yield (f"{rejected.name} cannot be set for the cluster", rejected.reason, do)
 
     def _check_listeners(self) -> None:
         """Raise ValueError unless every broker can have the listeners of `advertise`."""
@@ -473,6 +520,7 @@ class UpOptions:
                 "topics": None if topics is None else tuple(TopicSpec(**topic) for topic in topics),
                 "broker_ids": None if ids is None else tuple(ids),
                 "racks": tuple(payload.get("racks", ())),
+                "settings": tuple((key, value) for key, value in payload.get("settings", ())),
             }
         )
 

@@ -19,6 +19,7 @@ from brokerdemo.kafka.schema import INT32_MAX, INT64_MAX
 from brokerdemo.listeners import PLAINTEXT, SECURE_LISTENERS, added_listeners, format_endpoints, parse_endpoints
 from brokerdemo.observe.events import UNCLEAN_ELECTIONS
 from brokerdemo.replication.partition import ReplicationSettings
+from brokerdemo.settings.like_kafka import LIKE_KAFKA_SETTINGS
 from brokerdemo.settings.model import (
     BROKER,
     CLUSTER,
@@ -417,13 +418,18 @@ KAFKA_DEFAULTS: dict[int, dict[str, Value]] = {
 """The defaults that `--kafka-version` chooses. It has no other effect."""
 
 
+def chosen_defaults(kafka_version: int, *, like_kafka: bool) -> dict[str, Value]:
+    """Return the defaults that `--kafka-version` and `--like-kafka` choose."""
+    return {**KAFKA_DEFAULTS[kafka_version], **(LIKE_KAFKA_SETTINGS if like_kafka else {})}
+
+
 def start_values(start: StartSettings) -> dict[str, Value]:
     """Return the values of the settings that are determined by the broker's startup options."""
     advertised = start.advertised()
     protocols = [f"{name}:{name}" for name in (PLAINTEXT, *SECURE_LISTENERS)]
     protocols += [f"{name}:{PLAINTEXT}" for name in added_listeners(advertised)]
     return {
-        **KAFKA_DEFAULTS[start.kafka_version],
+        **chosen_defaults(start.kafka_version, like_kafka=start.like_kafka),
         BROKER_ID.name: start.broker_id,
         "node.id": start.broker_id,
         BROKER_RACK.name: start.rack,

@@ -38,6 +38,7 @@ class StartSettings:
         security_dir: Enables `secure_port`, with TLS, SASL or both, depending on the files in this directory.
         fences: If False, the broker keeps serving when cut off from the coordination service, which loses records.
         kafka_version: The major version of Apache Kafka whose defaults the dynamic settings have.
+        like_kafka: Whether the dynamic settings have the defaults of `--like-kafka`.
     """
 
     broker_id: int
@@ -57,6 +58,7 @@ class StartSettings:
     security_dir: str | None = None
     fences: bool = True
     kafka_version: int = 3
+    like_kafka: bool = False
 
     def __post_init__(self) -> None:
         if self.broker_id < 0:

@@ -17,16 +17,16 @@ from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.replies import AppliedSetting, ConfigGetReply, ConfigSetReply, RejectedSetting, SettingValue
 from brokerdemo.cluster.waiting import Timeout, wait_until
-from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import JSON, some
+from brokerdemo.settings.assignments import as_texts
 from brokerdemo.settings.definitions import (
-    KAFKA_DEFAULTS,
     LEGACY_CONFIGS,
     SESSION_TIMEOUT_MS,
     SETTINGS,
     UNCLEAN_LEADER_ELECTION,
     check_listeners,
+    chosen_defaults,
     start_values,
 )
 from brokerdemo.settings.group_timing import check_timing
@@ -66,7 +66,8 @@ async def _in_force(context: ClusterContext, zk: coordination.Client, scope: str
         by_znode[path] = SETTINGS.check(path_kind, (await read_config(zk, path))[0].config)[0]
     member = context.brokers.by_id.get(broker)
     options = context.options
-    start = KAFKA_DEFAULTS[options.kafka_version] | {SESSION_TIMEOUT_MS.name: options.session_timeout_ms}
+    start = chosen_defaults(options.kafka_version, like_kafka=options.like_kafka)
+    start[SESSION_TIMEOUT_MS.name] = options.session_timeout_ms
     if member is not None:
         start |= start_values(member.start_settings)
     return Settings.of(start, by_znode, broker)
@@ -231,21 +232,6 @@ async def checked(context: ClusterContext, scope: str, settings: Mapping[str, An
         raise ClusterError(Code.USAGE, what, "\n".join(map(str, rejected)), do)
     if rejected:
         raise _usage(scope, rejected[0])
-    return config
-
-
-def as_texts(settings: Mapping[str, Any]) -> dict[str, str]:
-    """Convert values to strings, and durations to ms: `session.timeout=2s` becomes `session.timeout.ms=2000`."""
-    config: dict[str, str] = {}
-    for name, value in settings.items():
-        in_ms = name if name.endswith(".ms") else f"{name}.ms"
-        text = as_text(value)
-        if in_ms in SETTINGS and not text.lstrip("-").isdigit():
-            try:
-                name, text = in_ms, str(parse_ms(text))
-            except ValueError:
-                pass  # validation reports the invalid value later
-        config[name] = text
     return config
 
 

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions, up_options
 from brokerdemo.errors import ClusterError
+from brokerdemo.settings.like_kafka import LIKE_KAFKA_OPTIONS
 
 CHOSEN_BY_HARNESS: Final = ("name", "connect", "base_port", "data", "wait", "log_requests")
 """The options of `up` that say where and how a cluster runs. A temporary cluster must not collide with another."""
@@ -17,6 +18,7 @@ FIELDS: Final = {
     name: field
     for field, option in _OPTIONS.items()
     if (name := "topics" if field == "topics" else option.name.replace("-", "_")) not in CHOSEN_BY_HARNESS
+    and field != "settings"  # both have their own argument `settings`, a mapping
 }
 """The field of `UpOptions` that each argument sets."""
 _WITH_ALIASES: Final = {"n": "brokers", **FIELDS}
@@ -71,6 +73,8 @@ def _combine(values: Mapping[str, Any]) -> UpOptions | str:
 def _parse(name: str, value: Any) -> Any:
     field = _WITH_ALIASES[name]
     option = _OPTIONS[field]
+    if value is None and option.name in LIKE_KAFKA_OPTIONS:
+        return None  # the default depends on `like_kafka`
     if option.is_flag and not (value and isinstance(value, str)):
         return bool(value)
     if value is None or value is False:
