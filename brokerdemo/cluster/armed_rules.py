@@ -18,6 +18,7 @@ from brokerdemo.broker.serving.request_tally import Tally
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import FaultInjector
+from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.fault_table import CLIENTS, EVERY_PROCESS, FaultTable
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.replies import ActiveFault
@@ -178,6 +179,8 @@ class RequestFaults:
         sentence = f"{point.request} of client {struck['client_id'] or '(no id)'}: {point.effect}"
         fields: dict[int | str, FaultCause] = {broker: {"rule": armed.name, "at": str(point), "strike": sentence}}
         kind, signum = ("kill", signal.SIGKILL) if point.kills_broker else ("request", None)
+        if point.outage_ms and isinstance(process := self._injector.process(broker), LocalBroker):
+            process.delay_failover(point.outage_ms)
         # With `t0_ns` the injector accepts a dead broker. Another command may have killed it in the meantime.
         (fault,) = self._injector.inject([broker], kind, signum, t0_ns=struck["t_ns"], fields=fields)
         if signum is None:

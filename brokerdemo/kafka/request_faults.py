@@ -34,6 +34,8 @@ STOP_CLIENT_HOLD_MS: Final = 1500
 """The default time for which a request is held after SIGTERM. A client that exits sooner has not waited for it."""
 IDLE_MS: Final = 200
 """The default time for which a connection must be idle before `disconnect` closes it."""
+KAFKA_OUTAGE_MS: Final = 10_000
+"""How long Apache Kafka takes to replace a dead broker: `broker.session.timeout.ms`, and a second for the election."""
 INPUT: Final = "Input"
 """The request name of the points at which `explore` feeds an odd record instead of injecting a fault."""
 
@@ -72,7 +74,7 @@ ODD_INPUTS: Final[Mapping[Action, str]] = {
     Action.ABORTED_TRANSACTION: "a record belongs to an aborted transaction",
     Action.OFFSET_GAP: "a transaction marker leaves a gap in the offsets",
 }
-_TIMED: Final = (Action.DELAY, Action.THROTTLE, Action.ERROR, Action.DISCONNECT, *SIGNALS_CLIENT)
+_TIMED: Final = (Action.DELAY, Action.THROTTLE, Action.ERROR, Action.DISCONNECT, Action.KILL_BROKER, *SIGNALS_CLIENT)
 
 
 class LegalErrors(NamedTuple):
@@ -105,6 +107,7 @@ CONTROLLER_REQUESTS: Final = (
 AUTHENTICATE: Final = "SaslAuthenticate"
 _TOPIC, _GROUP = "TOPIC_AUTHORIZATION_FAILED", "GROUP_AUTHORIZATION_FAILED"
 _TRANSACTIONAL_ID = "TRANSACTIONAL_ID_AUTHORIZATION_FAILED"
+_ERRORS_OF_A_TOPIC = (_TOPIC, _UNKNOWN, "UNSTABLE_OFFSET_COMMIT")
 
 LEGAL_ERRORS: Final[Mapping[str, LegalErrors]] = {
     "Produce": LegalErrors(
@@ -175,9 +178,9 @@ _POINT = re.compile(r"(\w+)(?:#(\d{1,9}))?:(before|after):(\w+)(?:=([^@]+))?(?:@
 class Point:
     """A fault at the `nth` request of a kind, before or `after` the request takes effect.
 
-    `ms` is the duration of a delay, a throttle, an error or a pause, or how long the action waits: before it kills a
-    client or closes an idle connection, or after SIGTERM before it releases the request. With a `topic`, only requests
-    that name this topic count. Raises `ValueError` for a fault that Kafka cannot produce.
+    `ms` is the duration of a delay, a throttle, an error, a pause or a killed broker's outage, or how long the action
+    waits: before it kills a client or closes an idle connection, or after SIGTERM before it releases the request. With
+    a `topic`, only requests that name this topic count. Raises `ValueError` for a fault that Kafka cannot produce.
     """
 
     request: str
@@ -255,12 +258,23 @@ class Point:
     def effect(self) -> str:
         """The fault's effect as a clause, such as `it is rejected with NOT_COORDINATOR`."""
         sentence = _SENTENCES[self.action, self.after].format(error=self.error, duration=format_ms(self.ms))
+        if self.outage_ms:
+            return f"{sentence}; the failover takes {format_ms(self.outage_ms)}"
         retries = "these records" if self.persists_for_records else "its retries"
         return f"{sentence}, and so are {retries} for {format_ms(self.ms)}" if self.error and self.ms else sentence
 
     def concerns(self, topic: str) -> bool:
         """Return whether the point applies to a topic. Its own `topic` may be empty, or have `*` as a wildcard."""
         return fnmatchcase(topic, self.topic or "*")
+
+    @property
+    def spares_other_topics(self) -> bool:
+        """True if the point selects a topic, and Kafka returns its error for that topic and not for the whole request.
+
+        For example, a commit gets TOPIC_AUTHORIZATION_FAILED for one topic, but NOT_COORDINATOR for all of them.
+        """
+        is_of_partitions = self.request in ("Fetch", "ListOffsets") or self.error in _ERRORS_OF_A_TOPIC
+        return bool(self.topic) and is_of_partitions and self.request != "ConsumerGroupHeartbeat"
 
     @property
     def persists_for_records(self) -> bool:
@@ -273,6 +287,11 @@ class Point:
         if self.action is Action.ERROR:
             return bool(self.ms) or self.error in LEGAL_ERRORS[self.request].lasting
         return self.action is Action.EXPIRE
+
+    @property
+    def outage_ms(self) -> int:
+        """How long a killed broker is not replaced, as in `kill_broker=10s`, or 0 if the cluster's timing applies."""
+        return self.ms if self.action is Action.KILL_BROKER else 0
 
     @property
     def kills_broker(self) -> bool:
@@ -303,6 +322,8 @@ class Point:
                 arguments = [f'"{self.error}"', *["after=True"] * self.after, *[f"duration={duration}"] * bool(self.ms)]
             case Action.DELAY | Action.THROTTLE | Action.DISCONNECT:
                 arguments = [duration] * bool(self.ms)
+            case Action.KILL_BROKER:
+                arguments = [f"outage={duration}"] * bool(self.ms)
             case Action.KILL_CLIENT | Action.STOP_CLIENT:
                 arguments = ["process", *[f"delay={duration}"] * bool(self.ms)]
             case Action.PAUSE_CLIENT:

@@ -1,10 +1,11 @@
-"""Closes the session of another process, given the session's id and password.
+"""Closes or extends the session of another process, given the session's id and password.
 
 A supervisor that has proven a process dead calls this, so that the ephemeral znodes of the process are deleted at once
 and not after the session timeout. Any ZooKeeper server supports it: a client attaches to the session and closes it.
 """
 
 import ssl
+from contextlib import suppress
 from enum import Enum
 
 import trio
@@ -61,6 +62,21 @@ async def close_session(
             if outcome is not CloseOutcome.UNREACHABLE:
                 return outcome
     return CloseOutcome.UNREACHABLE
+
+
+async def extend_session(hosts: str, session_id: int, password: Secret, timeout_ms: int) -> None:
+    """Attach to another client's session and disconnect, so that the session expires `timeout_ms` from now.
+
+    Nothing happens if the session has already expired, or if no server responds.
+    """
+    for host, port in connect_string.parse(hosts).addresses:
+        connection = ClientConnection()
+        attach = connection.connect(ConnectRequest(0, 0, timeout_ms, session_id, password.reveal()))
+        with trio.move_on_after(ATTACH_TIMEOUT_MS / 1000), suppress(OSError, trio.BrokenResourceError):
+            async with await trio.open_tcp_stream(host, port) as stream:
+                await stream.send_all(attach)
+                if await stream.receive_some():
+                    return
 
 
 async def _close_at(host: str, port: int, session_id: int, password: bytes, tls: ssl.SSLContext | None) -> CloseOutcome:

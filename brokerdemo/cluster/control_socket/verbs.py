@@ -61,7 +61,8 @@ def targets() -> replies.TargetsReply: ...
 # `kill` and `pause` stream each stage as it is reached, as `{"step": {"fault", "target", "stage", "ms"}}`.
 @Verb
 def kill(
-    *, targets: Targets, signal: str = "KILL", wait: bool = True, within_ms: Ms = None, damage: str | None = None
+    *, targets: Targets, signal: str = "KILL", wait: bool = True, within_ms: Ms = None, damage: str | None = None,
+    outage_ms: int | None = None,
 ) -> replies.FaultsReply: ...
 @Verb
 def pause(

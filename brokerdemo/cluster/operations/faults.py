@@ -83,11 +83,14 @@ async def kill(context: ClusterContext, request: Request) -> FaultsReply:
             Code.USAGE, f"--{damage} cannot be combined with the signal {name}", "it requires SIGKILL",
             f"brokerdemo kill 3 --{damage}",
         )  # fmt: skip
+    outage_ms = request.whole("outage_ms", 0, most=FOR_MS_MAX)
     targets, state = await _find_live(context, request)
     if damage:
         faults = await _kill_with_damage(context, targets, state, damage)
     else:
         faults = context.faults.inject(targets, "pause" if name == "STOP" else "kill", SIGNALS[name])
+        for broker in brokers_among(targets) if outage_ms else ():
+            context.brokers.by_id[broker].delay_failover(outage_ms)
     return await _report(context, request, faults, wait=request.flag("wait", True))
 
 

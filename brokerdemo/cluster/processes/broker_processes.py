@@ -6,6 +6,9 @@ processes is a `_Run`.
 Death certificates work as follows. A broker sends the id and password of its session to the supervisor. Once the pidfd
 shows that the process has exited, the supervisor closes that session, so that failover need not wait for the session
 timeout. Certificates are kept in memory only, dropped after use, and never logged.
+
+A fault can ask for a longer outage, such as that of Apache Kafka. The supervisor then uses the certificate to keep the
+session alive for that long, whatever the session timeout, and closes it afterwards.
 """
 
 import json
@@ -33,8 +36,11 @@ from brokerdemo.observe.event_types import Event, FaultInjected, LostBy, Process
 from brokerdemo.observe.fault_kinds import LOSE_DISK, kind_of, lasting_fault
 from brokerdemo.observe.samples import BrokerSample
 from brokerdemo.settings.startup import StartSettings
+from coordination.client.close_session import extend_session
 
 RETRY_AFTER_S = 0.2
+EXTENDED_TIMEOUT_MS = 10_000
+"""The session timeout with which a dead broker's session is kept alive. It is renewed every `RETRY_AFTER_S`."""
 
 
 class _Run:
@@ -45,6 +51,8 @@ class _Run:
         self.channel = channel
         self.certificate: tuple[int, coordination.Secret] | None = None
         """The id and password of the broker's session; None once the supervisor has begun to close that session."""
+        self.outage_ms = 0
+        """How long the broker's session is kept alive after its death, if a fault has asked for that."""
         self.closing = False
         """True if the supervisor is closing the broker's session, or has closed it."""
         self.shuts_down = False
@@ -173,6 +181,11 @@ class LocalBroker(Process):
 
     # --- handling the broker's exit
 
+    def delay_failover(self, outage_ms: int) -> None:
+        """Keep the broker registered for `outage_ms` after its imminent death, unless it is restarted sooner."""
+        if self._run is not None:
+            self._run.outage_ms = outage_ms
+
     async def _watch_end(self, run: _Run, nursery: Background) -> None:
         ended_ns = await run.child.wait_ended()
         if run is self._run:
@@ -193,9 +206,11 @@ class LocalBroker(Process):
         The coordination server then deletes /workers/<id>, which the controller watches.
         """
         certificate, run.certificate = run.certificate, None
-        if certificate is None or not self._brokers.certificates:
+        if certificate is None or not (self._brokers.certificates or run.outage_ms):
             return
         session_id, password = certificate
+        if run.outage_ms:
+            await self._keep_session(run, session_id, password)
         began_ns = time.monotonic_ns()
         while True:
             run.closing = True
@@ -224,6 +239,12 @@ class LocalBroker(Process):
                 "ms": round((done_ns - began_ns) / 1e6, 3),
             }
         )
+
+    async def _keep_session(self, run: _Run, session_id: int, password: coordination.Secret) -> None:
+        with trio.move_on_after(run.outage_ms / 1000):
+            while run is self._run and not self._brokers.stopping:
+                await extend_session(self._brokers.connect, session_id, password, EXTENDED_TIMEOUT_MS)
+                await trio.sleep(RETRY_AFTER_S)
 
     def lost_by(self) -> LostBy:
         """Return why this broker's latest registration has ended, such as `session_timeout`.
