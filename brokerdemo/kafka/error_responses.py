@@ -72,6 +72,18 @@ def _admin_response(request: Request, error: ErrorCode) -> Any:
     return None
 
 
+def topic_results(response: Any) -> list[list[Any]]:
+    """Return the lists in which a response has the results of its topics. OffsetFetch has one for each group."""
+    match response:
+        case fetch.FetchResponse():
+            return [response.responses]
+        case transactions.AddPartitionsToTxnResponse():
+            return [response.results_by_topic]
+        case group_offsets.OffsetFetchResponse() if response.groups:
+            return [group.topics for group in response.groups]
+    return [response.topics]
+
+
 def reject_metadata(topic: metadata.MetadataResponseTopic, error: ErrorCode) -> None:
     """Change the metadata of a topic so that it has no leaders, or so that the topic itself has the error."""
     if error is not ErrorCode.LEADER_NOT_AVAILABLE:

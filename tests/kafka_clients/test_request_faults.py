@@ -10,13 +10,15 @@ from functools import partial
 
 import pytest
 from aiokafka.conn import create_conn
-from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka import OFFSET_INVALID, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
 from brokerdemo.broker.coordinators.transaction_coordinator_service import EXPIRY_INTERVAL_S
 from brokerdemo.errors import ClusterError
 from brokerdemo.external.commands import parse_bootstrap
+from brokerdemo.harness.control.selected_request import RequestFault
 from brokerdemo.harness.observation.topic_reader import committed_offsets, committed_records
+from brokerdemo.kafka.request_faults import Point, Rule
 from brokerdemo.scenario import NotStruck
 
 pytestmark = pytest.mark.brokers(n=3, session_timeout="8s", topics={})
@@ -110,6 +112,17 @@ def test_a_broker_that_dies_after_the_write_has_replicated_it(brokers):
         send(producer(brokers), topic, b"a")
     assert brokers.timeline(armed.faults[0].id)["signal"] == "KILL"
     assert stored(brokers, topic) == [b"a", b"a"]
+
+
+@pytest.mark.brokers(n=3, session_timeout="1s", topics={})
+def test_an_outage_outlasts_the_session_timeout_of_the_killed_broker(brokers):
+    topic = brokers.topic("orders", partitions=1)
+    rule = Rule(Point.parse(f"Produce:before:kill_broker=2s@{topic}"))
+    with RequestFault(rule, None, brokers.aio, brokers._run):
+        began_s = time.monotonic()
+        send(producer(brokers), topic, b"a")
+    assert time.monotonic() - began_s > 2
+    assert stored(brokers, topic) == [b"a"]
 
 
 COMMITS = """
@@ -255,6 +268,60 @@ def test_a_consumer_recovers_from_a_common_error_and_finds_its_state(brokers, re
         assert member.poll(PATIENCE_S).value() == value
     assert (brokers.leader(topic, 0) != leader) is (error == "FENCED_LEADER_EPOCH")
     assert brokers.view().replicas(topic, 0) == replicas
+
+
+def two_topics_of_one_broker(brokers):
+    """Return two topics with the same leader, so that a client names both in one request. Each has one record."""
+    topics = [brokers.topic(name) for name in ("secret", "orders")]
+    number = next(one for one in range(3) if brokers.leader(topics[1], one) == brokers.leader(topics[0], 0))
+    partitions = [TopicPartition(topics[0], 0, 0), TopicPartition(topics[1], number, 0)]
+    for one in partitions:
+        send(producer(brokers), one.topic, b"a", partition=one.partition)
+    return partitions
+
+
+def test_an_error_for_one_topic_spares_the_other_topics_of_a_fetch_and_of_a_commit(brokers):
+    secret, orders = two_topics_of_one_broker(brokers)
+    settings = {"bootstrap.servers": brokers.bootstrap, "group.id": orders.topic, "enable.auto.commit": False}
+    with closing(Consumer({**settings, "log_level": 0, "fetch.error.backoff.ms": 10})) as reader:
+        with brokers.on("Fetch", topic=secret.topic).error("TOPIC_AUTHORIZATION_FAILED", duration="60s"):
+            reader.assign([secret, orders])
+            messages = reader.consume(2, PATIENCE_S)
+            send(producer(brokers), orders.topic, b"b", partition=orders.partition)
+            while messages[-1].value() != b"b":
+                messages.append(reader.poll(PATIENCE_S))
+                assert not messages[-1].error() or messages[-1].topic() == secret.topic
+        assert {one.topic() for one in messages if one.error()} == {secret.topic}
+        secret.offset = orders.offset = 1
+        denied = brokers.on("OffsetCommit", topic=secret.topic).error("TOPIC_AUTHORIZATION_FAILED")
+        with denied, pytest.raises(KafkaException, match="TOPIC_AUTHORIZATION_FAILED"):
+            reader.commit(offsets=[secret, orders], asynchronous=False)
+        assert [one.offset for one in reader.committed([secret, orders], PATIENCE_S)] == [OFFSET_INVALID, 1]
+
+
+@pytest.mark.long
+def test_a_transaction_does_not_attempt_the_other_topics_of_a_denied_one(brokers):
+    secret, orders = two_topics_of_one_broker(brokers)
+    client = producer(brokers, **{"transactional.id": orders.topic})
+    client.init_transactions(PATIENCE_S)
+    client.begin_transaction()
+    with brokers.on("AddPartitionsToTxn", topic=secret.topic).error("TOPIC_AUTHORIZATION_FAILED"):
+        for one in (secret, orders):
+            client.produce(one.topic, b"b", partition=one.partition)
+        with pytest.raises(KafkaException) as failure:
+            client.commit_transaction(PATIENCE_S)
+    assert failure.value.args[0].code() == KafkaError.TOPIC_AUTHORIZATION_FAILED
+
+
+def test_a_fetch_whose_client_has_disconnected_reads_nothing(brokers):
+    topic = brokers.topic("orders", partitions=1)
+    settings = {"bootstrap.servers": brokers.bootstrap, "group.id": topic, "fetch.wait.max.ms": 30_000}
+    with brokers.watch() as seen:
+        with brokers.on("Fetch", topic=topic).delay("1ms", after=False) as fetch, closing(Consumer(settings)) as reader:
+            reader.assign([TopicPartition(topic, 0, 0)])
+            brokers.struck(fetch)
+        send(producer(brokers), topic, b"a")
+    assert (seen.written, seen.read) == (1, 0)
 
 
 @pytest.mark.parametrize("error", ["REBALANCE_IN_PROGRESS", "ILLEGAL_GENERATION"])

@@ -286,8 +286,8 @@ class Connection:
 
     def _handle(self, request: Request) -> None:
         try:
-            if self._apis.request_log is not None:
-                request = self._apis.request_log.logged(request, self._address, self._protocol.client_software)
+            if (log := self._apis.request_log) is not None:
+                request = log.logged(request, self._address, self.client_software, lambda: self.is_open)
             self._dispatch(request, self._call_handler)
         except Exception as error:
             self._failed(request, error)

@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import filterfalse
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -39,7 +40,8 @@ from brokerdemo.kafka.api.produce import (
     ProduceResponse,
 )
 from brokerdemo.kafka.api.reassignments import ElectLeadersRequest
-from brokerdemo.kafka.error_responses import error_response, reject_metadata
+from brokerdemo.kafka.api.transactions import AddPartitionsToTxnRequest
+from brokerdemo.kafka.error_responses import error_response, reject_metadata, topic_results
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.request_faults import (
     IMPLICIT_ADDS,
@@ -308,8 +310,36 @@ class _Strike:
         elif point.request == "Metadata":
             self.pending.intercept = self._reject_topics
             self.serve()
+        elif point.spares_other_topics and not all(map(point.concerns, self.facts.topics)):
+            self._reject_selected_topics(error)
         else:
             respond()
+
+    def _is_selected(self, topic: Any) -> bool:
+        return self._point.concerns(fault_states.topic_name(self.apis, topic))
+
+    def _reject_selected_topics(self, error: ErrorCode) -> None:
+        """Return the error for the topics that the point selects, and serve the other topics of the request."""
+        body, rejection = self.request.body, error_response(self.request, error)
+        if isinstance(body, AddPartitionsToTxnRequest):  # Kafka adds all partitions or none
+            for spared in filterfalse(self._is_selected, topic_results(rejection)[0]):
+                for partition in spared.results_by_partition:
+                    partition.partition_error_code = ErrorCode.OPERATION_NOT_ATTEMPTED
+            self.pending.answer(rejection)
+            return
+
+        def respond(response: Any) -> None:
+            for served, rejected in zip(topic_results(response), topic_results(rejection), strict=True):
+                served[:] = [*filterfalse(self._is_selected, served), *filter(self._is_selected, rejected)]
+            if topics:
+                body.topics = topics  # the request log describes the whole request
+            self.pending.answer(response)
+
+        # An OffsetFetch has its topics within its groups. It has no effect, so it can be served whole.
+        if topics := [] if isinstance(body, OffsetFetchRequest) else body.topics:
+            body.topics = list(filterfalse(self._is_selected, topics))
+        self.pending.intercept = respond
+        self.serve()
 
     async def _serve_after_election(self) -> None:
         """Let the handler find the error by itself, so that it names the new leader and spares other partitions."""

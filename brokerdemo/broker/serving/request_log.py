@@ -3,8 +3,8 @@
 `certify`, `explore` and `watch()` base their verdicts on it. Each line is written in one system call before the
 response is sent, so even a killed broker's log contains every response that a client received. If a fault withholds a
 response, the request's effect is logged all the same. Produce and JoinGroup requests are also logged on arrival,
-because their responses may come late or never. Fetches by followers are not logged. `kafka/request_log_entry.py` has
-the format.
+because their responses may come late or never. Fetches by followers are not logged, and neither is a fetch whose client
+has disconnected while it waited, because nobody reads its records. `kafka/request_log_entry.py` has the format.
 
 Kafka counterpart: kafka.request.logger.
 """
@@ -73,7 +73,9 @@ class RequestLog:
         self._broker_id = broker_id
         self._metadata = metadata
 
-    def logged(self, request: Request, client: str, software: str = "") -> Request:
+    def logged(
+        self, request: Request, client: str, software: str = "", is_connected: Callable[[], bool] = lambda: True
+    ) -> Request:
         """Wrap a request so that its response will be logged. `software` names the client's library."""
         if request.api is FETCH and request.body.replica.replica_id >= 0:
             return request
@@ -85,6 +87,8 @@ class RequestLog:
             self._write({"t_ns": asked_ns, **fields, "session_timeout_ms": request.body.session_timeout_ms})
 
         def log(response: Any, **more: object) -> None:
+            if request.api is FETCH and not is_connected():
+                return
             answered = _response_fields(self._metadata, request.body, response) | more
             if error := getattr(response, "error_code", 0):
                 answered["error"] = int(error)
