@@ -1,20 +1,17 @@
 """A child process that tests can start, pause, kill and restart.
 
-The child does not outlive its parent. It is stopped at interpreter exit, and on Linux the kernel kills it if the parent
-is killed. The latter needs the `setpriv` program and a start from the main thread, because the kernel ties the child to
-the thread that started it.
+The child does not outlive its parent. It is stopped at interpreter exit, and a guard ends it if the parent is killed.
 """
 
 import atexit
 import os
 import select
-import shutil
 import subprocess
-import sys
-import threading
 from collections.abc import Sequence
 from pathlib import Path
 from signal import SIGCONT, SIGSTOP, Signals
+
+from coordination.process_guard import ProcessGuard
 
 READY_TIMEOUT_S = 20.0
 STOP_TIMEOUT_S = 10.0
@@ -42,7 +39,7 @@ class Process:
         self.command = list(command)
         self.output = output
         self._child: subprocess.Popen[bytes] | None = None
-        atexit.register(self.stop)
+        self._guard = ProcessGuard()
 
     @property
     def pid(self) -> int:
@@ -54,7 +51,7 @@ class Process:
     @property
     def is_running(self) -> bool:
         """True if the process has been started and has not exited. A paused process counts as running."""
-        return self._child is not None and self._child.poll() is None
+        return not self.ended_within(0)
 
     def start(self, *, pass_fds: Sequence[int] = (), extra: Sequence[str] = ()) -> None:
         """Start the process without waiting for it to become ready.
@@ -68,18 +65,16 @@ class Process:
         """
         if self.is_running:
             raise RuntimeError(f"already running as {self.pid}")
-        guard: list[str] = []
-        setpriv = shutil.which("setpriv") if sys.platform == "linux" else None
-        if setpriv and threading.current_thread() is threading.main_thread():
-            guard = [setpriv, "--pdeathsig", "KILL", "--"]
-        with self.output.open("ab") as output:
+        atexit.register(self.stop)
+        with self.output.open("ab") as output, self._guard.starting() as announce:
             self._child = subprocess.Popen(
-                [*guard, *self.command, *extra],
+                [*self.command, *extra],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
                 pass_fds=tuple(pass_fds),
                 start_new_session=True,
+                preexec_fn=announce,
             )
 
     def start_until_ready(self, *arguments: str) -> str:
@@ -115,18 +110,20 @@ class Process:
             self._child.wait(seconds)
         except subprocess.TimeoutExpired:
             return False
+        self._guard.release()
         return True
 
     def signal(self, number: Signals) -> None:
         """Send a signal to the process, if it is running."""
-        if self._child is not None:
-            self._child.send_signal(number)
+        if self.is_running:
+            os.kill(self.pid, number)
 
     def kill(self) -> None:
         """Send SIGKILL and wait for the process to exit."""
         if self._child is not None:
             self._child.kill()
             self._child.wait()
+            self._guard.release()
 
     def pause(self) -> None:
         """Suspend the process with SIGSTOP."""
@@ -146,7 +143,7 @@ class Process:
         child = self._child
         if child is None:
             return None
-        if child.poll() is None:
+        if self.is_running:
             child.send_signal(SIGCONT)  # a stopped process does not react to SIGTERM
             child.terminate()
             if not self.ended_within(STOP_TIMEOUT_S):

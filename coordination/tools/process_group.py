@@ -2,7 +2,6 @@
 
 import os
 import signal
-import subprocess
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -10,54 +9,26 @@ from typing import Any
 
 import trio
 
+from coordination.process_guard import ProcessGuard
 from coordination.recipes.base import background_task
 
 PASSED_ON = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 KILL_S = 1.0
 # Errors that mean the group has already exited. macOS raises PermissionError for unreaped processes.
 _GONE = (ProcessLookupError, PermissionError)
-_GUARD = 'read -r group && { read -r line; kill -s TERM -- "-$group"; sleep 1; kill -s KILL -- "-$group"; }'
 
 
-class Guard:
-    """A process that terminates a process group if this process dies, even by SIGKILL.
-
-    The guard runs in its own session and waits for its standard input to close. It then sends SIGTERM to the group, and
-    SIGKILL a second later.
-    """
-
-    def __init__(self) -> None:
-        self._shell: subprocess.Popen[bytes] | None = None
+class Guard(ProcessGuard):
+    """A `ProcessGuard` for a command that trio starts."""
 
     async def open_process(self, command: list[str], **options: Any) -> trio.Process:
         """Start a guarded command. Raise OSError if it cannot be started. This cannot be cancelled.
 
         `options` are those of `subprocess.Popen`, and must make the command the leader of a new process group.
         """
-        assert self._shell is None, "a guard has one process group at a time"
-        self._shell = subprocess.Popen(  # noqa: ASYNC220 - `release` must be able to reap it without awaiting
-            ["/bin/sh", "-c", _GUARD],
-            stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True,
-        )  # fmt: skip
-        assert self._shell.stdin is not None
-        pipe = self._shell.stdin.fileno()
-        with trio.CancelScope(shield=True):
-            try:
-                # The child sends its pid to the guard before exec, so that the command never runs unguarded.
-                process = await trio.lowlevel.open_process(
-                    command, preexec_fn=lambda: os.write(pipe, b"%d\n" % os.getpid()), **options
-                )
-            except OSError:
-                self.release()
-                raise
-        return process
-
-    def release(self) -> None:
-        """Stop guarding. Call this as soon as the group is empty, because the system may then reuse its id."""
-        if self._shell is not None:
-            with self._shell:  # closes the pipe and reaps the shell
-                self._shell.kill()
-            self._shell = None
+        with trio.CancelScope(shield=True), self.starting() as announce:
+            process = await trio.lowlevel.open_process(command, preexec_fn=announce, **options)
+        return process  # noqa: RET504 - mypy cannot know that the scope is never cancelled
 
 
 async def run_group(

@@ -61,7 +61,8 @@ def _inherited_state() -> object:
     cores = os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else None
     umask = os.umask(0o077)  # the only portable way to read it
     os.umask(umask)
-    return sys.executable, variables, limits, cores, umask, os.nice(0), os.geteuid(), os.getegid()
+    priority = os.getpriority(os.PRIO_PROCESS, 0)  # `os.nice(0)` would set it, which a sandbox may deny
+    return sys.executable, variables, limits, cores, umask, priority, os.geteuid(), os.getegid()
 
 
 _shared: ForkServer | None = None

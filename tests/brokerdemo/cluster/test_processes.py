@@ -224,3 +224,12 @@ def test_alive_detects_a_reused_pid() -> None:
     assert started is not None
     assert alive((os.getpid(), started))
     assert not alive((os.getpid(), started + 1))
+
+
+def test_the_fork_server_needs_no_right_to_change_a_priority(monkeypatch):
+    def deny(*_arguments):
+        raise PermissionError
+
+    monkeypatch.setattr(os, "nice", deny)
+    monkeypatch.setattr(os, "setpriority", deny)
+    assert fork_server._inherited_state() == fork_server._inherited_state()

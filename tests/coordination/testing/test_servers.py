@@ -1,10 +1,12 @@
 """Tests for the test servers: missing prerequisites, failed downloads, and cleanup when the parent process dies."""
 
 import os
+import select
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -86,28 +88,33 @@ def test_stop_works_on_a_paused_process(tmp_path: Path) -> None:
 
 
 ORPHANAGE = """
-import os, signal
+import os, signal, sys, threading
 from coordination.testing import server
-with server.serve() as ours:
-    print(ours.pid, flush=True)
-    os.kill(os.getpid(), signal.SIGKILL)
+
+serving, started = server.serve(), []
+thread = threading.Thread(target=lambda: started.append(serving.__enter__()))
+thread.start()
+thread.join()
+os.kill(started[0].pid, signal.SIGSTOP)
+print(started[0].pid, flush=True)
+if os.fork() == 0:  # like a worker of multiprocessing, this child outlives its parent
+    sys.stdin.read()
+    os._exit(0)
+os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
-@pytest.mark.skipif(not Path("/usr/bin/setpriv").exists(), reason="needs setpriv (util-linux)")
 @pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="the test watches a process that is not its child")
 def test_a_server_does_not_outlive_a_parent_that_was_killed() -> None:
-    ran = subprocess.run([sys.executable, "-c", ORPHANAGE], capture_output=True, text=True, timeout=30, check=False)
-    assert ran.returncode == -signal.SIGKILL
-    pid = int(ran.stdout)
-    try:
-        descriptor = os.pidfd_open(pid)
-    except ProcessLookupError:
-        return
-    try:
-        # This becomes readable when the process exits.
-        import select
-
-        assert select.select([descriptor], [], [], 10)[0]
-    finally:
-        os.close(descriptor)
+    """The server is paused, and was started by a thread that has ended, without Linux's parent-death signal."""
+    environ = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2] / "macos")}
+    command = [sys.executable, "-W", "ignore", "-c", ORPHANAGE]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environ) as parent:
+        descriptor = os.pidfd_open(int(parent.stdout.readline()))
+        try:
+            assert parent.wait() == -signal.SIGKILL
+            assert select.select([descriptor], [], [], 10)[0], "it becomes readable when the process exits"
+        finally:
+            with suppress(ProcessLookupError):
+                signal.pidfd_send_signal(descriptor, signal.SIGKILL)
+            os.close(descriptor)
