@@ -18,6 +18,7 @@ from pathlib import Path
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient
 
+from brokerdemo.external.commands import COMMANDS
 from coordination.testing import apache
 from coordination.testing.process import Process
 
@@ -86,7 +87,7 @@ class Kafka:
 
     @contextmanager
     def shell_commands(self) -> Iterator[dict[str, str]]:
-        """Yield the commands for `--kill`, `--restart`, `--pause` and `--resume`.
+        """Yield the commands for `--kill`, `--stop`, `--restart`, `--pause` and `--resume`.
 
         They ask this process to act, so that a restarted broker remains its child and ends with the cluster.
         """
@@ -105,7 +106,7 @@ class Kafka:
         with socketserver.ThreadingUnixStreamServer(address, Handler) as server:
             threading.Thread(target=server.serve_forever).start()
             try:
-                yield {action: f"{command} {action} {{broker}}" for action in ("kill", "restart", "pause", "resume")}
+                yield {action: f"{command} {action} {{broker}}" for action in COMMANDS}
             finally:
                 server.shutdown()
 

@@ -12,6 +12,7 @@ from brokerdemo.scenario import Cluster, scenario
     thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
     external_thresholds={"writable_ms": "max<30000"},
     metrics={"back_ms": "ms"},
+    needs=["kill"],
 )
 async def bounce_before_expiry(cluster: Cluster) -> None:
     """A leader restarts before its death is detected, and must not be mistaken for its previous incarnation.

@@ -10,6 +10,7 @@ BAD = b'{"version": 1, "config": {"log.level": "debug", "reassign.delay.ms": "so
     brokers=5,
     topics={"demo": (6, 3)},
     thresholds={"config_delay_ms": "min<50", "leader_moves": "max==0"},
+    needs=["coordination"],
 )
 async def config_change(cluster: Cluster) -> None:
     """One write to /config/cluster reaches every broker, and an invalid setting in it does not block the others.

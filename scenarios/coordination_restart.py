@@ -10,6 +10,7 @@ from brokerdemo.scenario import Cluster, scenario
     thresholds={"registrations": "max==0", "leader_moves": "max==0", "epoch_changes": "max==0", "back_ms": "min<2000"},
     metrics={"back_ms": "ms"},
     repeat=2,
+    needs=["coordination"],
 )
 async def coordination_restart(cluster: Cluster) -> None:
     """All brokers depend on the coordination server. It is killed and restarted, and no leader changes.

@@ -8,6 +8,7 @@ from brokerdemo.scenario import Cluster, scenario
     topics={},
     load="200/s",
     thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
+    needs=["disk"],
 )
 async def empty_disk_restart(cluster: Cluster) -> None:
     """A leader's disk is replaced. The empty replica must not be elected, or all records would be lost.

@@ -9,6 +9,7 @@ from brokerdemo.scenario import Cluster, scenario
     topics={},
     load="500/s",
     thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
+    needs=["kill"],
 )
 async def fast_double_failover(cluster: Cluster) -> None:
     """A leader is killed, then its successor, each with records that the other replicas lack.

@@ -16,6 +16,7 @@ CUT_MS = 150
         "acked_lost": "count==0",
         "duplicates": "count==0",
     },
+    needs=["network"],
 )
 async def flapping_link(cluster: Cluster) -> None:
     """A leader is cut off ten times, each time for less than the session timeout, and no failover happens.

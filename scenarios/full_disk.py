@@ -8,6 +8,7 @@ from brokerdemo.scenario import Cluster, scenario
     topics={},
     load="200/s",
     thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
+    needs=["disk"],
 )
 async def full_disk(cluster: Cluster) -> None:
     """A broker that cannot write shuts down, so that other brokers lead its partitions.

@@ -8,6 +8,7 @@ from brokerdemo.scenario import Cluster, scenario
     topics={"demo": (6, 3)},
     session_timeout="600ms",
     thresholds={"epoch_changes": "max==1"},
+    needs=["network"],
 )
 async def isolate_controller(cluster: Cluster) -> None:
     """Two brokers believe that they are the controller, and the controller epoch fences the old one.

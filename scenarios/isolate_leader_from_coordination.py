@@ -14,6 +14,7 @@ from brokerdemo.scenario import Cluster, scenario
         "duplicates": "count==0",
     },
     metrics={"stopped_before_ms": "ms"},
+    needs=["network"],
 )
 async def isolate_leader_from_coordination(cluster: Cluster) -> None:
     """Clients and followers still reach the leader, so it must fence itself before a new leader is elected.

@@ -11,6 +11,7 @@ from brokerdemo.scenario import Cluster, scenario
     thresholds={"registrations": "max==0", "leader_moves": "max==0", "epoch_changes": "max==0", "back_ms": "min<2000"},
     metrics={"back_ms": "ms"},
     repeat=2,
+    needs=["coordination"],
 )
 async def kill_coordination_leader(cluster: Cluster) -> None:
     """The leader of three coordination servers is killed, and the brokers continue with the other two.

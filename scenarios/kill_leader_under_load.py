@@ -10,6 +10,7 @@ from brokerdemo.scenario import Cluster, scenario
     thresholds={"first_ack_ms": "min<500", "acked_lost": "count==0", "duplicates": "count==0"},
     external_thresholds={"writable_ms": "max<30000"},
     repeat=3,
+    needs=["kill"],
 )
 async def kill_leader_under_load(cluster: Cluster) -> None:
     """A client writes 200 records a second with acks=all, and the leader of a partition is killed.

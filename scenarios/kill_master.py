@@ -10,6 +10,7 @@ from brokerdemo.scenario import Cluster, scenario
     thresholds={"writable_ms": "min<500", "epoch_changes": "max==1"},
     external_thresholds={"writable_ms": "max<30000"},
     repeat=3,
+    needs=["kill", "controller"],
 )
 async def kill_master(cluster: Cluster) -> None:
     """The controller is killed. Another broker takes over with a higher controller epoch and elects new leaders.

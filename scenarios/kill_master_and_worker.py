@@ -11,6 +11,7 @@ from brokerdemo.scenario import Cluster, scenario
     thresholds={"detect_ms": "min<500", "writable_ms": "min<3000"},
     external_thresholds={"recovery_ms": "max<30000"},
     repeat=3,
+    needs=["kill", "controller"],
 )
 async def kill_master_and_worker(cluster: Cluster) -> None:
     """A broker and the controller are killed together, and the new controller recovers from both failures.

@@ -9,6 +9,7 @@ from brokerdemo.scenario import Cluster, scenario
     topics={},
     load="100/s",
     thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
+    needs=["kill"],
 )
 async def kill_two_brokers(cluster: Cluster) -> None:
     """With one replica left in the ISR, min.insync.replicas=2 is not met, and writes with acks=all are rejected.

@@ -10,6 +10,7 @@ from brokerdemo.scenario import Cluster, scenario
     thresholds={"writable_ms": "min<500", "elect_ms": "max==0"},
     external_thresholds={"writable_ms": "max<30000"},
     repeat=3,
+    needs=["kill"],
 )
 async def kill_worker(cluster: Cluster) -> None:
     """A broker that is not the controller is killed, and its partitions get new leaders.

@@ -9,6 +9,7 @@ from brokerdemo.scenario import Cluster, scenario
     load="200/s",
     settings={"replica.lag.time.max.ms": "400"},
     thresholds={"leader_moves": "max==0", "acked_lost": "count==0", "duplicates": "count==0"},
+    needs=["network"],
 )
 async def leader_without_followers(cluster: Cluster) -> None:
     """All brokers are alive, but the leader cannot reach its followers. Writes with acks=all wait, then fail.

@@ -8,6 +8,7 @@ from brokerdemo.scenario import Cluster, scenario
     load="100/s",
     settings={"reassign.delay.ms": "1000"},
     thresholds={"writable_ms": "max<2000", "replicated_ms": ["min>1000", "max<10000"], "acked_lost": "count==0"},
+    needs=["kill", "replica_moves"],
 )
 async def lose_broker(cluster: Cluster) -> None:
     """A broker is killed and never returns, so the recovery passes all three of its moments.

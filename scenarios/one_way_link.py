@@ -10,6 +10,7 @@ from brokerdemo.scenario import Cluster, scenario
     load="200/s",
     thresholds={"stopped_before_ms": "min>0", "acked_lost": "count==0", "duplicates": "count==0"},
     metrics={"stopped_before_ms": "ms"},
+    needs=["network"],
 )
 async def one_way_link(cluster: Cluster) -> None:
     """A link fails in one direction, so the broker keeps receiving messages while its session expires.

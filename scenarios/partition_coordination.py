@@ -16,6 +16,7 @@ from brokerdemo.scenario import Cluster, scenario
         "acked_lost": "count==0",
         "duplicates": "count==0",
     },
+    needs=["network", "coordination"],
 )
 async def partition_coordination(cluster: Cluster) -> None:
     """A network partition separates one coordination server from the other two. Only the majority may continue.

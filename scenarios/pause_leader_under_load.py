@@ -15,6 +15,7 @@ SESSION_TIMEOUT_MS = 800
         "duplicates": "count==0",
     },
     external_thresholds={"writable_ms": "max<30000"},
+    needs=["pause"],
 )
 async def pause_leader_under_load(cluster: Cluster) -> None:
     """A paused leader blocks its clients for the session timeout, and must not acknowledge writes when it resumes.

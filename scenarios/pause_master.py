@@ -16,6 +16,7 @@ SESSION_TIMEOUT_MS = 600
     },
     external_thresholds={"writable_ms": "max<30000"},
     repeat=2,
+    needs=["pause", "controller"],
 )
 async def pause_master(cluster: Cluster) -> None:
     """A paused process keeps its connections open but sends nothing, so only the session timeout detects it.

@@ -8,6 +8,7 @@ from brokerdemo.scenario import Cluster, scenario
     topics={},
     load="200/s",
     thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
+    needs=["disk"],
 )
 async def power_cut(cluster: Cluster) -> None:
     """Replication does not help when all replicas lose their page caches together. Only fsync does.

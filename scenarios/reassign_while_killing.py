@@ -10,6 +10,7 @@ from brokerdemo.scenario import Cluster, scenario
     load="200/s",
     settings={"reassign.delay.ms": "0"},
     thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
+    needs=["kill", "replica_moves"],
 )
 async def reassign_while_killing(cluster: Cluster) -> None:
     """A broker dies and its replicas are reassigned. A second broker dies while they are being copied.

@@ -8,15 +8,17 @@ from brokerdemo.scenario import Cluster, scenario
     topics={"demo": (6, 3)},
     load="100/s",
     thresholds={
+        "writable_ms": "min<1000",
         "rejoin_ms": "min<3000",
         "in_sync_ms": "min<5000",
         "offline": "count==0",
         "acked_lost": "count==0",
         "duplicates": "count==0",
     },
-    external_thresholds={"in_sync_ms": "max<180000"},
+    external_thresholds={"writable_ms": "max<30000", "in_sync_ms": "max<180000"},
     metrics={"offline": "count"},
     timeout="45s",
+    needs=["restart"],
 )
 async def rolling_restart(cluster: Cluster) -> None:
     """Each broker hands over its leaderships, restarts, and is back in the ISR before the next one stops.
@@ -26,7 +28,9 @@ async def rolling_restart(cluster: Cluster) -> None:
     old id, which its data directory proves to be its own. Waiting for full ISRs between two restarts keeps the cluster
     able to lose one more broker at any time.
 
-    Watch for: no partition is ever offline, every replica is in sync at the end, and no record is lost.
+    On an external cluster, give `--stop` for the controlled shutdown, unless `--restart` includes one.
+
+    Watch for: `writable_ms` has one value for each restart, no partition is ever offline, and no record is lost.
     """
     start = await cluster.now()
 

@@ -16,6 +16,7 @@ DELAY_MS = 50
         "duplicates": "count==0",
     },
     metrics={"write_ms": "ms"},
+    needs=["network"],
 )
 async def slow_follower(cluster: Cluster) -> None:
     """The slowest in-sync replica determines the latency of every write with acks=all.

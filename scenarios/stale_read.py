@@ -13,6 +13,7 @@ from brokerdemo.scenario import Cluster, scenario
     topics={"demo": (1, 1)},
     thresholds={"old_by_ms": "min>0"},
     metrics={"old_by_ms": "ms", "sync_ms": "ms"},
+    needs=["coordination"],
 )
 async def stale_read(cluster: Cluster) -> None:
     """One client changes a price and gets the acknowledgement, and another client still reads the old price.

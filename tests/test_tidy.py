@@ -19,7 +19,7 @@ ROOT = Path(__file__).resolve().parent.parent
 # From the bottom up. A package or module imports only from the layers below its own, so there can be no cycle.
 LAYERS = {
     "coordination": [
-        "durations errors exception_groups faults moved_modules ports properties secret tls_connection",
+        "durations errors exception_groups faults moved_modules ports process_guard properties secret tls_connection",
         "durable_file paths wire",
         "auth connect_string storage text_files tree zab",
         "client processors tls",
@@ -31,7 +31,7 @@ LAYERS = {
         "__main__",
     ],
     "brokerdemo": [
-        "durations errors internal_topics listeners plurals topic_partition version znode_value",
+        "durations errors internal_topics listeners plurals syntax_trees topic_partition version znode_value",
         "__init__ kafka znodes",
         "observe",
         "client controller coordinator judge migrations replication",

@@ -149,6 +149,8 @@ class _Run:
         reasons = await self._waits_of_consumer(member.consumer, connections) if member.consumer else []
         if trio.current_time() < member.heartbeat_s + waits.REPORT_AFTER_S:
             return reasons
+        if failure := connections.login_failure(member.coordinator_id):
+            return list(dict.fromkeys([*reasons, failure]))
         if member.coordinator_id is None:
             return [*reasons, f"no coordinator of group {self._group} can be found"]
         missing = "heartbeat response" if member.consumer else "assignment"

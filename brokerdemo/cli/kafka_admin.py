@@ -6,31 +6,25 @@
 
 import math
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from typing import Any, TypeVar
 
 import trio
 
 from brokerdemo.cli import kafka_client, waits
 from brokerdemo.cli import shared_options as opt
-from brokerdemo.client.admin import CHANGED_WITHIN_S, AdminClient
+from brokerdemo.client.admin import SOON_S, AdminClient
 from brokerdemo.cluster.waiting import Timeout, wait_until
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external import administration
-from brokerdemo.kafka.api.configs import (
-    DESCRIBE_CONFIGS,
-    INCREMENTAL_ALTER_CONFIGS,
-    ConfigResource,
-    ConfigSource,
-    DescribeConfigsRequest,
-    DescribeConfigsResource,
-)
-from brokerdemo.kafka.api.topics import CREATE_TOPICS, DELETE_TOPICS
+from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.kafka.api.configs import ConfigSource, DescribeConfigsResourceResult, DescribeConfigsSynonym
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.observe.events import some
 
 T = TypeVar("T")
 
 LED_WITHIN_MS = 30_000
-SOURCES = {
+SOURCES: Mapping[int, str] = {
     ConfigSource.TOPIC: "the topic", ConfigSource.BROKER: "the broker", ConfigSource.ALL_BROKERS: "the cluster",
     ConfigSource.BROKER_FILE: "the broker's file", ConfigSource.GROUP: "the group",
 }  # fmt: skip
@@ -91,113 +85,116 @@ def answer(verb: str, bootstrap: str, client_config: str, args: Mapping[str, Any
     work = _VERBS[verb]
     subject = f"topic {args['name']}" if "name" in args else args.get("scope", "the topics")
     what = f"{subject}: {verb.replace('_', ' ')} failed"
-    within_ms = args["within_ms"] if verb == "topics_delete" else None
+    within_ms = args["within_ms"] if verb in ("topics_delete", "config_set") else None
     return ask(bootstrap, client_config, what, "brokerdemo topics list", lambda admin: work(admin, args), within_ms)
 
 
 async def _partitions(admin: AdminClient) -> dict[str, list[dict[str, Any]]]:
-    """Return the partitions of each non-internal topic, sorted by topic name and partition number."""
-    metadata, _ = await admin.cluster()
-    return {
-        str(topic.name): [
-            {
-                "partition": one.partition_index, "leader": one.leader_id, "leader_epoch": one.leader_epoch,
-                "replicas": list(one.replica_nodes), "isr": list(one.isr_nodes), "adding": [], "removing": [],
-            }
-            for one in sorted(topic.partitions, key=lambda one: one.partition_index)
-        ]
-        for topic in sorted(metadata.topics, key=lambda topic: str(topic.name))
-        if not topic.is_internal
-    }  # fmt: skip
+    """Return the partitions of each topic, sorted by topic name and partition number."""
+    _, partitions = await admin.cluster()
+    moves = {}
+    with trio.move_on_after(SOON_S), suppress(KafkaError):  # it needs a controller, and an ACL for the cluster
+        moves = await admin.moving()
+    topics: dict[str, list[dict[str, Any]]] = {}
+    for (topic, number), one in sorted(partitions.items()):
+        move = moves.get((topic, number))
+        topics.setdefault(topic, []).append({
+            "partition": number, "leader": one.leader_id, "leader_epoch": one.leader_epoch,
+            "replicas": list(one.replica_nodes), "isr": list(one.isr_nodes),
+            "adding": move.adding_replicas if move else [], "removing": move.removing_replicas if move else [],
+        })  # fmt: skip
+    return topics
 
 
 async def _list(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
-    return {"topics": [{"name": name, "partitions": found} for name, found in (await _partitions(admin)).items()]}
+    topics = await _partitions(admin)
+    return {"topics": [{"name": name, "partitions": topics[name]} for name in topics if name not in OWN_TOPICS]}
 
 
 async def _describe(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
-    name = args["name"]
-    found = await _partitions(admin)
-    if name not in found:
-        raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"topics: {', '.join(found) or 'none'}")
-    settings = (await _config_get(admin, {"scope": f"topic:{name}"}))["config"]
-    return {"name": name, "partitions": found[name], "config": settings}
+    name, topics = args["name"], await _partitions(admin)
+    if name not in topics:
+        raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"topics: {some(topics, 20) or 'none'}")
+    return {"name": name, "partitions": topics[name], "config": await _own_settings(admin, f"topic:{name}")}
+
+
+async def wait_led(admin: AdminClient, name: str, count: int, within_ms: float | None) -> None:
+    """Wait until a topic has `count` partitions with leaders. Raise ClusterError if that takes too long."""
+
+    async def check() -> str:
+        _, partitions = await admin.cluster()
+        led = sum(topic == name and one.leader_id >= 0 for (topic, _), one in partitions.items())
+        return "" if led >= count else "a leader for each partition"
+
+    if unmet := await wait_until(None, check, Timeout(within_ms, LED_WITHIN_MS)):
+        raise unmet.error(f"topic {name} is created, but some partitions got no leader", "brokerdemo topics list")
 
 
 async def _create(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
-    began = trio.current_time()
-    request = administration.create_topic_request(args["name"], args["partitions"], args["rf"], args["configs"])
-    await admin.ask(CREATE_TOPICS, request, lambda answer: answer.topics, CHANGED_WITHIN_S)
-    found: list[dict[str, Any]] = []
-
-    async def check() -> str:
-        nonlocal found
-        found = (await _partitions(admin)).get(args["name"], [])
-        return "" if found and all(one["leader"] >= 0 for one in found) else "a leader for each partition"
-
-    if unmet := await wait_until(None, check, Timeout(args["within_ms"], LED_WITHIN_MS)):
-        what = f"topic {args['name']} is created, but some partitions got no leader"
-        raise unmet.error(what, "brokerdemo topics list")
-    return {"name": args["name"], "partitions": found, "ms": round((trio.current_time() - began) * 1000, 3)}
+    began, name = trio.current_time(), args["name"]
+    await admin.create_topic(name, args["partitions"], args["rf"], args["configs"])
+    await wait_led(admin, name, args["partitions"], args["within_ms"])
+    ms = round((trio.current_time() - began) * 1000, 3)
+    return {"name": name, "partitions": (await _partitions(admin)).get(name, []), "ms": ms}
 
 
 async def _delete(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
-    began, name = trio.current_time(), args["name"]
-    request = administration.delete_topics_request([name])
-    await admin.ask(DELETE_TOPICS, request, lambda answer: answer.responses, CHANGED_WITHIN_S)
-    return {"name": name, "ms": round((trio.current_time() - began) * 1000, 3)}
+    began = trio.current_time()
+    await admin.delete_topic(args["name"])
+    return {"name": args["name"], "ms": round((trio.current_time() - began) * 1000, 3)}
 
 
-def _resource(scope: str) -> tuple[ConfigResource, str]:
-    """Convert a scope such as `topic:demo` to a config resource type and name. Raise a usage error if invalid."""
-    kind, _, name = scope.partition(":")
+def _scope_of(args: Mapping[str, Any]) -> str:
+    """Return the scope of a request, such as `topic:demo`. Raise a usage error if it is invalid."""
+    kind, _, name = args["scope"].partition(":")
     if (kind, name) != ("cluster", "") and (kind not in ("broker", "topic", "group") or not name):
-        raise opt.usage(
-            f"{scope!r} is not a scope: use cluster, broker:3, topic:demo or group:shop", "brokerdemo config get"
-        )
-    return administration.resource_of(scope)
+        what = f"{args['scope']!r} is not a scope: use cluster, broker:3, topic:demo or group:shop"
+        raise opt.usage(what, "brokerdemo config get")
+    if kind == "broker" and name.isdecimal():
+        opt.whole(name, "broker", 0, opt.INT32_MAX)
+    return str(args["scope"])
 
 
-def _who_knows(kind: ConfigResource, name: str) -> int | None:
-    """Return the broker that must receive a config request, or None if any will do. Brokers own their own configs."""
-    return opt.whole(name, "broker", 0, opt.INT32_MAX) if kind is ConfigResource.BROKER and name.isdecimal() else None
+async def _own_settings(admin: AdminClient, scope: str) -> dict[str, str]:
+    return {name: value or "" for name, value in sorted((await admin.own_settings(scope)).items())}
 
 
 async def _config_get(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
-    kind, name = _resource(args["scope"])
-    # An empty resource name returns only the cluster-wide overrides, so describe one broker to get all settings.
-    asked_of = name or str((await admin.cluster())[0].controller_id)
-    asked = DescribeConfigsResource(resource_type=kind, resource_name=asked_of, configuration_keys=None)
-    request = DescribeConfigsRequest(resources=[asked], include_synonyms=True, include_documentation=True)
-    answer = await admin.ask(
-        DESCRIBE_CONFIGS, request, lambda answer: answer.results, broker=_who_knows(kind, asked_of)
-    )
-    key, all_settings = args.get("key"), sorted(answer.results[0].configs, key=lambda one: str(one.name))
-    found = [one for one in all_settings if (one.name == key if key else one.documentation)]
-    if key and not found:
-        raise KafkaError(ErrorCode.INVALID_CONFIG, f"{key} is not a setting of {args['scope']}")
-    own = ConfigSource.BROKER if name else ConfigSource.ALL_BROKERS
-    if kind in (ConfigResource.TOPIC, ConfigResource.GROUP):
-        own = ConfigSource[kind.name]
+    scope, key = _scope_of(args), args.get("key")
+    is_cluster = scope.startswith("cluster")
+    # For the cluster, Kafka lists only the settings that are set. A broker's list has all of them.
+    described = f"broker:{(await admin.cluster())[0].brokers[0].node_id}" if is_cluster else scope
+    settings = [one for one in await admin.settings(described) if (one.name == key if key else one.documentation)]
+    if key and not settings:
+        raise KafkaError(ErrorCode.INVALID_CONFIG, f"{key} is not a setting of {scope}")
+    rows = [_described(one, is_cluster=is_cluster) for one in sorted(settings, key=lambda one: one.name)]
+    config = await _own_settings(admin, scope)
+    return {"scope": scope, "znode": scope, "version": None, "config": config, "settings": rows}
+
+
+def _described(setting: DescribeConfigsResourceResult, *, is_cluster: bool) -> dict[str, str]:
+    """Return the row of a setting. The cluster's row skips a value that is set only for the described broker."""
+    value, source = setting.value, setting.config_source
+    if is_cluster and source == ConfigSource.BROKER:
+        inherited = (one for one in setting.synonyms if one.source != ConfigSource.BROKER)
+        synonym = next(inherited, DescribeConfigsSynonym(name=setting.name, value=None, source=ConfigSource.DEFAULT))
+        value, source = synonym.value, synonym.source
+    default = next((one.value for one in setting.synonyms if one.source == ConfigSource.DEFAULT), None)
     return {
-        "scope": args["scope"], "znode": args["scope"], "version": None,
-        "config": {one.name: one.value or "" for one in all_settings if one.config_source == own},
-        "settings": [
-            {
-                "name": one.name, "value": one.value or "",
-                "default": next((it.value for it in one.synonyms if it.source == ConfigSource.DEFAULT), None) or "",
-                "source": SOURCES.get(one.config_source, "default"), "does": one.documentation or "",
-            }
-            for one in found
-        ],
+        "name": setting.name, "value": value or "", "default": default or "",
+        "source": SOURCES.get(source, "default"), "does": setting.documentation or "",
     }  # fmt: skip
 
 
 async def _config_set(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
-    kind, name = _resource(args["scope"])
-    request = administration.change_settings_request(args["scope"], args["settings"])
-    await admin.ask(INCREMENTAL_ALTER_CONFIGS, request, lambda answer: answer.responses, broker=_who_knows(kind, name))
-    return {"scope": args["scope"], "znode": args["scope"], "settings": dict(args["settings"]), "applied": []}
+    scope, settings = _scope_of(args), dict(args["settings"])
+    delays_ms = await admin.change_settings(scope, settings)
+    applied = [{"broker": broker, "delay_ms": ms} for broker, ms in sorted(delays_ms.items())]
+    reply = {"scope": scope, "znode": scope, "settings": settings, "applied": applied, "rejected": []}
+    # Kafka stores a broker setting that it does not know without a complaint, and never applies it.
+    if hidden := [key for key, value in (await admin.own_settings(scope)).items() if value is None and key in settings]:
+        reply["warning"] = f"the brokers hide the value of {some(hidden)}: it is a secret, or no setting of theirs"
+    return reply
 
 
 _VERBS: Mapping[str, Callable[[AdminClient, Mapping[str, Any]], Awaitable[dict[str, Any]]]] = {

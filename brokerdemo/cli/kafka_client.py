@@ -147,7 +147,7 @@ async def _reach(connections: Connections, cluster: Access) -> None:
 
     async def report_wait() -> None:
         await trio.sleep(waits.REPORT_AFTER_S)
-        screen.say("waiting: no broker answers")
+        screen.say(f"waiting: {connections.login_failure() or waits.NO_BROKER}")
 
     with trio.move_on_after(ANSWER_WITHIN_S * len(cluster.addresses)):
         async with trio.open_nursery() as nursery:
@@ -159,6 +159,8 @@ async def _reach(connections: Connections, cluster: Access) -> None:
                 why = str(ended)
             finally:
                 nursery.cancel_scope.cancel()
+    if failure := connections.login_failure():
+        raise ClusterError(Code.NOT_FOUND, f"cannot log in at {cluster}", failure, "check the --client-config file")
     raise ClusterError(
         Code.NOT_FOUND, f"no Kafka broker answers at {cluster}", why, "check the address, or brokerdemo status"
     )

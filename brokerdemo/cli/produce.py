@@ -17,6 +17,7 @@ import typer
 from brokerdemo.cli import kafka_client, screen, waits
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted
+from brokerdemo.client.connection import Connections
 from brokerdemo.client.event_loops import ProducerLoop
 from brokerdemo.client.partitions import leaders_of, partition_of
 from brokerdemo.client.producer import Producer, Report
@@ -169,8 +170,7 @@ class _Run:
             sending = ProducerLoop(producer, connections, nursery, self._report)
             nursery.start_soon(sending.run)
             nursery.start_soon(sending.follow_metadata, self._learn)
-            find_reasons = partial(waits.of_partitions, self._topic, producer.stalled, connections, "acknowledgement")
-            nursery.start_soon(waits.report, find_reasons)
+            nursery.start_soon(waits.report, partial(self._waits, sending, connections))
             if sys.stdin.isatty():
                 screen.say("type one record per line; finish with Ctrl-D")
             with trio.move_on_after(within_s) as everything:
@@ -185,6 +185,12 @@ class _Run:
                     await nursery.start(kafka_client.on_interrupt, interrupt)
                     await self._read(sending)
                 await sending.drain()
+
+    async def _waits(self, sending: ProducerLoop, connections: Connections) -> list[str]:
+        reasons = await waits.of_partitions(self._topic, self._producer.stalled, connections, "acknowledgement")
+        if reasons and (error := sending.producer_id_error):
+            return [f"the brokers grant no producer id: {error.message}"]
+        return reasons
 
     def _learn(self, topic: MetadataResponseTopic) -> None:
         self._partitions = len(topic.partitions)
@@ -257,11 +263,15 @@ class _Run:
                 self._lost_in.add(where)
                 screen.warn(f"{where}: broker {event['broker']} lacks records that were acknowledged; continuing")
                 return
-            # Stop reading, but let the other partitions finish, so that every earlier line is written.
-            line = self._line_numbers[partition][-self._producer.waiting[partition]]
-            what = f"broker {event['broker']} rejected {plural(event['records'], 'record')} for {where}"
+            # Stop reading, but finish the other partitions and the start of the batch, so that every earlier line is
+            # written. A broker rejects a whole batch, but may name the invalid records in it.
+            numbers, waiting = self._line_numbers[partition], self._producer.waiting[partition]
+            valid = report.first_invalid or 0
+            line, records = numbers[valid - waiting], event["records"] if report.first_invalid is None else 1
+            what = f"broker {event['broker']} rejected {plural(records, 'record')} for {where}"
             self._rejections[line] = f"{what}: {report.message or error.message}"
-            self._producer.discard(partition)
+            self._producer.discard(partition, keep=valid)
+            del numbers[valid - waiting :]
             self._reading.cancel()
         elif event["event"] == "writes_refused":
             screen.warn(f"{where}: too few replicas are in sync; retrying")

@@ -158,6 +158,14 @@ def run(
     kill: Annotated[
         str, typer.Option("--kill", metavar="CMD", help="With --bootstrap: shell command that kills broker {broker}.")
     ] = "",
+    stop: Annotated[
+        str,
+        typer.Option(
+            "--stop",
+            metavar="CMD",
+            help="With --bootstrap: shell command for a controlled shutdown of broker {broker}, before its restart.",
+        ),
+    ] = "",
     restart: Annotated[
         str,
         typer.Option(
@@ -200,7 +208,7 @@ def run(
         junit=Path(junit) if junit else None,
         cluster=state_dir.select(on).name if on else None,
         external=_external(
-            bootstrap, kill=kill, restart=restart, pause=pause, resume=resume, client_config=client_config
+            bootstrap, kill=kill, stop=stop, restart=restart, pause=pause, resume=resume, client_config=client_config
         ),
         self_test=self_test,
     )

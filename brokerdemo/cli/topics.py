@@ -14,6 +14,7 @@ from brokerdemo.observe.fault_kinds import processes_are
 from brokerdemo.plurals import plural
 
 if TYPE_CHECKING:
+    from brokerdemo.client.admin import AdminClient
     from brokerdemo.cluster.replies import (
         DescribedTopic,
         PartitionStatus,
@@ -187,9 +188,12 @@ def alter(
 
         found["partitions"] = count
         what, do = f"topic {name} cannot get more partitions", opt.command("topics", "describe", name)
-        kafka_admin.ask(
-            bootstrap, client_config, what, do, lambda admin: admin.create_partitions(name, count), within_ms
-        )
+
+        async def add_partitions(admin: "AdminClient") -> None:
+            await admin.create_partitions(name, count)
+            await kafka_admin.wait_led(admin, name, count, within_ms)
+
+        kafka_admin.ask(bootstrap, client_config, what, do, add_partitions, within_ms)
     if as_json:
         screen.emit(found, schema="brokerdemo.topic_altered/1")
         return

@@ -16,18 +16,26 @@ from brokerdemo.observe.events import some
 REPORT_AFTER_S = 3.0  # longer than a failover with default settings
 CHECK_EVERY_S = 0.5
 METADATA_WITHIN_S = 2.0
+NO_BROKER = "no broker answers"
 
 
 async def report(find_reasons: Callable[[], Awaitable[list[str]]]) -> None:
     """Print each reason once for each wait, until cancelled."""
     printed: set[str] = set()
     previous: list[str] = []
+    running_since_s = trio.current_time()
     while True:
-        await trio.sleep(CHECK_EVERY_S)
+        due_s = trio.current_time() + CHECK_EVERY_S
+        await trio.sleep_until(due_s)
+        # While this process is suspended, or blocked by the reader of its output, no response is processed. The brokers
+        # are to blame only for a wait during which it has been running.
+        if trio.current_time() > due_s + CHECK_EVERY_S:
+            running_since_s, previous = trio.current_time(), []
+        if trio.current_time() < running_since_s + REPORT_AFTER_S:
+            continue
         reasons = await find_reasons()
-        # A single check proves nothing: this process may have been suspended, or blocked by the reader of its output.
         for reason in reasons:
-            if reason in previous and reason not in printed:
+            if reason in previous and reason not in printed:  # a block may also have begun during this check
                 printed.add(reason)
                 screen.say(f"waiting: {reason}")
         if not reasons:
@@ -53,18 +61,18 @@ async def of_partitions(
     if not (partitions := stalled(since_ns)):
         return []
     if leaders is None:
-        return ["no broker answers"]
+        return [connections.login_failure() or NO_BROKER]
     if not leaders:
         return [f"the brokers know no topic {topic}"]
     by_leader: dict[int | None, list[str]] = defaultdict(list)
     for number in partitions:
         by_leader[leaders.get(number)].append(f"{topic}/{number}")
-    return [_describe(leader, names, missing) for leader, names in by_leader.items()]
+    return [_describe(leader, names, missing, connections) for leader, names in by_leader.items()]
 
 
-def _describe(leader: int | None, names: list[str], missing: str) -> str:
+def _describe(leader: int | None, names: list[str], missing: str, connections: Connections) -> str:
     if leader is None:
         return f"the topic no longer has {some(names)}"
     if leader < 0:
         return f"{some(names)} {'is' if len(names) == 1 else 'are'} offline"
-    return f"no {missing} from broker {leader}, the leader of {some(names)}"
+    return connections.login_failure(leader) or f"no {missing} from broker {leader}, the leader of {some(names)}"

@@ -6,6 +6,7 @@
     event_loops.py        the trio tasks that send the producer's and consumer's requests
     group_member.py       consumer group membership and offset commits
     admin.py              admin requests
+    undo.py               the journal and the snapshot with which tests and scenarios undo their changes
     connection.py         broker connections and API version negotiation
     security_settings.py  TLS and SASL, configured with the properties of Java or librdkafka clients
     real_time.py          clocks that keep running while a user's test has frozen the `time` module

@@ -1,4 +1,4 @@
-"""An admin client for consumer groups, partitions, reassignments and leader elections.
+"""An admin client for topics, settings, reassignments, leader elections and consumer groups.
 
 Each method retries after retriable errors, and raises `KafkaError` with the broker's message if it fails.
 Kafka counterpart: KafkaAdminClient.
@@ -13,9 +13,23 @@ from typing import Any, NamedTuple, TypeVar
 
 import trio
 
-from brokerdemo.client.connection import Address, Connection, ConnectionEnded, Connections
+from brokerdemo.client.connection import PLAIN_PORT, Address, Connection, ConnectionEnded, Connections
+from brokerdemo.client.security_settings import Login
 from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.api.configs import (
+    DESCRIBE_CONFIGS,
+    INCREMENTAL_ALTER_CONFIGS,
+    ConfigChange,
+    ConfigChanges,
+    ConfigOperation,
+    ConfigResource,
+    ConfigSource,
+    DescribeConfigsRequest,
+    DescribeConfigsResource,
+    DescribeConfigsResourceResult,
+    IncrementalAlterConfigsRequest,
+)
 from brokerdemo.kafka.api.group_membership import (
     FIND_COORDINATOR,
     GROUP,
@@ -48,7 +62,7 @@ from brokerdemo.kafka.api.groups import (
     ListGroupsRequest,
 )
 from brokerdemo.kafka.api.list_offsets import LIST_OFFSETS, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
-from brokerdemo.kafka.api.metadata import MetadataResponse, MetadataResponsePartition
+from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest, MetadataResponse, MetadataResponsePartition
 from brokerdemo.kafka.api.reassignments import (
     ALTER_PARTITION_REASSIGNMENTS,
     ELECT_LEADERS,
@@ -63,7 +77,18 @@ from brokerdemo.kafka.api.reassignments import (
     ReassignableTopic,
     TopicPartitions,
 )
-from brokerdemo.kafka.api.topics import CREATE_PARTITIONS, CreatePartitionsRequest, CreatePartitionsTopic
+from brokerdemo.kafka.api.topics import (
+    CREATE_PARTITIONS,
+    CREATE_TOPICS,
+    DELETE_TOPICS,
+    CreatableTopic,
+    CreatableTopicConfig,
+    CreatePartitionsRequest,
+    CreatePartitionsTopic,
+    CreateTopicsRequest,
+    DeleteTopicsRequest,
+    DeleteTopicState,
+)
 from brokerdemo.kafka.api.transactions import (
     DESCRIBE_TRANSACTIONS,
     INIT_PRODUCER_ID,
@@ -84,6 +109,13 @@ CHANGED_TIMEOUT_MS = 30_000
 CHANGED_WITHIN_S = 35.0  # longer than the timeout in the request
 ANY_MEMBER = ""
 NO_BROKER = "no broker answers"
+_SCOPES = {
+    "cluster": (ConfigResource.BROKER, ConfigSource.ALL_BROKERS),  # Kafka's name for it is the broker ""
+    "broker": (ConfigResource.BROKER, ConfigSource.BROKER),
+    "topic": (ConfigResource.TOPIC, ConfigSource.TOPIC),
+    "group": (ConfigResource.GROUP, ConfigSource.GROUP),
+}
+"""For each kind of scope, Kafka's resource type, and the source of the settings that are set in that scope."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,10 +162,10 @@ class _Wait:
 
 
 @asynccontextmanager
-async def connected(bootstrap: Iterable[Address]) -> AsyncIterator["AdminClient"]:
-    """Yield an `AdminClient` that connects to the plaintext ports of the `bootstrap` brokers."""
+async def connected(bootstrap: Iterable[Address], login: Login = PLAIN_PORT) -> AsyncIterator["AdminClient"]:
+    """Yield an `AdminClient` whose connections are closed when the block exits."""
     async with trio.open_nursery() as nursery:
-        yield AdminClient(Connections(bootstrap, ADMIN_CLIENT_ID, nursery))
+        yield AdminClient(Connections(bootstrap, ADMIN_CLIENT_ID, nursery, login))
         nursery.cancel_scope.cancel()
 
 
@@ -165,7 +197,8 @@ class AdminClient:
                 try:
                     return await attempt()
                 except _NoResponseError as error:
-                    failure = KafkaError(ErrorCode.BROKER_NOT_AVAILABLE, str(error))
+                    login_failure = isinstance(error.__cause__, ConnectionEnded) and self._connections.login_failure()
+                    failure = KafkaError(ErrorCode.BROKER_NOT_AVAILABLE, login_failure or str(error))
                 except KafkaError as error:
                     if not error.retriable or error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
                         raise
@@ -178,11 +211,14 @@ class AdminClient:
             self._waits.remove(wait)
 
     @asynccontextmanager
-    async def _to_broker(self, broker: int, within_s: float = ANSWER_WITHIN_S) -> AsyncIterator[Connection]:
-        """Yield the connection to a broker. Raise `_NoResponseError` if it ends, or the block takes too long."""
-        silent = f"broker {broker} does not respond"
+    async def _to_broker(self, broker: int | None, within_s: float = ANSWER_WITHIN_S) -> AsyncIterator[Connection]:
+        """Yield the connection to a broker, or for None to the one that has responded last.
+
+        Raise `_NoResponseError` if the connection ends, or the block takes too long.
+        """
+        silent = NO_BROKER if broker is None else f"broker {broker} does not respond"
         with _expecting_response(silent):
-            connection = await self._connections.to_broker(broker)
+            connection = await (self._connections.to_any() if broker is None else self._connections.to_broker(broker))
         try:
             with _expecting_response(silent, within_s):
                 yield connection
@@ -190,15 +226,45 @@ class AdminClient:
             await connection.close()  # a retry would wait behind this request
             raise
 
-    async def _change(self, api: Api[Any, Any], request: object) -> Any:
-        """Send a request that any broker can serve, but that only one may get, to a broker that has just responded."""
+    async def ask(
+        self,
+        api: Api[Any, Any],
+        request: object,
+        results: Callable[[Any], Iterable[Any]] = lambda response: [response],
+        answer_within_s: float = ANSWER_WITHIN_S,
+        *,
+        broker: int | None = None,
+    ) -> Any:
+        """Send a request to `broker`, or else to one that has just responded, and return the response.
+
+        With ZooKeeper, Kafka's brokers do not forward admin requests, so after NOT_CONTROLLER the controller is asked.
+        `results` extracts the parts of the response whose `error_code` is checked.
+        """
+        needs_controller = False
 
         async def ask() -> Any:
-            await self._cluster()
-            with _expecting_response(NO_BROKER, CHANGED_WITHIN_S):
-                return await (await self._connections.to_any()).request(api, request)
+            nonlocal needs_controller
+            metadata = await self._brokers()
+            asked = metadata.controller_id if needs_controller else broker
+            if asked is not None and asked not in {one.node_id for one in metadata.brokers}:
+                if needs_controller:
+                    raise _NoResponseError("there is no controller")
+                raise KafkaError(ErrorCode.BROKER_NOT_AVAILABLE, f"there is no live broker {asked}")
+            async with self._to_broker(asked, answer_within_s) as connection:
+                response = await connection.request(api, request)
+            for result in results(response):
+                needs_controller |= broker is None and result.error_code == ErrorCode.NOT_CONTROLLER
+                _check(result.error_code, getattr(result, "error_message", None))
+            return response
 
         return await self._retrying(ask)
+
+    async def _brokers(self) -> MetadataResponse:
+        """Return a Metadata response without topics, and learn the brokers' addresses from it."""
+        with _expecting_response(NO_BROKER):
+            metadata = await self._connections.ask_any(METADATA, MetadataRequest(topics=[]))
+        self._connections.learn(metadata)
+        return metadata
 
     # --- topics
 
@@ -211,12 +277,37 @@ class AdminClient:
             found = await self._connections.metadata(None)
         return found, {(str(t.name), p.partition_index): p for t in found.topics for p in t.partitions}
 
+    async def topic_ids(self) -> dict[str, bytes]:
+        """Return the id of each topic, which tells it from an earlier topic with the same name."""
+        return {str(topic.name): topic.topic_id for topic in (await self.cluster())[0].topics}
+
+    async def create_topic(self, name: str, partitions: int, rf: int, config: Mapping[str, str]) -> None:
+        """Create a topic. Its partitions may have no leaders yet when this returns."""
+        configs = [CreatableTopicConfig(name=key, value=value) for key, value in config.items()]
+        topic = CreatableTopic(
+            name=name, num_partitions=partitions, replication_factor=rf, assignments=[], configs=configs
+        )
+        request = CreateTopicsRequest(topics=[topic], timeout_ms=CHANGED_TIMEOUT_MS)
+        await self.ask(CREATE_TOPICS, request, lambda response: response.topics, CHANGED_WITHIN_S)
+
     async def create_partitions(self, topic: str, count: int) -> None:
         """Increase the topic's partition count to `count`."""
         wanted = CreatePartitionsTopic(name=topic, count=count, assignments=None)
         request = CreatePartitionsRequest(topics=[wanted], timeout_ms=CHANGED_TIMEOUT_MS, validate_only=False)
-        (result,) = (await self._change(CREATE_PARTITIONS, request)).results
-        _check(result.error_code, result.error_message)
+        await self.ask(CREATE_PARTITIONS, request, lambda response: response.results, CHANGED_WITHIN_S)
+
+    async def delete_topic(self, name: str) -> None:
+        """Delete a topic, and wait until the metadata no longer has it. A client may create it again at once."""
+        topic_id = (await self.topic_ids()).get(name)
+        states = [DeleteTopicState(name=name)]
+        request = DeleteTopicsRequest(topics=states, topic_names=[name], timeout_ms=CHANGED_TIMEOUT_MS)
+        await self.ask(DELETE_TOPICS, request, lambda response: response.responses, CHANGED_WITHIN_S)
+
+        async def check_deleted() -> None:
+            if (name, topic_id) in (await self.topic_ids()).items():
+                raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, "the brokers still list the topic")
+
+        await self._retrying(check_deleted)
 
     async def offsets(self, timestamps: Mapping[PartitionKey, int]) -> dict[PartitionKey, int]:
         """Return each partition's offset for a timestamp in ms, EARLIEST or LATEST; -1 if there is no such record."""
@@ -272,36 +363,71 @@ class AdminClient:
                 nursery.start_soon(ask, leader)
         return offsets
 
-    # --- replicas and leaders
+    # --- settings. A scope is `cluster`, `broker:ID`, `topic:NAME` or `group:ID`.
 
-    async def ask(
-        self,
-        api: Api[Any, Any],
-        request: object,
-        results: Callable[[Any], Iterable[Any]] = lambda response: [response],
-        answer_within_s: float = ANSWER_WITHIN_S,
-        *,
-        broker: int | None = None,
-    ) -> Any:
-        """Send a request to the controller, or to `broker`, and return the response.
+    async def settings(self, scope: str, broker: int | None = None) -> list[DescribeConfigsResourceResult]:
+        """Describe the settings of a scope, as `broker` or else any broker knows them.
 
-        `results` extracts the parts of the response whose `error_code` and `error_message` are checked.
+        For `cluster`, Kafka lists only those that are set.
         """
+        kind, _, name = scope.partition(":")
+        asked = DescribeConfigsResource(resource_type=_SCOPES[kind][0], resource_name=name, configuration_keys=None)
+        request = DescribeConfigsRequest(resources=[asked], include_synonyms=True, include_documentation=True)
+        broker = _owner_of(scope) if broker is None else broker
+        response = await self.ask(DESCRIBE_CONFIGS, request, lambda response: response.results, broker=broker)
+        return list(response.results[0].configs)
 
-        async def ask() -> Any:
-            metadata, _ = await self._cluster()
-            asked = metadata.controller_id if broker is None else broker
-            if asked not in {one.node_id for one in metadata.brokers}:
-                if broker is None:
-                    raise _NoResponseError("there is no controller")
-                raise KafkaError(ErrorCode.BROKER_NOT_AVAILABLE, f"there is no live broker {asked}")
-            async with self._to_broker(asked, answer_within_s) as connection:
-                response = await connection.request(api, request)
-            for result in results(response):
-                _check(result.error_code, result.error_message)
-            return response
+    async def own_settings(self, scope: str, broker: int | None = None) -> dict[str, str | None]:
+        """Return the settings of a scope, without inherited ones. Kafka hides secret and unknown ones, as None."""
+        _, source = _SCOPES[scope.partition(":")[0]]
+        return {one.name: one.value for one in await self.settings(scope, broker) if one.config_source == source}
 
-        return await self._retrying(ask)
+    async def topic_setting(self, topics: Collection[str], key: str) -> dict[str, str]:
+        """Return the effective value of one setting, for each of these topics that the client may describe."""
+        resources = [
+            DescribeConfigsResource(resource_type=ConfigResource.TOPIC, resource_name=topic, configuration_keys=[key])
+            for topic in topics
+        ]
+        response = await self.ask(DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=resources), lambda _: ())
+        return {
+            result.resource_name: config.value
+            for result in response.results
+            for config in result.configs
+            if config.name == key and config.value
+        }
+
+    async def change_settings(self, scope: str, settings: Mapping[str, str | None]) -> dict[int, float]:
+        """Change settings; None deletes one. Return after how many ms each broker has shown the change.
+
+        A broker that has not shown it within `ANSWER_WITHIN_S`, for example because it is paused, is left out.
+        """
+        kind, _, name = scope.partition(":")
+        changes = [
+            ConfigChange(
+                name=key, config_operation=ConfigOperation.DELETE if value is None else ConfigOperation.SET, value=value
+            )
+            for key, value in settings.items()
+        ]
+        resource = ConfigChanges(resource_type=_SCOPES[kind][0], resource_name=name, configs=changes)
+        request = IncrementalAlterConfigsRequest(resources=[resource], validate_only=False)
+        owner, delays_ms = _owner_of(scope), dict[int, float]()
+        before, began_s = await self.own_settings(scope), trio.current_time()
+        await self.ask(INCREMENTAL_ALTER_CONFIGS, request, lambda response: response.responses, broker=owner)
+
+        async def await_change(broker: int) -> None:
+            with trio.move_on_after(ANSWER_WITHIN_S), suppress(KafkaError):
+                while not _shows(settings, before, await self.own_settings(scope, broker)):  # noqa: ASYNC110
+                    await trio.sleep(RETRY_S)
+                delays_ms[broker] = round((trio.current_time() - began_s) * 1000, 3)
+
+        brokers = (await self._retrying(self._brokers)).brokers
+        async with trio.open_nursery() as nursery:
+            for broker in brokers:
+                if owner in (None, broker.node_id):
+                    nursery.start_soon(await_change, broker.node_id)
+        return delays_ms
+
+    # --- replicas and leaders
 
     async def move(self, replicas: Mapping[PartitionKey, list[int] | None]) -> dict[PartitionKey, KafkaError]:
         """Start reassigning partitions to the given replicas; None cancels. Return the errors of those that failed."""
@@ -341,8 +467,13 @@ class AdminClient:
             topic_partitions=None if partitions is None else wanted,
             timeout_ms=CHANGED_TIMEOUT_MS,
         )
-        response = await self._change(ELECT_LEADERS, request)
-        _check(response.error_code)
+
+        def results(response: Any) -> list[Any]:
+            # With ZooKeeper, Kafka reports NOT_CONTROLLER for each partition instead of for the request.
+            parts = (one for topic in response.replica_election_results for one in topic.partition_result)
+            return [response, *(one for one in parts if one.error_code == ErrorCode.NOT_CONTROLLER)]
+
+        response = await self.ask(ELECT_LEADERS, request, results, CHANGED_WITHIN_S)
         return {
             (topic.topic, one.partition_id): _error(one.error_code, one.error_message) if one.error_code else None
             for topic in response.replica_election_results
@@ -355,7 +486,7 @@ class AdminClient:
         """Return the groups of all coordinators, sorted by group id."""
 
         async def ask() -> list[ListedGroup]:
-            metadata, _ = await self._cluster()
+            metadata = await self._brokers()
             found: dict[str, ListedGroup] = {}
             for broker in metadata.brokers:
                 with _expecting_response(f"broker {broker.node_id} does not respond"):
@@ -503,6 +634,20 @@ def _expecting_response(otherwise: str, within_s: float = ANSWER_WITHIN_S) -> It
             yield
     except (ConnectionEnded, trio.TooSlowError) as error:
         raise _NoResponseError(otherwise) from error
+
+
+def _owner_of(scope: str) -> int | None:
+    """Return the broker that must get the requests about a scope, or None if any will do."""
+    kind, _, name = scope.partition(":")
+    return int(name) if kind == "broker" and name.isdecimal() else None
+
+
+def _shows(changes: Mapping[str, str | None], before: Mapping[str, object], now: Mapping[str, object]) -> bool:
+    """Return True if a scope's settings show these changes. Kafka may hide a value, or spell it differently."""
+    return all(
+        key not in now if value is None else key in now and (now[key] in (value, None) or now[key] != before.get(key))
+        for key, value in changes.items()
+    )
 
 
 async def _remove_members(coordinator: Connection, name: str, only: Collection[str] | None = None) -> None:

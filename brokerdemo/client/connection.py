@@ -44,6 +44,10 @@ class ConnectionEnded(Exception):
     """The broker cannot be reached, or its connection ended before the response arrived."""
 
 
+class LoginFailed(ConnectionEnded):
+    """The broker has responded, but the TLS handshake or the SASL authentication has failed."""
+
+
 @dataclass(slots=True, eq=False)
 class _Asked:
     """A request in flight. It stays queued even if the task that sent it is cancelled."""
@@ -166,12 +170,13 @@ class Connections:
         self._versions: dict[Address, dict[int, int]] = {}
         self._open: dict[Address, Connection] = {}
         self._opening: dict[Address, trio.Lock] = {}
+        self._login_failures: dict[Address, str] = {}
 
     def another(self, nursery: trio.Nursery) -> "Connections":
         """Return a new pool for the same brokers that shares no connections with this one."""
         another = Connections(self._addresses, self._client_id, nursery, self._login)
         another._by_broker = dict(self._by_broker)
-        another._versions = self._versions
+        another._versions, another._login_failures = self._versions, self._login_failures
         return another
 
     def learn(self, metadata: MetadataResponse) -> None:
@@ -183,6 +188,12 @@ class Connections:
         self._by_broker[broker_id] = address
         if address not in self._addresses:
             self._addresses.append(address)
+
+    def login_failure(self, broker_id: int | None = None) -> str:
+        """Return why the latest login at a broker, or at any for None, has failed. Return "" if it has not."""
+        addresses = self._addresses if broker_id is None else [self._by_broker.get(broker_id)]
+        reason = next((why for address, why in self._login_failures.items() if address in addresses), "")
+        return reason and f"the login{'' if broker_id is None else f' at broker {broker_id}'} fails: {reason}"
 
     async def to_broker(self, broker_id: int) -> Connection:
         """Return the connection to a broker. Raise `ConnectionEnded` if it is unknown or unreachable."""
@@ -285,9 +296,20 @@ class Connections:
         with trio.move_on_after(REQUEST_TIMEOUT_S):
             async with self._opening.setdefault(address, trio.Lock()):
                 if address not in self._open or self._open[address].ended:
-                    self._open[address] = await self._new_connection(address)
+                    self._open[address] = await self._logging_in(address)
                 return self._open[address]
         raise ConnectionEnded("the connection attempt timed out")
+
+    async def _logging_in(self, address: Address) -> Connection:
+        try:
+            connection = await self._new_connection(address)
+        except ConnectionEnded as ended:
+            self._login_failures.pop(address, None)
+            if isinstance(ended, LoginFailed):
+                self._login_failures[address] = str(ended)
+            raise
+        self._login_failures.pop(address, None)
+        return connection
 
     async def _new_connection(self, address: Address) -> Connection:
         connection = Connection(await _open(address, self._login), self._client_id, REQUEST_TIMEOUT_S)
@@ -326,7 +348,7 @@ async def _open(address: Address, login: Login) -> trio.abc.Stream:
     except OSError as error:
         raise ConnectionEnded(str(error)) from None
     except trio.BrokenResourceError as error:
-        raise ConnectionEnded(f"no TLS handshake: {error.__cause__ or error}") from None
+        raise LoginFailed(f"no TLS handshake: {error.__cause__ or error}") from None
     return secured
 
 
@@ -334,18 +356,18 @@ async def _authenticate(connection: Connection, login: Login) -> None:
     """Authenticate with SASL. Raise `ConnectionEnded` with the reason if that fails."""
     agreed = await connection.request(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism=login.mechanism))
     if agreed.error_code == ErrorCode.ILLEGAL_SASL_STATE:
-        raise ConnectionEnded("the broker does not use SASL on this port")
+        raise LoginFailed("the broker does not use SASL on this port")
     if agreed.error_code:
-        raise ConnectionEnded(f"the broker offers {', '.join(agreed.mechanisms)}, not {login.mechanism}")
+        raise LoginFailed(f"the broker offers {', '.join(agreed.mechanisms)}, not {login.mechanism}")
     tokens = ClientExchange(login.mechanism, login.user, login.password, secrets.token_urlsafe(24)).tokens()
     token = next(tokens)
     try:
         while True:
             answer = await connection.request(SASL_AUTHENTICATE, SaslAuthenticateRequest(auth_bytes=token))
             if answer.error_code:
-                raise ConnectionEnded(answer.error_message or "the broker rejects the client")
+                raise LoginFailed(answer.error_message or "the broker rejects the client")
             token = tokens.send(answer.auth_bytes)
     except StopIteration:
         return
     except AuthenticationError as error:
-        raise ConnectionEnded(str(error)) from None
+        raise LoginFailed(str(error)) from None

@@ -49,6 +49,8 @@ class ProducerLoop:
         report: Callable[[Report], None],
         acks: int = ACKS_ALL,
     ) -> None:
+        self.producer_id_error = ErrorCode.NONE
+        """The error in the latest response to InitProducerId."""
         self._acks = acks
         self._producer = producer
         self._connections = connections
@@ -131,6 +133,7 @@ class ProducerLoop:
             if producer is None:
                 request = InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=0, producer_epoch=-1)
                 response = await self._connections.ask_any(INIT_PRODUCER_ID, request)
+                self.producer_id_error = ErrorCode(response.error_code)  # type: ignore[call-arg]
                 if response.error_code == ErrorCode.NONE:
                     producer = (response.producer_id, response.producer_epoch)
         self._producer.producer_id(producer, time.monotonic_ns())

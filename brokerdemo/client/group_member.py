@@ -85,6 +85,8 @@ class GroupMember:
         self._partition_counts: dict[str, int] = {}  # of the topics that this member has assigned as group leader
         self._last_positions: Positions = {}
         self._committed: Positions = {}
+        self._sent: Positions = {}
+        """The positions of the latest commit, which the coordinator may have stored without our knowledge."""
 
     @property
     def _positions(self) -> Positions:
@@ -184,17 +186,30 @@ class GroupMember:
             raise _RetryError
         if topic.partitions:
             self._first_seen = self._first_seen or topic
-        self._committed = await self._fetch_offsets(coordinator, topic.topic_id, partitions)
+        self._adopt(await self._fetch_offsets(coordinator, topic.topic_id, partitions))
         begins = {number: self._begin_of(topic.topic_id, number) for number in partitions}
         # Until here, the old generation keeps the old positions from being committed for another member's partitions.
         self._generation, self.heartbeat_s = joined.generation_id, trio.current_time()
         self.consumer = Consumer(self._topic, begins, to_end=to_end, topic_id=topic.topic_id)
         return self.consumer
 
+    def _adopt(self, stored: Positions) -> None:
+        """Accept the group's offsets, and forget our own position wherever somebody else has changed them.
+
+        Example: while this process is suspended, its session expires and the user runs `groups reset-offsets`.
+        Elsewhere our position stands, so that records whose commit has failed are not delivered again.
+        """
+        self._last_positions = {
+            key: position
+            for key, position in self._last_positions.items()
+            if stored.get(key) in (self._committed.get(key), self._sent.get(key, self._committed.get(key)))
+        }
+        self._committed, self._sent = stored, {}
+
     def _begin_of(self, topic_id: bytes, partition: int) -> Begin:
         key = (topic_id, partition)
-        if known := [positions[key] for positions in (self._committed, self._last_positions) if key in positions]:
-            return Begin(Place.OFFSET, *max(known))
+        if (position := (self._committed | self._last_positions).get(key)) is not None:
+            return Begin(Place.OFFSET, *position)
         first = self._first_seen
         existed = first is not None and first.topic_id == topic_id and partition < len(first.partitions)
         return self._begin if existed else Begin(Place.START)  # even with `--from end`, all of its records are new
@@ -287,7 +302,7 @@ class GroupMember:
         reading.cancel()
 
     async def _commit(self, coordinator: Connection) -> None:
-        positions = self.uncommitted
+        positions = self._sent = self.uncommitted
         changed = [
             OffsetCommitRequestPartition(
                 partition_index=number,

@@ -10,6 +10,7 @@ and a long one puts little load on the brokers. Stock clients back off longer; `
 
 from collections import deque
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from brokerdemo.client.partitions import AskMetadata, Leader, leaders_of, topic_in
@@ -88,6 +89,8 @@ class Report:
     t_ns: int
     message: str | None = None
     """For `write_failed`, the error message of the broker, if it has sent one."""
+    first_invalid: int | None = None
+    """For `write_failed`, the index in the batch of the first record that the broker has named as invalid."""
 
 
 Action = Send | AskMetadata | AskProducerId | Report
@@ -166,9 +169,9 @@ class Producer:
 
     # --- events
 
-    def discard(self, partition: int) -> None:
-        """Drop the queued records of a partition that are not in a batch."""
-        self._partitions[partition].due.clear()
+    def discard(self, partition: int, keep: int = 0) -> None:
+        """Drop the queued records of a partition that are not in a batch, except the first `keep`."""
+        self._partitions[partition].due = deque(islice(self._partitions[partition].due, keep))
 
     def add(self, partition: int, record: Record, now_ns: int) -> None:
         """Queue a record for a partition."""
@@ -227,7 +230,7 @@ class Producer:
             # Start a new sequence under a new producer id.
             where = self._where(partition, attempt)
             failure: WriteFailed = {"event": "write_failed", **where, "error": error.name, "records": batch.count}
-            self._actions.append(Report(failure, now_ns, response.error_message if response else None))
+            self._actions.append(_rejection(failure, response, now_ns))
             if self._keep_rejected:
                 partition.requeue(batch)
             partition.batch = None
@@ -321,6 +324,17 @@ class Producer:
         )
         partition.sequence = (partition.sequence + len(records)) & 0x7FFFFFFF
         return Batch(partition.number, data, record_batch.read_header(data).crc, len(records), since_ns)
+
+
+def _rejection(event: "WriteFailed", response: PartitionProduceResponse | None, now_ns: int) -> Report:
+    """Return the report of a rejected batch, with its first invalid record if the broker has named any."""
+    if response is None:
+        return Report(event, now_ns)
+    invalid = [one for one in response.record_errors if 0 <= one.batch_index < event["records"]]
+    if not invalid:
+        return Report(event, now_ns, response.error_message)
+    first = min(invalid, key=lambda one: one.batch_index)
+    return Report(event, now_ns, first.batch_index_error_message or response.error_message, first.batch_index)
 
 
 def _bytes_of(record: Record) -> int:

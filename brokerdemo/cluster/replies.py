@@ -201,6 +201,8 @@ class ExternalStatus(TypedDict):
     unreplicated_topics: list[str]
     """The other topics that have a partition with only one replica."""
     warnings: list[str]
+    harm: list[str]
+    """The warnings that a fault takes other topics offline or makes them reject writes, the worst first."""
     """The warnings that the supervisor has printed so far."""
 
 
@@ -269,6 +271,8 @@ class RestartedBroker(TypedDict):
     broker: int
     pid: NotRequired[int]
     """Absent in an external cluster."""
+    stopped_ns: NotRequired[int]
+    """When it was asked to stop, on the clock of the events. Absent if it was not running."""
     registered_ms: float | None
     in_sync_ms: float | None
 

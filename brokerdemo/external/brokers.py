@@ -1,10 +1,14 @@
-"""Kills, pauses, resumes and restarts the brokers of an external cluster with the user's shell commands.
+"""Kills, pauses, stops, resumes and restarts the brokers of an external cluster with the user's shell commands.
 
-Times count from just before a command is run, so they include the command's start-up.
+No command is trusted. Each stop passes the guards, and a witness observes which brokers it has hit. After a command
+with a wrong effect, the run may only restore brokers. Times count from just before a command is run, so they include
+the command's start-up.
 """
 
-from collections.abc import Awaitable, Callable, Container, Iterable
-from contextlib import suppress
+import time
+from collections import defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Container, Iterable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 
 import trio
@@ -12,80 +16,124 @@ import trio
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.replies import RestartedBroker
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.external import notices
 from brokerdemo.external.commands import ExternalOptions
+from brokerdemo.external.effects import DEFAULT_SESSION_S, PAUSED_AFTER_S, Effect, WrongEffect
+from brokerdemo.external.guards import Guards
 from brokerdemo.external.metadata import SOURCE
 from brokerdemo.external.observer import Observer
-from brokerdemo.observe.event_types import FaultInjected
-from brokerdemo.observe.events import some
-from brokerdemo.observe.fault_kinds import processes_name
+from brokerdemo.external.witness import Witness, witnessing
+from brokerdemo.observe.event_types import FaultInjected, ProcessExited
 from brokerdemo.observe.model.cluster_model import roles_of
 from brokerdemo.observe.model.fault import Fault, healed_event
 
 SLOW_START_S = 30
+_FAULTS = {"kill": ("kill", "KILL"), "stop": ("kill", "TERM"), "pause": ("pause", "STOP")}
+"""The kind and the signal of the fault that each command stands for."""
 
 
 class BrokerControl:
-    """Injects and ends the faults of brokers. `warn` receives sentences that the user must see at once."""
+    """Injects and ends the faults of brokers."""
 
     def __init__(
         self,
         options: ExternalOptions,
         observer: Observer,
+        guards: Guards,
         log: EventLog,
         nursery: trio.Nursery,
-        warn: Callable[[str], None],
+        warnings: notices.Warnings,
     ) -> None:
         self.session_timeout_ms = 0
         """How long the cluster's controller waits for a broker's heartbeat."""
-        self.paused: dict[int, FaultInjected] = {}
-        """The `fault_injected` event of each paused broker."""
-        self._restarting: set[int] = set()
-        """The brokers whose restart has begun and not finished, also if it has failed or was interrupted."""
-        self._started: set[int] = set()
-        """Those of `_restarting` whose restart command has succeeded."""
+        self.paused: dict[int, FaultInjected | None] = {}
+        """The `fault_injected` event of each paused broker, or None if a command has paused it by mistake."""
+        self._stopped: set[int] = set()
+        """The brokers that a command has stopped or is about to stop, and that the run has not brought back yet."""
+        self._starting: set[int] = set()
+        """Those of `_stopped` that a restart command is bringing back, so that it must not run again."""
         self._returned: set[int] = set()
+        self._wrong_effects: dict[str, WrongEffect] = {}
+        """What has gone wrong with each of the user's commands, by its name."""
+        self._expected: list[set[int]] = []
+        """For each present witness, the brokers that were stopped on purpose since it began."""
+        self._admitting = trio.Lock()
+        self._commands: dict[int, trio.Lock] = defaultdict(trio.Lock)
+        """Held while a command for a broker runs, and until its effect is known."""
         self._options = options
         self._observer = observer
         self._metadata = observer.metadata
+        self._guards = guards
         self._log = log
         self._nursery = nursery
-        self._warn = warn
+        self._warnings = warnings
 
     def unrestored(self) -> list[int]:
         """Return the brokers that are not known to be running."""
-        unlisted = self._metadata.addresses.keys() - self._metadata.live
-        return sorted(unlisted | self._metadata.away | self._restarting)
+        return sorted((self._metadata.addresses.keys() - self._running()) | self._starting)
 
-    def check_quorum(self, away: int) -> None:
-        """Raise ClusterError if losing `away` brokers at once could leave the KRaft controllers without a majority."""
-        voters = self._observer.voters
-        left, needed = len(voters) - min(away, len(voters & self._metadata.addresses.keys())), len(voters) // 2 + 1
-        if voters and left < needed:
-            what = f"this stops {away} brokers at once, which could leave {left} of {len(voters)} controllers"
-            raise ClusterError(Code.SCENARIO_BROKEN, what, f"their quorum needs {needed}")
+    def _running(self) -> set[int]:
+        return self._metadata.live - self._metadata.away
 
-    def warn_of_other_topics(self, brokers: list[int]) -> None:
-        """Warn if stopping these brokers leaves a partition of somebody else's topic without an in-sync replica."""
-        stopped = self._metadata.away | set(brokers)
-        partitions = self._metadata.state.partitions.items()
-        topics = {key.topic for key, p in partitions if stopped.issuperset(p.isr) and set(brokers) & set(p.isr)}
-        if others := sorted(topics - self._metadata.followed):
-            self._warn(f"stopping {processes_name(brokers)} takes partitions of other topics offline: {some(others)}")
+    def forget_returned(self) -> None:
+        """Count the killed brokers that have returned by themselves as restored, so that `restart` restarts them."""
+        self._stopped &= set(self.unrestored())
 
-    async def inject(self, kind: str, brokers: list[int], *, has_prober: bool) -> list[Fault]:
-        """Record a fault for each broker, and run the user's `kill` or `pause` command for all of them concurrently."""
+    # --- stopping
+
+    @asynccontextmanager
+    async def _witnessing(self) -> AsyncIterator[Callable[[str, Collection[int]], Effect]]:
+        """Observe all running brokers. Yield a function that returns the `Effect` of a command for some of them."""
+        session_s = self.session_timeout_ms / 1000 or DEFAULT_SESSION_S
+        expected: set[int] = set()
+        self._expected.append(expected)
+        try:
+            async with witnessing(self._options, self._metadata, self._nursery) as witness:
+                yield lambda name, targets: Effect(
+                    name, targets, self._options, witness, self._metadata, session_s, expected
+                )
+        finally:
+            self._expected = [other for other in self._expected if other is not expected]
+
+    async def _admit(self, brokers: Collection[int], witness: Witness) -> None:
+        """Raise ClusterError if these running brokers must not be stopped now. Otherwise count them as stopped."""
+        async with self._admitting:
+            for wrong in self._wrong_effects.values():
+                what = f"no further broker is stopped, because {wrong.what}"
+                raise ClusterError(wrong.code, what, wrong.why, wrong.do)
+            # The metadata still lists a broker that somebody else has just stopped, but the witness cannot reach it.
+            running = witness.contacts.keys() & self._running()
+            await self._guards.check_stop(brokers, down=self._metadata.addresses.keys() - running)
+            self._starting -= set(brokers)
+            self._count_as_stopped(brokers)
+
+    def _count_as_stopped(self, brokers: Collection[int]) -> None:
+        for stopped in (self._stopped, *self._expected):
+            stopped.update(brokers)
+        self._observer.avoid(brokers)
+
+    async def inject(self, name: str, brokers: list[int], *, has_prober: bool) -> list[Fault]:
+        """Record a fault for each broker, and run the user's command `kill`, `stop` or `pause` for all at once."""
         if gone := sorted(self._metadata.away & set(brokers)):
             raise ClusterError(Code.CONFLICT, f"broker {gone[0]} is already killed or paused", "", f"restart {gone[0]}")
-        self.check_quorum(len((self._metadata.away | set(brokers)) & self._observer.voters))
-        self.warn_of_other_topics(brokers)
-        model = self._log.model
+        async with self._witnessing() as effect_of:
+            effect = effect_of(name, brokers)
+            await self._admit(brokers, effect.witness)
+            faults = self._record_faults(name, brokers, has_prober=has_prober)
+            await self._stop(effect)
+        if name != "stop" and self.session_timeout_ms:
+            notices.say(f"the cluster may take its session timeout of {self.session_timeout_ms / 1000:g} s to notice")
+        return faults
+
+    def _record_faults(self, name: str, brokers: list[int], *, has_prober: bool) -> list[Fault]:
+        model, (kind, signal) = self._log.model, _FAULTS[name]
         ids = model.new_fault_ids(len(brokers))
         for broker, fault_id in zip(brokers, ids, strict=True):
             injected: FaultInjected = {
                 "event": "fault_injected",
                 "fault": fault_id,
                 "kind": kind,
-                "signal": "KILL" if kind == "kill" else "STOP",
+                "signal": signal,
                 "session_timeout_ms": self.session_timeout_ms,
                 "target": broker,
                 "checks_partitions": bool(model.state.partitions),  # without a topic, nothing could show an outage
@@ -96,22 +144,52 @@ class BrokerControl:
             self._log.emit(injected)
             if kind == "pause":
                 self.paused[broker] = injected
-        self._started -= set(brokers)
-        self._observer.avoid(brokers)
-        await for_all(brokers, partial(self._stop, kind))
         return [model.fault(fault_id) for fault_id in ids]
 
-    async def _stop(self, kind: str, broker: int) -> None:
-        try:
-            await self._options.run(kind, broker)
-        except ClusterError:
-            if await self._observer.responds(broker):  # the command had no effect, so there is nothing to restore
-                self._note_running(broker)
-            raise
+    async def _stop(self, effect: Effect) -> None:
+        """Run a command that stops its targets, and wait until that was observed. Raise ClusterError otherwise."""
+        # Shielded, and locked against the cleanup: after an interruption, nobody would know which brokers are down.
+        with trio.CancelScope(shield=True):
+            async with AsyncExitStack() as locks:
+                for broker in sorted(effect.targets):
+                    await locks.enter_async_context(self._commands[broker])
+                try:
+                    await for_all(effect.targets, partial(self._options.run, effect.name))
+                    await effect.confirm()
+                except ClusterError as error:
+                    if isinstance(error, WrongEffect):
+                        self._note_wrong_effect(effect, error)
+                    for broker in effect.missed():
+                        if await self._observer.responds(broker):  # so there is nothing to restore
+                            self._note_running(broker)
+                    await self._observer.refresh()
+                    raise
+                if effect.name == "restart":
+                    self._starting.update(effect.targets)
+
+    def _note_wrong_effect(self, effect: Effect, error: WrongEffect) -> None:
+        """Forbid further stops, and count the brokers that a command has hit by mistake as stopped."""
+        self._wrong_effects.setdefault(effect.name, error)
+        self._count_as_stopped(error.strays)
+        for broker in error.strays:
+            if effect.name == "restart":
+                self._starting.add(broker)  # the same command starts it again
+            elif effect.name == "pause" and not effect.witness.contacts[broker].has_disconnected:
+                self.paused[broker] = None
+
+    async def await_commands(self) -> None:
+        """Wait until the commands of interrupted requests have ended, and their effects are known."""
+        for lock in list(self._commands.values()):
+            async with lock:
+                pass
+
+    # --- bringing back
 
     def _note_running(self, broker: int) -> None:
         """End the fault of a broker that runs again."""
         self._returned.add(broker)
+        self._stopped.discard(broker)
+        self._starting.discard(broker)
         was_away = broker in self._metadata.away
         self._metadata.away.discard(broker)
         if (pause := self.paused.pop(broker, None)) is not None:
@@ -129,52 +207,102 @@ class BrokerControl:
             self._log.emit({"event": "fault_unnoticed", "fault": fault_id})
 
     async def _run_repair(self, name: str, broker: int) -> None:
+        if (wrong := self._wrong_effects.get(name)) is not None and wrong.strays:
+            raise ClusterError(wrong.code, f"the command is not run again, because {wrong.what}", wrong.why, wrong.do)
         try:
             await self._options.run(name, broker)
         except ClusterError:
             if command := self._options.command(name, broker):
-                self._warn(f"broker {broker} was not restored by this command, which has failed: {command}")
+                self._warnings.add(f"broker {broker} was not restored by this command, which has failed: {command}")
             raise
 
     async def resume_after(self, broker: int, seconds: float) -> None:
         """End a broker's present pause after the duration that the user asked for."""
         pause = self.paused.get(broker)
-        await trio.sleep(seconds)
+        await trio.sleep(max(0, seconds - PAUSED_AFTER_S))  # it has taken that long to observe the pause
         if pause is not None and self.paused.get(broker) is pause:
             with suppress(ClusterError):  # the cleanup retries, and reports a failure
                 await self.resume(broker)
 
     async def resume(self, broker: int) -> None:
-        """Resume a paused broker, and wait until the metadata lists it."""
-        await self._run_repair("resume", broker)
-        self._note_running(broker)
+        """Resume a paused broker, and wait until it responds and the metadata lists it."""
+        async with self._commands[broker]:
+            if broker not in self.paused:  # the pause has had no effect, or another request has ended it
+                return
+            await self._run_repair("resume", broker)
+            await self._observer.await_response(broker)
+            self._note_running(broker)
         await self._observer.until(lambda: broker in self._metadata.live, f"broker {broker} to be back")
 
-    async def restart(self, broker: int, within_ms: float = 0) -> RestartedBroker:
-        """Restart a broker, and wait until it is in sync. If an earlier call was interrupted, continue its wait."""
-        began, metadata, observer = trio.current_time(), self._metadata, self._observer
-        if broker in self.paused:  # a paused process would not act on the command's SIGTERM
+    async def restart(self, brokers: list[int], within_ms: float = 0) -> list[RestartedBroker]:
+        """Restart the running ones of these brokers and start the others, all at once. Wait until they are in sync.
+
+        If an earlier call was interrupted, continue its wait. A killed broker that has returned by itself, as under
+        Kubernetes, is not stopped again.
+        """
+        for broker in self.paused.keys() & brokers:  # a paused process would not act on the command's SIGTERM
             await self.resume(broker)
-        if broker not in self._started:
-            self._restarting.add(broker)
-            await self._run_repair("restart", broker)
-            self._started.add(broker)
-        # The metadata may still list the broker from before its restart, so wait until it responds itself.
-        await self._await_response(broker, within_ms)
-        self._note_running(broker)
-        await observer.refresh()
-        await observer.until(lambda: broker in metadata.live, f"broker {broker} to be back", within_ms)
-        registered_ms = round((trio.current_time() - began) * 1000, 1)
+        async with self._witnessing() as effect_of:
+            running = self._running().intersection(brokers) - self._stopped
+            stop = effect_of("stop" if self._options.stop else "restart", running)
+            if running:
+                await self._admit(running, stop.witness)
+            began_s, began_ns = trio.current_time(), time.monotonic_ns()
+            restarted = {b: RestartedBroker(broker=b, registered_ms=None, in_sync_ms=None) for b in brokers}
+            for broker in running:
+                restarted[broker]["stopped_ns"] = began_ns
+            if running:
+                stop.witness.on_exit = lambda broker: self._report_exit(broker) if broker in running else None
+                await self._stop(stop)
 
-        def is_in_sync() -> bool:
-            return all(broker in p.isr for p in metadata.run_partitions().values() if broker in p.replicas)
+            async def bring_back(broker: int) -> None:
+                await self._start(effect_of("restart", [broker]), broker, within_ms)
+                restarted[broker]["registered_ms"] = round((trio.current_time() - began_s) * 1000, 1)
+                await self._await_in_sync(broker, within_ms)
+                restarted[broker]["in_sync_ms"] = round((trio.current_time() - began_s) * 1000, 1)
 
-        await observer.until(is_in_sync, f"the replicas of broker {broker} to be in sync", within_ms)
-        in_sync_ms = round((trio.current_time() - began) * 1000, 1)
-        self._restarting.discard(broker)
-        self._started.discard(broker)
+            await for_all(brokers, bring_back)
         await self.await_replicas()  # so that the next fault endangers nobody's records
-        return {"broker": broker, "registered_ms": registered_ms, "in_sync_ms": in_sync_ms}
+        return list(restarted.values())
+
+    def _report_exit(self, broker: int) -> None:
+        """Tell the model of an exit that no fault has announced, so that it sees the outage."""
+        exited = ProcessExited(event="process_exited", process=f"broker {broker}", pid=0, certainty="proven")
+        self._log.emit({**exited, "broker": broker, "code": None, "expected": True})
+
+    async def _start(self, effect: Effect, broker: int, within_ms: float) -> None:
+        """Run the restart command for a broker that is down, unless it has been run. Wait until the broker is back."""
+        async with self._commands[broker]:
+            if broker not in self._starting and not (
+                broker in self._metadata.listed and await self._observer.responds(broker)
+            ):
+                await self._run_repair("restart", broker)
+                self._starting.add(broker)
+        try:
+            # The metadata may still list the broker from before its restart, so wait until it responds itself.
+            with trio.move_on_after(SLOW_START_S) as slow:
+                await self._observer.await_response(broker, within_ms, effect.check_bystanders)
+            if slow.cancelled_caught:
+                command = self._options.command("restart", broker)
+                self._warnings.add(
+                    f"broker {broker} did not respond within {SLOW_START_S} s of this command: {command}"
+                )
+                await self._observer.await_response(broker, within_ms, effect.check_bystanders)
+            effect.check_bystanders()
+        except ClusterError as error:
+            self._starting.discard(broker)
+            if isinstance(error, WrongEffect):
+                self._note_wrong_effect(effect, error)
+            raise
+        self._note_running(broker)
+        await self._observer.refresh()
+        await self._observer.until(lambda: broker in self._metadata.live, f"broker {broker} to be back", within_ms)
+
+    async def _await_in_sync(self, broker: int, within_ms: float) -> None:
+        def is_in_sync() -> bool:
+            return all(broker in p.isr for p in self._metadata.run_partitions().values() if broker in p.replicas)
+
+        await self._observer.until(is_in_sync, f"the replicas of broker {broker} to be in sync", within_ms)
 
     async def await_replicas(self, ignored_topics: Container[str] = ()) -> None:
         """Read all topics, and wait until the brokers that the run has brought back are in sync with their leaders."""
@@ -187,17 +315,6 @@ class BrokerControl:
 
         await self._observer.refresh(all_topics=True)
         await self._observer.until(have_caught_up, "the replicas of all topics to be in sync")
-
-    async def _await_response(self, broker: int, within_ms: float) -> None:
-        with trio.move_on_after(SLOW_START_S):
-            return await self._observer.await_response(broker, within_ms)
-        command = self._options.command("restart", broker)
-        self._warn(f"broker {broker} did not respond within {SLOW_START_S} s of this command: {command}")
-        try:
-            await self._observer.await_response(broker, within_ms)
-        except ClusterError:
-            self._started.discard(broker)
-            raise
 
 
 async def for_all(brokers: Iterable[int], action: Callable[[int], Awaitable[object]]) -> None:

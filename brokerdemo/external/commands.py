@@ -1,6 +1,6 @@
 """The options that describe an external cluster: its address, its login settings, and shell commands.
 
-The commands kill, restart, pause and resume a broker, for example `docker kill kafka-{broker}`.
+The commands kill, stop, restart, pause and resume a broker, for example `docker kill kafka-{broker}`.
 """
 
 import os
@@ -17,6 +17,7 @@ from brokerdemo.client.client_config import ClientConfig
 from brokerdemo.client.security_settings import Login
 from brokerdemo.cluster.up_options import PORT_MAX
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.external import notices
 
 BROKER = "{broker}"
 COMMAND_WITHIN_S = 60
@@ -25,15 +26,15 @@ PATIENCE_MS = 180_000
 
 Apache Kafka takes 9 s or 18 s to notice a dead broker, and up to two minutes to start one.
 """
-COMMANDS = ("kill", "restart", "pause", "resume")
+COMMANDS = ("kill", "restart", "pause", "resume", "stop")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExternalOptions:
     """An external cluster: its bootstrap addresses, and shell commands in which `{broker}` stands for a broker id.
 
-    `restart` must start a broker, stopping it first if it is running. Each command must exit when its work is done.
-    `client_config` is the path of a client.properties file for TLS and SASL.
+    `restart` must start a broker. Unless there is a `stop`, which asks for a controlled shutdown, it must also stop a
+    running one first. `client_config` is the path of a client.properties file for TLS and SASL.
     """
 
     bootstrap: str
@@ -42,6 +43,7 @@ class ExternalOptions:
     pause: str = ""
     resume: str = ""
     client_config: str = ""
+    stop: str = ""
 
     def __post_init__(self) -> None:
         _ = self.addresses, self.login
@@ -86,6 +88,7 @@ class ExternalOptions:
         """Run the user's command `name` for a broker. Raise ClusterError if it is missing, fails or times out."""
         self.need(name)
         command = self.command(name, broker)
+        notices.say(f"running the {name} command for broker {broker}")
         # Use a file for stderr, because a broker that the command starts would keep a pipe open.
         with tempfile.TemporaryFile() as errors:
             process = await trio.lowlevel.open_process(
@@ -101,7 +104,7 @@ class ExternalOptions:
                     await process.wait()
                 raise ClusterError(
                     Code.ENVIRONMENT, f"{command!r} has not ended after {COMMAND_WITHIN_S} s",
-                    "the command must exit when its work is done, and not run as long as the broker",
+                    "the command must not run as long as the broker; it may return before its effect",
                     f"--{name} '... &'",
                 )  # fmt: skip
             errors.seek(0)

@@ -9,14 +9,13 @@ topics that were created, restores settings, and re-elects the former leaders.
 import os
 import random
 import shlex
-import sys
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import trio
 
+from brokerdemo.client.admin import AdminClient
 from brokerdemo.client.connection import ConnectionEnded
 from brokerdemo.cluster import event_log, targets
 from brokerdemo.cluster.control_socket.server import Handler, Request
@@ -36,14 +35,16 @@ from brokerdemo.cluster.replies import (
 from brokerdemo.cluster.up_options import LOAD_PER_S_MAX
 from brokerdemo.cluster.waiting import Timeout, retry
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external.administration import Administration
+from brokerdemo.external import notices
 from brokerdemo.external.brokers import BrokerControl, for_all
 from brokerdemo.external.commands import ExternalOptions, only_here
+from brokerdemo.external.guards import Guards
 from brokerdemo.external.load import Load
 from brokerdemo.external.observer import Observer, StickyConnections
-from brokerdemo.external.resources import Resources
+from brokerdemo.external.requirements import ONLY_HERE
+from brokerdemo.external.resources import RunResources
 from brokerdemo.internal_topics import INTERNAL_TOPICS, PROBER_TOPIC
-from brokerdemo.kafka.errors import KafkaError
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.event_types import Event, RecordsChecked
 from brokerdemo.observe.events import JSON, partition_name, some
 from brokerdemo.observe.fault_kinds import processes_name
@@ -63,9 +64,11 @@ class ExternalCluster:
         self.log = log
         self._observer = Observer(options, log, nursery)
         self._metadata = self._observer.metadata
-        self._admin = Administration(StickyConnections(options, self._metadata, nursery))
-        self._brokers = BrokerControl(options, self._observer, log, nursery, self._warn)
-        self._resources = Resources(self._admin, self._observer, log)
+        self._admin = AdminClient(StickyConnections(options, self._metadata, nursery))
+        self._warnings = notices.Warnings()
+        self._guards = Guards(self._observer, self._admin, self._warnings)
+        self._brokers = BrokerControl(options, self._observer, self._guards, log, nursery, self._warnings)
+        self._resources = RunResources(self._admin, self._observer, log)
         self._load = Load(log, options.login, nursery)
         self._checks = PartitionChecks(log, self._observer, self._load)
         self._options = options
@@ -73,17 +76,9 @@ class ExternalCluster:
         self._nursery = nursery
         self._leaders: dict[TopicPartition, int] = {}
         """The leader of each partition at the start of the run."""
-        self._warnings: list[str] = []
         self._leaving = trio.Lock()
         self._problems: list[str] | None = None
         log.listeners += [self._load.listen, self._announce_recoveries, self._checks.listen]
-
-    def _warn(self, sentence: str) -> None:
-        """Print a warning on the user's terminal now, and keep it for the run's report."""
-        if sentence not in self._warnings:
-            self._warnings.append(sentence)
-            with suppress(OSError):  # a closed terminal must not keep the cluster from being restored
-                print(f"warning: {sentence}", file=sys.stderr, flush=True)
 
     # --- setup and cleanup
 
@@ -96,9 +91,10 @@ class ExternalCluster:
             raise _unfit(f"this needs {brokers} brokers, and the cluster has {len(self._metadata.live)}", listed)
         if short := [partition_name(*key) for key, p in state.partitions.items() if set(p.replicas) - set(p.isr)]:
             raise _unfit(f"the cluster is not healthy: {some(short, 3)} are under-replicated")
-        self._brokers.check_quorum(away)
+        self._guards.check_quorum(away)
+        self._guards.earlier_topics = set(self._metadata.topic_ids)
         self._leaders = {key: p.leader for key, p in state.partitions.items()}
-        settings = await self._admin.settings(f"broker:{min(self._metadata.live)}", by_hand=False)
+        settings = await self._resources.in_force(f"broker:{min(self._metadata.live)}")
         if controller:
             self._check_controller_is_broker()
         timeout = "broker.session.timeout.ms" if self._observer.voters else "zookeeper.session.timeout.ms"
@@ -123,7 +119,7 @@ class ExternalCluster:
     async def _restore(self) -> list[str]:
         self._load.stop()
         problems: list[str] = []
-        brokers, resources = self._brokers, self._resources
+        brokers, resources, journal = self._brokers, self._resources, self._resources.journal
 
         async def attempt(what: str, work: Callable[[], Awaitable[object]], *repairs: str) -> None:
             try:
@@ -138,19 +134,21 @@ class ExternalCluster:
                 await attempt(f"broker {broker} is paused", partial(brokers.resume, broker), resume)
             else:
                 restart = self._options.command("restart", broker)
-                await attempt(f"broker {broker} is not back", partial(brokers.restart, broker), restart)
+                await attempt(f"broker {broker} is not back", partial(brokers.restart, [broker]), restart)
 
+        await brokers.await_commands()
         await for_all(brokers.unrestored(), bring_back)
         await attempt("replicas are out of sync", brokers.await_replicas)
-        for scope, settings in resources.replaced.items():
+        for scope, settings in list(journal.settings.items()):
             repairs = [
                 self._command("config", *(("unset", scope, key) if value is None else ("set", scope, f"{key}={value}")))
                 for key, value in settings.items()
             ]
-            await attempt(f"{scope} has the run's settings", partial(resources.restore_settings, scope), *repairs)
-        topics = resources.created_topics()
-        repairs = [self._command("topics", "delete", topic) for topic in topics]
-        await attempt("the run's topics are not deleted", partial(resources.delete_topics, topics), *repairs)
+            await attempt(
+                f"{scope} has the run's settings", partial(journal.restore_settings, resources, scope), *repairs
+            )
+        repairs = [self._command("topics", "delete", topic) for topic in resources.created_topics()]
+        await attempt("the run's topics are not deleted", partial(journal.delete_topics, resources), *repairs)
         await attempt("partitions have other leaders", self._restore_leaders, self._command("elect"))
         return problems
 
@@ -205,7 +203,8 @@ class ExternalCluster:
             "session_timeout_ms": self._brokers.session_timeout_ms or None,
             "run_topics": sorted(metadata.followed & metadata.topic_ids.keys()),
             "unreplicated_topics": sorted(unreplicated - metadata.followed),
-            "warnings": self._warnings,
+            "warnings": self._warnings.worst_first(),
+            "harm": self._warnings.worst_first(notices.Harm.REJECTS_WRITES),
         }
 
     # --- faults
@@ -217,6 +216,8 @@ class ExternalCluster:
         for part in targets.parse(request.targets()):
             if part.excluded:
                 continue
+            if part.kind.startswith("coordination"):
+                raise only_here(ONLY_HERE["coordination"])
             if part.kind == "controller":
                 self._check_controller_is_broker()
             if separate := self._observer.voters.intersection(part.ids) - self._metadata.addresses.keys():
@@ -253,20 +254,21 @@ class ExternalCluster:
         return [target for target in targets.find(wanted, view, self._rng) if isinstance(target, int)]
 
     async def kill(self, request: Request) -> FaultsReply:
-        if (signal := request.text("signal", "KILL")) != "KILL":
+        signal = request.text("signal", "KILL")
+        if (command := {"KILL": "kill", "TERM": "stop"}.get(signal)) is None:
             raise only_here(f"the signal {signal}")
         if damage := request.text("damage", ""):
             raise only_here(f"kill --{damage}")
-        self._options.need("kill", "restart")
-        return await self._inject("kill", request)
+        self._options.need(command, "restart")
+        return await self._inject(command, request)
 
     async def pause(self, request: Request) -> FaultsReply:
         self._options.need("pause", "resume")
         return await self._inject("pause", request)
 
-    async def _inject(self, kind: str, request: Request) -> FaultsReply:
+    async def _inject(self, command: str, request: Request) -> FaultsReply:
         brokers = await self._find_live(request)
-        faults = await self._brokers.inject(kind, brokers, has_prober=self._load.is_running)
+        faults = await self._brokers.inject(command, brokers, has_prober=self._load.is_running)
         if for_ms := request.whole("for_ms"):
             for broker in brokers:
                 self._nursery.start_soon(self._brokers.resume_after, broker, for_ms / 1000)
@@ -287,20 +289,19 @@ class ExternalCluster:
     async def restart(self, request: Request) -> RestartReply:
         if request.flag("clean"):
             raise only_here("an empty disk")
+        self._options.need("restart")
         await self._prepare_fault(request)
+        await self._resources.read_min_isr()
         brokers = await self._find(request)
         done: list[RestartedBroker | RestartedServer] = []
-
-        async def restart(broker: int) -> None:
-            done.append(await self._brokers.restart(broker, request.ms("within_ms")))
-
         for together in [[broker] for broker in brokers] if request.flag("rolling") else [brokers]:
-            self._brokers.warn_of_other_topics([broker for broker in together if broker not in self._metadata.away])
-            await for_all(together, restart)
+            done += await self._brokers.restart(together, request.ms("within_ms"))
         return {"restarted": done}
 
     async def heal(self, request: Request) -> HealReply:
         """Heal nothing: an external cluster has no network or disk faults, and `resume` ends pauses."""
+        await self._brokers.await_commands()  # so that `status` shows the brokers that are really down
+        self._brokers.forget_returned()
         return {"healed": []}
 
     # --- the prober
@@ -334,22 +335,23 @@ class ExternalCluster:
 
     async def delete_topic(self, request: Request) -> JSON:
         name = request.text("name")
-        await self._resources.delete_topics([name])
+        await self._resources.delete_topic(name)
         return {"deleted": name}
 
     async def config_get(self, request: Request) -> JSON:
         scope = request.text("scope", "cluster")
         if key := request.text("key", ""):
-            value = (await self._admin.settings(scope, by_hand=False)).get(key)
+            value = (await self._resources.in_force(scope)).get(key)
             return {"scope": scope, "settings": [{"name": key, "value": value}]}
-        return {"scope": scope, "config": await self._admin.settings(scope)}
+        own = await self._admin.own_settings(scope)
+        return {"scope": scope, "config": {name: value for name, value in own.items() if value is not None}}
 
     async def config_set(self, request: Request) -> JSON:
         scope, settings = request.text("scope"), request.mapping("settings", required=True)
         reply = {"scope": scope, "znode": scope, "settings": settings, "applied": [], "rejected": []}
-        if only_ours := await self._resources.change_settings(scope, settings):
+        if only_ours := await self._resources.apply_settings(scope, settings):
             reply["warning"] = warning = f"this cluster has no such setting: {some(only_ours)} (not applied)"
-            self._warn(warning)
+            self._warnings.add(warning)
         return reply
 
 
@@ -364,15 +366,17 @@ def _unfit(what: str, why: str = "") -> ClusterError:
 
 async def _handle(cluster: ExternalCluster, request: Request) -> Any:
     if request.verb not in _SUPPORTED:
-        raise only_here(f"the request {request.verb}")
+        raise only_here(ONLY_HERE.get(_NEED_OF_VERB.get(request.verb, ""), f"the request {request.verb}"))
     try:
         return await _SUPPORTED[request.verb](cluster, request)
     except KafkaError as error:
-        raise ClusterError(
-            Code.UNHEALTHY, f"the request {request.verb} has failed in the cluster", str(error)
-        ) from None
+        is_missing = error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+        what = f"the request {request.verb} has failed in the cluster"
+        code = Code.NOT_FOUND if is_missing else Code.UNHEALTHY if error.retriable else Code.SCENARIO_BROKEN
+        raise ClusterError(code, what, str(error)) from None
 
 
+_NEED_OF_VERB = {"cut": "network", "slow": "network", "disk": "disk", "on": "requests"}
 _SUPPORTED: dict[str, Handler[Any]] = {
     "ping": ExternalCluster.ping,
     "status": ExternalCluster.status,

@@ -34,6 +34,8 @@ class StateFromMetadata:
     def __init__(self) -> None:
         self.state = ClusterState()
         self.addresses: dict[int, tuple[str, int]] = {}
+        self.listed: set[int] = set()
+        """The brokers in the latest response."""
         self.live: set[int] = set()
         self.away: set[int] = set()
         """The brokers that a fault has killed or paused. The metadata lists them until their sessions expire."""
@@ -42,7 +44,6 @@ class StateFromMetadata:
         self.follows_new_topics = False
         self.topic_ids: dict[str, object] = {}
         """The id of each existing topic, which tells it from an earlier topic with the same name."""
-        self._listed: set[int] = set()
         self._announced: dict[TopicPartition, Partition] = {}
         self._controller_lost_ns: int | None = None
 
@@ -83,8 +84,8 @@ class StateFromMetadata:
     def _apply_brokers(self, response: MetadataResponse) -> Iterator[Event]:
         self.addresses |= {broker.node_id: (broker.host, broker.port) for broker in response.brokers}
         listed = {broker.node_id for broker in response.brokers}
-        self.away -= listed - self._listed  # they are back, even if the restart command has not ended yet
-        self._listed = listed
+        self.away -= listed - self.listed  # they are back, even if the restart command has not ended yet
+        self.listed = listed
         for broker in sorted(self.live - listed):
             yield from self.lose(broker)
         for broker in sorted(listed - self.live - self.away):

@@ -13,6 +13,7 @@ from brokerdemo.cluster.waiting import Check, Timeout, wait_until
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
 from brokerdemo.external.metadata import StateFromMetadata
+from brokerdemo.external.notices import Progress
 from brokerdemo.kafka.api.metadata import DESCRIBE_QUORUM, METADATA, METADATA_LOG, MetadataRequest, MetadataRequestTopic
 
 POLL_S = 0.02
@@ -72,12 +73,16 @@ class Observer:
     async def begin(self, bootstrap: str) -> None:
         """Fetch the initial metadata and the controller. Raise ClusterError (NOT_FOUND) if no broker responds."""
         with trio.move_on_after(FIRST_ANSWER_WITHIN_S):
+            progress = Progress()
             await self.refresh()
             while not self.metadata.live:
+                progress.waiting_for(f"a broker at {bootstrap}: {self._connections.login_failure() or 'none answers'}")
                 await trio.sleep(10 * POLL_S)
                 await self.refresh()
         if not self.metadata.live:
             what, why = f"no broker answers at {bootstrap}", await self._why_not()
+            if self._connections.login_failure():
+                raise ClusterError(Code.NOT_FOUND, f"cannot log in at {bootstrap}", why, "check the client's settings")
             raise ClusterError(Code.NOT_FOUND, what, why, "--bootstrap HOST:PORT")
         self._to_controllers = self._connections.another(self._nursery)
         with trio.move_on_after(FIRST_ANSWER_WITHIN_S):
@@ -180,15 +185,23 @@ class Observer:
             return True
         return False
 
-    async def await_response(self, broker: int, within_ms: float) -> None:
-        """Wait as `until` does for a broker to respond."""
+    async def await_response(
+        self, broker: int, within_ms: float = 0, check_others: Callable[[], None] = lambda: None
+    ) -> None:
+        """Wait as `until` does for a broker to respond. `check_others` may end the wait with an exception."""
 
         async def check() -> str:
+            check_others()
             return "" if await self.responds(broker) else f"a response from broker {broker}"
 
         await self._wait(check, within_ms)
 
     async def _wait(self, check: Check, within_ms: float) -> None:
-        timeout = Timeout(max(within_ms, PATIENCE_MS))
-        if unmet := await wait_until(self._log, check, timeout):
+        timeout, progress = Timeout(max(within_ms, PATIENCE_MS)), Progress()
+
+        async def check_and_report() -> str:
+            progress.waiting_for(missing := await check())
+            return missing
+
+        if unmet := await wait_until(self._log, check_and_report, timeout):
             raise ClusterError(Code.TIMED_OUT, f"waited {timeout.ms / 1000:.0f} s for {unmet.missing}")

@@ -1,40 +1,39 @@
-"""The topics and settings of a run on an external cluster, and what it takes to undo them."""
+"""The topics and settings of a run on an external cluster, and the journal that undoes them."""
 
 from collections.abc import Collection, Mapping
 
 import trio
 
+from brokerdemo.client.admin import AdminClient
+from brokerdemo.client.undo import Journal, Settings
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external.administration import Administration
 from brokerdemo.external.commands import only_here
 from brokerdemo.external.metadata import SOURCE
 from brokerdemo.external.observer import Observer
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.event_types import ConfigApplied
 from brokerdemo.observe.events import some
 from brokerdemo.observe.model.state import MIN_ISR, TOPIC_CONFIGS
 from brokerdemo.settings.definitions import SETTINGS
 
 
-class Resources:
-    """Creates topics and changes settings, and remembers each change before it is requested."""
+class RunResources:
+    """Creates topics and changes settings, and notes each change. The journal is undone through the same guards."""
 
-    def __init__(self, admin: Administration, observer: Observer, log: EventLog) -> None:
+    def __init__(self, admin: AdminClient, observer: Observer, log: EventLog) -> None:
         self.broker_settings: Mapping[str, str] = {}
         """All settings that a broker of this cluster has, with their values at the start."""
-        self.replaced: dict[str, dict[str, str | None]] = {}
-        """The earlier value of each setting that the run has changed, by scope. None means that it was not set."""
+        self.journal = Journal()
+        self.topic_ids, self.own_settings = admin.topic_ids, admin.own_settings
         self._admin = admin
         self._observer = observer
         self._metadata = observer.metadata
         self._log = log
-        self._created: dict[str, object] = {}
-        """The id of each topic that the run has created, or None until the metadata has shown it."""
 
     def created_topics(self) -> list[str]:
         """Return the topics that the run has created, except those that were deleted or replaced since."""
-        ids = self._metadata.topic_ids
-        return sorted(name for name, topic_id in self._created.items() if topic_id in (None, ids.get(name)))
+        return self.journal.topics_among(self._metadata.topic_ids)
 
     async def follow(self, topics: Collection[str]) -> None:
         """Count these existing topics among the run's, so that faults are measured on them."""
@@ -54,10 +53,15 @@ class Resources:
         """Create a topic unless it exists, and wait until every partition has a leader. Return True if it is new."""
         self._metadata.followed.add(name)
         await self._observer.refresh()  # an earlier topic of this name may have just been deleted
+        is_new = True
         with trio.CancelScope(shield=True):  # an interruption must not leave a topic that nobody remembers
-            is_new = await self._admin.create_topic(name, partitions, rf, config)
-        if is_new:
-            self._created[name] = None
+            try:
+                await self._admin.create_topic(name, partitions, rf, config)
+                self.journal.topics[name] = None
+            except KafkaError as error:
+                if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
+                    raise
+                is_new = False
 
         def is_led() -> bool:
             leaders = [p.leader for key, p in self._metadata.run_partitions().items() if key.topic == name]
@@ -65,73 +69,59 @@ class Resources:
 
         await self._observer.until(is_led, f"the leaders of topic {name}")
         if is_new:
-            self._created[name] = self._metadata.topic_ids.get(name)
+            self.journal.topics[name] = self._metadata.topic_ids.get(name)
         await self.read_min_isr()
         return is_new
 
-    async def delete_topics(self, names: Collection[str]) -> None:
-        """Delete topics. Raise ClusterError if the run has not created one of them."""
-        if others := sorted(set(names) - self._created.keys()):
-            raise only_here(f"the deletion of {others[0]}, a topic that existed before the run")
-        await self._admin.delete_topics(names)
-        await self._observer.until(lambda: self._metadata.topic_ids.keys().isdisjoint(names), "the topics' deletion")
-        for name in names:
-            self._metadata.followed.discard(name)
-            self._created.pop(name, None)
+    async def delete_topic(self, name: str) -> None:
+        """Delete a topic. Raise ClusterError if the run has not created it."""
+        topic_ids = await self.topic_ids()
+        if name not in self.journal.topics or (name in topic_ids and name not in self.journal.topics_among(topic_ids)):
+            raise only_here(f"the deletion of {name}, a topic that the run has not created")
+        if name in topic_ids:
+            await self._admin.delete_topic(name)
+        self.journal.note_deletion(name)
+        await self._observer.refresh()
+        deleted = name, topic_ids.get(name)
+        await self._observer.until(lambda: deleted not in self._metadata.topic_ids.items(), f"the deletion of {name}")
+        self._metadata.followed.discard(name)
 
-    async def change_settings(self, scope: str, settings: Mapping[str, str | None]) -> list[str]:
-        """Change settings, except those that only brokerdemo has. Return the names of these.
+    async def in_force(self, scope: str) -> dict[str, str]:
+        """Return the effective settings of a scope, without secret ones."""
+        return {one.name: one.value or "" for one in await self._admin.settings(scope) if not one.is_sensitive}
+
+    async def apply_settings(self, scope: str, settings: Settings) -> list[str]:
+        """Note and change settings, except those that only brokerdemo has. Return the names of these.
 
         Kafka would store an unknown broker setting without a complaint, and never apply it.
         """
-        kind, _, name = scope.partition(":")
-        is_for_brokers = kind in ("cluster", "broker")
-        known = self.broker_settings if is_for_brokers else await self._admin.settings(scope, by_hand=False)
+        is_for_brokers = scope.partition(":")[0] in ("cluster", "broker")
+        known = self.broker_settings if is_for_brokers else await self.in_force(scope)
         only_ours = [key for key in settings if key in SETTINGS and key not in known]
-        wanted = {key: value for key, value in settings.items() if key not in only_ours}
-        if not wanted:
-            return only_ours
-        if kind != "topic" or name not in self.created_topics():  # or else they are deleted with their topic
-            await self._protect_offline_partitions(scope, wanted)
-            await self._remember(scope, wanted)
-        await self._admin.change_settings(scope, wanted)
-        if scope in self.replaced:  # forget the settings that have their earlier values again
-            self.replaced[scope] = dict(self.replaced[scope].items() - wanted.items())
-        await self.read_min_isr()
+        if wanted := {key: value for key, value in settings.items() if key not in only_ours}:
+            before = await self.own_settings(scope)
+            for key in (wanted.keys() & before.keys()) - self.journal.settings.get(scope, {}).keys():
+                if before[key] is None:
+                    what = f"the setting {key} of {scope} could not be restored after the run"
+                    raise ClusterError(Code.SCENARIO_BROKEN, what, "the cluster hides its present value")
+            self.journal.note_settings(scope, wanted, before)
+            await self.change_settings(scope, wanted)
+            # Forget the settings that have their earlier values again. Somebody else may change them later.
+            self.journal.settings[scope] = dict(self.journal.settings[scope].items() - wanted.items())
         return only_ours
 
-    async def _protect_offline_partitions(self, scope: str, keys: Collection[str]) -> None:
-        """Raise ClusterError if this change could keep a partition of somebody else's topic offline for good.
+    async def change_settings(self, scope: str, settings: Settings) -> None:
+        """Change settings. Raise ClusterError if that could keep a partition of somebody else's topic offline for good.
 
         Kafka 4 forgets the eligible leader replicas when `min.insync.replicas` changes.
         """
-        if MIN_ISR not in keys or not self._observer.voters:
-            return
-        await self._observer.refresh(all_topics=True)
-        offline = {key.topic for key, one in self._metadata.state.partitions.items() if not one.isr}
-        others = sorted(offline - set(self.created_topics()))
-        if affected := [topic for topic in others if scope in ("cluster", f"topic:{topic}")]:
-            what = f"{MIN_ISR} must not change until the brokers are back"
-            why = f"the offline partitions of {some(affected)} would need an unclean election"
-            raise ClusterError(Code.SCENARIO_BROKEN, what, why)
-
-    async def _remember(self, scope: str, keys: Collection[str]) -> None:
-        before = await self._admin.own_settings(scope)
-        replaced = self.replaced.setdefault(scope, {})
-        for key in set(keys) - replaced.keys():
-            if key in before and before[key] is None:
-                what = f"the setting {key} of {scope} could not be restored after the run"
-                raise ClusterError(Code.SCENARIO_BROKEN, what, "the cluster hides its present value")
-            replaced[key] = before.get(key)
-
-    async def restore_settings(self, scope: str) -> None:
-        """Undo the run's changes to a scope. Other settings of that scope keep their present values."""
-        kind, _, name = scope.partition(":")
-        if kind == "topic" and name not in self._metadata.topic_ids:
-            return
-        now = await self._admin.own_settings(scope)
-        # A key whose value Kafka hides is listed with None, and must be deleted like any other.
-        changes = {key: old for key, old in self.replaced[scope].items() if key in now or old is not None}
-        if changes:
-            await self._protect_offline_partitions(scope, changes)
-            await self._admin.change_settings(scope, changes)
+        if MIN_ISR in settings and self._observer.voters:
+            await self._observer.refresh(all_topics=True)
+            offline = {key.topic for key, one in self._metadata.state.partitions.items() if not one.isr}
+            others = sorted(offline - set(self.created_topics()))
+            if affected := [topic for topic in others if scope in ("cluster", f"topic:{topic}")]:
+                what = f"{MIN_ISR} must not change until the brokers are back"
+                why = f"the offline partitions of {some(affected)} would need an unclean election"
+                raise ClusterError(Code.SCENARIO_BROKEN, what, why)
+        await self._admin.change_settings(scope, settings)
+        await self.read_min_isr()

@@ -13,7 +13,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from typing import Any
 
@@ -26,6 +26,7 @@ from brokerdemo.cluster.control_socket.server import ControlServer, listen
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.external import notices
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.external.external_cluster import HANDLERS, ExternalCluster
 from brokerdemo.kafka.errors import KafkaError
@@ -83,6 +84,8 @@ def supervised(options: ExternalOptions, needs: Needs, name: str, seed: int) -> 
             yield place
         finally:
             is_interrupted = isinstance(sys.exception(), KeyboardInterrupt)
+            if is_interrupted:
+                notices.say(notices.INTERRUPTED)
             try:
                 problems = ControlClient(place.socket_path).call(verbs.down())["problems"]
             except KeyboardInterrupt:
@@ -141,10 +144,10 @@ async def _supervise(place: StateDir, request: dict[str, Any]) -> None:
 async def _end_with_owner(place: StateDir, cluster: ExternalCluster, stopped: trio.Event) -> None:
     """Restore the cluster and stop if the owner process exits. No client is left, so the outcome goes to stderr."""
     await trio.to_thread.run_sync(state_dir.wait_owner, place, abandon_on_cancel=True)
+    notices.say("the run has ended abruptly; restoring the cluster")
     with trio.CancelScope(shield=True):  # a `down` whose client has left may stop the supervisor meanwhile
         problems = await cluster.leave()
-    with suppress(OSError):  # the terminal is closed
-        print(NotRestored(problems) if problems else "the cluster is restored", file=sys.stderr, flush=True)
+    notices.say(str(NotRestored(problems)) if problems else "the cluster is restored")
     shutil.rmtree(place.state_dir, ignore_errors=True)
     stopped.set()
 

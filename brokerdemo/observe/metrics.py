@@ -52,7 +52,7 @@ BUILT_IN: Final[Mapping[str, Metric]] = {
     "recovery_ms": Metric("ms", "the signal", f"{SERVING}, even if they reject writes", _REPLACED),
     "writable_ms": Metric(
         "ms",
-        "the signal",
+        "the signal, or each restart of a running broker if the scenario waits for no fault",
         f"{WRITABLE}; 0 if they always could",
         f"{_ENDS_FIRST}, or a link or disk is slow and there is no load",
     ),

@@ -2,14 +2,17 @@
 
 import itertools
 import os
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from collections.abc import Mapping
+from contextlib import ExitStack, suppress
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
 from brokerdemo.cluster import state_dir
+from brokerdemo.errors import ClusterError
+from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.environment import stable_home
 
 if TYPE_CHECKING:
@@ -169,9 +172,10 @@ class ExternalClusters(Clusters):
     A test is skipped if it needs something that the cluster does not offer.
     """
 
-    def __init__(self, options: "ExternalOptions", warn: Callable[[str], None], *, isolate: bool = True) -> None:
+    def __init__(self, options: "ExternalOptions", config: pytest.Config, *, isolate: bool = True) -> None:
         super().__init__(isolate=isolate)
-        self._warn = warn
+        self._config = config
+        self._warn = partial(summary.warn_now, config)
         self._has_checked_others = False
         self._options = options
         self._stack = ExitStack()
@@ -187,7 +191,7 @@ class ExternalClusters(Clusters):
             self._warn(f"{describe(unapplied)} cannot be applied to an external cluster; tests use it as it is")
         if self._brokers is None:
             self._brokers = self._supervise(shape.get("seed", 42), is_dedicated=shape.get("isolate", self._isolate))
-            self.undone = self._brokers.undone
+            self.undone = self._brokers._undone
         elif shape.get("seed") != self._brokers.shape.get("seed"):
             self._brokers.aio.random.seed(shape.get("seed", 42))
         here = len(self._brokers.view().brokers)
@@ -219,7 +223,8 @@ class ExternalClusters(Clusters):
 
         name = f"pytest-external-{os.getpid()}"
         state_dir.pin(name)
-        with one_at_a_time(self._options):
+        # The supervisor inherits the terminal, so that its warnings and steps appear while they matter.
+        with one_at_a_time(self._options), summary.uncaptured(self._config):
             self._stack.enter_context(supervised(self._options, Needs(owns_new_topics=is_dedicated), name, seed))
         brokers = ExternalBrokers(name, seed, self._options)
         if topics := cast("list[str]", brokers.view().status.get("unreplicated_topics")):
@@ -235,5 +240,8 @@ class ExternalClusters(Clusters):
 
         if self._brokers is not None:
             self._brokers.stop_services()
+            with suppress(ClusterError):  # the supervisor has ended, which is reported below
+                warnings = cast("list[str]", self._brokers.view().status.get("warnings"))
+                summary.add(self._config, *(f"warning: {sentence}" for sentence in warnings))
         with stable_home(), one_at_a_time(self._options):
             self._stack.close()

@@ -17,7 +17,7 @@ fixture. The `Brokers` class is in `brokerdemo.harness.fixtures.synchronous_clus
 import inspect
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from functools import cache, partial
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -139,7 +139,7 @@ def _broker_clusters(request: pytest.FixtureRequest) -> Iterator["Clusters"]:
     if external is None:
         clusters = Clusters(keep=keep, isolate=isolate)
     else:
-        clusters = ExternalClusters(external, partial(summary.warn_now, request.config), isolate=isolate)
+        clusters = ExternalClusters(external, request.config, isolate=isolate)
         if keep:
             summary.warn_now(request.config, "--brokers-keep does not apply to an external cluster, which is restored")
     try:

@@ -88,11 +88,11 @@ class ScenarioFailed(Exception):
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_setup(item: pytest.Item) -> Generator[None, object, object]:
-    """Skip a test up front if its code uses a feature that the external cluster does not support."""
+    """Skip a test up front if it is certain to use a feature that the external cluster does not support."""
     if "brokers" in getattr(item, "fixturenames", ()) and (external := external_options(item.config, "brokers")):
-        from brokerdemo.scenario.declare import why_impossible
+        from brokerdemo.external.requirements import why_impossible
 
-        if error := why_impossible(getattr(item, "function", None), external):
+        if error := why_impossible(getattr(item, "function", None), external, cluster="brokers"):
             pytest.skip(error.what)
     return (yield from _impossible_is_skipped(item))
 

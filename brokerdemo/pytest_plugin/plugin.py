@@ -38,7 +38,7 @@ _MARKER = (
     "brokers(n=5, topics={'demo': (6, 3)}, coordination=1, settings={}, isolate=True, ...): configure the `brokers` "
     "and `zookeeper` fixtures, also with options of `brokerdemo up` such as session_timeout, racks or kafka_version"
 )
-_COMMANDS = ("kill", "restart", "pause", "resume")
+_COMMANDS = ("kill", "stop", "restart", "pause", "resume")
 
 
 def pytest_addoption(parser: "pytest.Parser") -> None:

@@ -1,7 +1,7 @@
 """The lines that the plugin adds to the end of pytest's output, also from xdist workers."""
 
 import sys
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 import pytest
@@ -24,9 +24,14 @@ def warn_now(config: pytest.Config, text: str) -> None:
     line = f"warning: {text}"
     if line not in config.stash.get(_LINES, []):
         add(config, line)
-        capture: Any = config.pluginmanager.get_plugin("capturemanager")
-        with capture.global_and_fixture_disabled() if capture else nullcontext():
+        with uncaptured(config):
             print(f"\n{line}", file=sys.stderr, flush=True)
+
+
+def uncaptured(config: pytest.Config) -> AbstractContextManager[object]:
+    """Return a context manager in which output goes to the terminal."""
+    capture: Any = config.pluginmanager.get_plugin("capturemanager")
+    return capture.global_and_fixture_disabled() if capture else nullcontext()
 
 
 def kept(name: str) -> str:

@@ -8,7 +8,7 @@ import inspect
 import re
 import sys
 import unicodedata
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from brokerdemo.cluster.up_options import KAFKA_VERSIONS, TopicSpec, parse_load
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.external.requirements import NEEDS
 from brokerdemo.external.requirements import why_impossible as why_impossible
 from brokerdemo.harness.control.cluster_arguments import FIELDS, check_names, options_of
 from brokerdemo.observe.metrics import BUILT_IN, REPLACEABLE, Kind
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from brokerdemo.harness.control.cluster import Cluster
 
 Story = Callable[["Cluster"], Awaitable[None]]
-_OWN_ARGUMENTS = ("thresholds", "external_thresholds", "metrics", "repeat", "timeout", "settings", "away")
+_OWN_ARGUMENTS = ("thresholds", "external_thresholds", "metrics", "repeat", "timeout", "settings", "away", "needs")
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +74,8 @@ class Scenario:
     """The thresholds that apply only on an external cluster."""
     up_fields: Mapping[str, Any] = field(default_factory=dict, repr=False)
     """Further fields of the cluster's `UpOptions`, such as `racks`."""
+    needs: tuple[str, ...] = ()
+    """What the function declares that it needs from its cluster."""
 
     @property
     def doc(self) -> str:
@@ -120,6 +123,7 @@ def scenario(
     away: int = 1,
     kafka_version: int | None = None,
     external_thresholds: Mapping[str, str | Sequence[str]] | None = None,
+    needs: Collection[str] = (),
     **cluster: Any,
 ) -> Callable[[Story], Scenario]:
     """Declare a scenario. Use it to decorate an async function that takes a `Cluster`.
@@ -145,6 +149,10 @@ def scenario(
             default, `scenario run` takes the version from the environment or brokerdemo.toml, or else uses 3.
         external_thresholds: The thresholds for an external cluster, such as `{"writable_ms": "max<30000"}`. There,
             those of `thresholds` are reported as skipped if they limit a time, or a metric that is named here.
+        needs: What the function needs, so that an external cluster that lacks it is refused before the first fault.
+            `"kill"`, `"terminate"`, `"restart"` and `"pause"` need the user's commands, and `"controller"` needs a
+            controller that is a broker. No external cluster has `"network"`, `"disk"`, `"requests"`, `"watch"`,
+            `"coordination"`, `"resize"` or `"replica_moves"`. A call that the function always makes needs no entry.
         **cluster: The other options of `brokerdemo up` that describe a cluster, such as `racks` or `observers`.
 
     Returns:
@@ -158,6 +166,9 @@ def scenario(
         raise ValueError(f"brokers={brokers}: a scenario needs at least one broker")
     if kafka_version not in (None, *KAFKA_VERSIONS):
         raise ValueError(f"kafka_version={kafka_version!r}: use the major version, 3 or 4")
+    needs = (needs,) if isinstance(needs, str) else tuple(needs)
+    if unknown := [need for need in needs if need not in NEEDS]:
+        raise ValueError(f"needs={unknown[0]!r}: choose from {', '.join(NEEDS)}")
     if "n" in cluster:
         raise TypeError("n: in a scenario, the number of brokers is `brokers`")
     try:
@@ -197,6 +208,7 @@ def scenario(
             file=Path(inspect.getsourcefile(story) or "?"),
             settings=dict(settings or {}),
             away=away,
+            needs=tuple(needs),
             kafka_version=kafka_version,
             up_fields=up_fields,
             external_thresholds=parse_all(external_thresholds or {}, metrics=own),

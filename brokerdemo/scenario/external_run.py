@@ -12,7 +12,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.replies import ExternalStatus
-from brokerdemo.durations import parse_ms
+from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import requirements
 from brokerdemo.external.commands import ExternalOptions, only_here
@@ -32,7 +32,7 @@ def split_thresholds(scenario: Scenario) -> tuple[tuple[Threshold, ...], tuple[T
 
 
 def last_result(external: ExternalOptions, name: str, directory: Path) -> Mapping[str, Any]:
-    """Return the latest finished result with metrics for this scenario on this external cluster, or `{}`."""
+    """Return the latest result that has passed for this scenario on this external cluster, or `{}`."""
     places = [directory, *sorted((state_dir.home() / "runs").glob(f"{name}-*"), reverse=True)]
     for place in places:
         try:
@@ -40,8 +40,7 @@ def last_result(external: ExternalOptions, name: str, directory: Path) -> Mappin
         except (OSError, ValueError):
             continue
         same = found["name"] == name and found["environment"].get("bootstrap") == external.bootstrap
-        has_run = found["status"] != "running" and (found.get("trouble") or {}).get("kind") != "could_not_run"
-        if same and has_run and found["metrics"]:
+        if same and found["status"] == "passed" and found["metrics"]:
             return dict(found)
     return {}
 
@@ -50,15 +49,15 @@ def last_result(external: ExternalOptions, name: str, directory: Path) -> Mappin
 def prepared(result: Result, run: Run, options: ExternalOptions) -> Iterator[Path]:
     """Supervise an external cluster for one run, create the scenario's topics, and yield the control socket."""
     scenario = result.scenario
-    if error := requirements.why_impossible(scenario.story, options):
+    declared = [*scenario.needs, *(["replica_moves"] if requirements.awaits_replica_moves(scenario.story) else [])]
+    if error := requirements.why_impossible(scenario.story, options, declared):
         raise error
     if scenario.up_fields:
         raise only_here(f"the option {', '.join(scenario.up_fields)}")
-    requirements.check_awaits_no_move(scenario.story)
     needs = Needs(
         brokers=max([1 + scenario.away, *(topic.rf for topic in scenario.topics)]),
         away=scenario.away,
-        controller=requirements.stops_controller(scenario.story),
+        controller=requirements.CONTROLLER in (*declared, *requirements.certain_needs(scenario.story)),
     )
     try:
         with supervised(options, needs, f"external-{os.getpid()}-{run.number}", run.seed) as place:
@@ -73,7 +72,9 @@ def prepared(result: Result, run: Run, options: ExternalOptions) -> Iterator[Pat
                 yield place.socket_path
             finally:
                 with suppress(ClusterError):
-                    run.warnings += _status(client)["warnings"]
+                    status = _status(client)
+                    run.warnings += status["warnings"]
+                    run.harm = status["harm"]
     except (NotRestored, InterruptedUnrestored) as not_restored:
         result.not_restored = str(not_restored)
         raise
@@ -97,7 +98,7 @@ def _not_applied(scenario: Scenario, status: ExternalStatus) -> Iterator[str]:
     defaults = {name: one.default for name, one in inspect.signature(declare.scenario).parameters.items()}
     if scenario.brokers != len(status["brokers"]):
         yield f"brokers={scenario.brokers} (it has {len(status['brokers'])})"
-    if scenario.session_timeout_ms not in (parse_ms(defaults["session_timeout"]), status["session_timeout_ms"]):
+    if scenario.session_timeout_ms not in (UpOptions().session_timeout_ms, status["session_timeout_ms"]):
         yield f"session_timeout={scenario.session_timeout_ms}ms"
     for name in ("coordination", "kafka_version"):
         if getattr(scenario, name) != defaults[name]:

@@ -4,16 +4,20 @@ Every metric gets a value or the reason why it has none. If the measurement itse
 """
 
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 
 import trio
 
+from brokerdemo.durations import NS_PER_MS
 from brokerdemo.errors import ClusterError
+from brokerdemo.harness.clients.watch import WatchStart
+from brokerdemo.harness.observation.view import Restarted
 from brokerdemo.harness.observation.waiting import Event, NotInTime
 from brokerdemo.observe import metrics
 from brokerdemo.observe.event_types import RecordsChecked
 from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.scenario import hidden_outages, run_warnings
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.report import Run, Trouble
@@ -64,6 +68,10 @@ class Measurement:
         check = await self._heal()
         for fault in cluster.awaited:
             self._note(metrics.of_fault(await self._final_timeline(fault)), fault)
+        # Beside faults, a restart's 0 would satisfy a threshold such as `min<500` that is meant for them.
+        if cluster._restarts and not cluster.awaited and "writable_ms" not in self._scenario.metrics:
+            for value in _writable_after_restarts(cluster._restarts, await cluster.events(since=0)):
+                self._note({"writable_ms": value}, "")
         for one in (*(load.last_check for load in cluster._stopped_loads), *([check] if check else [])):
             self._note_waits(one)
         counts = metrics.of_cluster(story, self._leaders) | await self._record_counts()
@@ -77,6 +85,8 @@ class Measurement:
             healed = [fault for fault in run.faults if unhealed[fault["fault"]]["healed_ms"] is not None]
             run.warnings += run_warnings.of_faults(list(unhealed.values()), cluster.awaited, self._scenario.thresholds)
             run.warnings += run_warnings.of_short_faults(healed, story)
+            if cluster.watches and not (await WatchStart.now(cluster)).request_logs:
+                run.warnings.append('`watch` saw nothing, because the brokers log no requests; add needs=["watch"]')
             if not self._has_load_at_start:
                 run.warnings += run_warnings.of_late_load(story, self._scenario.thresholds)
             run.warnings += run_warnings.of_moves(
@@ -149,6 +159,23 @@ class Measurement:
         if fault := _fault_after_last_check(events, read_again):
             return dict.fromkeys(counts, f"the records of a load were last read back before the fault {fault}")
         return counts | {"acked_lost": lost + lost_later}
+
+
+def _writable_after_restarts(restarts: Sequence[Restarted], events: Sequence[Event]) -> Iterator[metrics.Value]:
+    """Yield `writable_ms` for each restart of a running broker.
+
+    That is the end of the last outage that began while the broker was away, or 0 if there was none.
+    """
+    outages = ClusterModel(events).outages
+    for restart in restarts:
+        if (stopped_ns := restart.raw.get("stopped_ns")) is None or restart.registered_ms is None:
+            continue
+        returned_ns = stopped_ns + restart.registered_ms * NS_PER_MS
+        spans = [span for span in outages.since(stopped_ns) if span.began_ns < returned_ns]
+        if spans and spans[-1] is outages.ongoing_span:
+            yield f"the outage during the restart of broker {restart.process} has not ended"
+        else:
+            yield round((spans[-1].ended_ns - stopped_ns) / NS_PER_MS, 3) if spans else 0.0
 
 
 def _fault_after_last_check(events: Sequence[Event], read_again: Collection[int]) -> str:

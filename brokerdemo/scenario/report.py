@@ -100,6 +100,8 @@ class Run:
     """A sentence for each call that did nothing, because it lacked its `await` or its `async with`."""
     warnings: list[str] = field(default_factory=list)
     """A sentence for each reason why the run has tested less than it seems to."""
+    harm: list[str] = field(default_factory=list)
+    """Those of the warnings that are about other people's topics on an external cluster, the worst first."""
     outages: list[hidden_outages.Outage] = field(default_factory=list)
 
     def record(self, metric: str, value: float, fault: str) -> None:
@@ -141,7 +143,7 @@ class Result:
     trouble: Trouble | None = None
     self_test: bool = False
     last: Mapping[str, Any] = field(default_factory=dict)
-    """The result.json of the previous run of this scenario on the same external cluster, or an empty mapping."""
+    """The result.json of the last passed run of this scenario on the same external cluster, or an empty mapping."""
     skipped: Sequence[Threshold] = ()
     """The declared thresholds that do not apply, because the cluster is external."""
     not_restored: str = ""
@@ -181,13 +183,17 @@ class Result:
         return [{**verdict.as_json(), "passed": None, "skipped": True} for verdict in self.skipped_verdicts()]
 
     def warnings(self) -> list[str]:
-        """Return a sentence for each reason why the scenario tests less than it seems to."""
+        """Return a sentence for each harm to others, and for each reason why the scenario tests less than it seems to.
+
+        The worst comes first.
+        """
         thresholds = self.scenario.thresholds
         times = {one.metric for one in thresholds if self.scenario.kind_of(one.metric) == "ms"}
         of_runs = [sentence for run in self.runs for sentence in (*run.idle_calls, *run.warnings)]
         passed = [one.threshold for one in self.verdicts if one.passed and one.threshold.metric in times]
         outages = hidden_outages.warnings({run.number: run.outages for run in self.runs}, passed)
-        sentences = [*self._hidden_outages(), *outages, *of_runs, *mistakes.of_thresholds(thresholds, times)]
+        harm = [sentence for run in self.runs for sentence in run.harm]
+        sentences = [*harm, *self._hidden_outages(), *outages, *of_runs, *mistakes.of_thresholds(thresholds, times)]
         return list(dict.fromkeys(sentences))
 
     def _hidden_outages(self) -> Iterator[str]:
@@ -428,8 +434,7 @@ def verdict_line(result: Result, paint: Paint) -> str:
         checked = f"{plural(len(result.runs), 'run')}, {plural(len(result.verdicts), 'threshold')} met"
         if result.skipped:
             checked += f", {paint(skipped, 'warn')}"
-        warning = "".join(paint(f"; but {sentence}", "warn") for sentence in result.warnings()[:1])
-        return f"{paint('PASSED', 'good')}  {name}: {checked}{warning}"
+        return f"{paint('PASSED', 'good')}  {name}: {checked}{paint(_worst_warning(result, 'but'), 'warn')}"
     if trouble.kind == "threshold":
         why = f"threshold {trouble.message}"
     else:
@@ -441,7 +446,16 @@ def verdict_line(result: Result, paint: Paint) -> str:
         why += f"; {skipped}"
     if result.not_restored not in trouble.message:
         why += "; the cluster is not restored"
+    if not idle_calls or any(run.harm for run in result.runs):
+        why += paint(_worst_warning(result, "and"), "warn")
     return f"{paint(_END[trouble.kind], 'bad')}  {name}: {why}"
+
+
+def _worst_warning(result: Result, conjunction: str) -> str:
+    """Return the end of the verdict, which quotes the worst warning and counts them all, or an empty string."""
+    warnings = result.warnings()
+    count = f" (the worst of {len(warnings)} warnings)" if len(warnings) > 1 else ""
+    return f"; {conjunction} {warnings[0]}{count}" if warnings else ""
 
 
 def lines(result: Result, paint: Paint) -> list[str]:

@@ -27,10 +27,12 @@ from typing import Any
 
 import trio
 
+from brokerdemo.client.undo import Journal
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.external import notices
 from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
@@ -42,6 +44,7 @@ from brokerdemo.scenario.measurement import Measurement
 from brokerdemo.scenario.report import Result, Run, Trouble, check_replaceable, environment_of, html, junit
 from brokerdemo.scenario.scenario_cluster import ScenarioCluster
 from brokerdemo.scenario.thresholds import ThresholdError, parse_all
+from brokerdemo.syntax_trees import is_method_call, nodes_of
 
 STEADY_WITHIN = "10s"
 CLEAN_UP_WITHIN_S = 30.0
@@ -167,6 +170,8 @@ async def _run_story(result: Result, one: Run, cluster: ScenarioCluster, patienc
             one.trouble = await _call(scenario, cluster, timeout_ms)
     finally:
         one.story_ms = round((trio.current_time() - began) * 1000, 1)
+        if cluster.external and sys.exception() is not None:
+            notices.say(notices.INTERRUPTED)
         await measurement.finish(patience_ms)
         with _shielded(), suppress(ClusterError, AssertionError):
             status = "failed" if one.trouble else "passed"
@@ -194,13 +199,14 @@ async def _apply_settings(cluster: Cluster, settings: Mapping[str, str]) -> None
 async def _run_and_restore(result: Result, one: Run, cluster: ScenarioCluster, patience_ms: float) -> None:
     """Run the scenario on a user's cluster, and give that cluster its earlier settings and load afterwards."""
     before = await _load_of(cluster)
+    journal = cluster._journal = Journal()
     try:
         await _run_story(result, one, cluster, patience_ms)
     finally:
         problem = f"that took longer than {CLEAN_UP_WITHIN_S:g} s"
         with _shielded():
             try:
-                await cluster.config._restore()
+                await cluster._undo(Journal(settings=journal.settings))  # its topics stay
                 if await _load_of(cluster) != before:
                     await Cluster.load(cluster, before[0], topic=before[1])
                 problem = ""
@@ -255,7 +261,8 @@ def _cluster(result: Result, one: Run, wanted: RunOptions) -> Iterator[Path]:
         seed=one.seed,
         certificates=scenario.certificates,
         # Request logging takes time and would distort the metrics, so enable it only if the scenario needs it.
-        certifies=scenario.file.is_file() and b".watch(" in scenario.file.read_bytes(),
+        certifies="watch" in scenario.needs
+        or any(is_method_call(node, "watch") for node in nodes_of(str(scenario.file))),
         **scenario.up_fields,
     )
     # Choose the controller from the seed, so that roles do not depend on which broker starts first.

@@ -1,8 +1,8 @@
-"""The `Cluster` that a scenario's function receives. It remembers what the runner needs to judge and undo the run."""
+"""The `Cluster` that a scenario's function receives. It remembers what the runner needs to judge the run."""
 
 import json
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
@@ -12,15 +12,15 @@ import trio
 
 from brokerdemo.client.admin import connected
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.external import notices
 from brokerdemo.external.commands import parse_bootstrap
-from brokerdemo.harness.control.cluster import Cluster, Config
+from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.observation.observer import WITHIN
 from brokerdemo.harness.observation.topic_reader import read_all
-from brokerdemo.harness.observation.view import ConfigChange, Fault, Recovery
+from brokerdemo.harness.observation.view import Fault, Recovery, Restarted
 from brokerdemo.harness.observation.waiting import Event
 from brokerdemo.kafka.api.list_offsets import EARLIEST
 from brokerdemo.kafka.errors import KafkaError
@@ -51,16 +51,16 @@ class StoppedLoad:
 
 
 class ScenarioCluster(Cluster):
-    """A `Cluster` that records the loads it has stopped, the settings it has replaced, and when it was healed."""
+    """A `Cluster` that records the loads it has stopped, and when it was healed."""
 
     def __init__(self, client: AsyncControlClient, **options: Any) -> None:
         super().__init__(client, **options)
-        self.config: _RestorableConfig = _RestorableConfig(self)
         self._began_ns: int | None = None
         self._stopped_loads: list[StoppedLoad] = []
         self._lost_before_deletion = 0
         """The records of stopped loads that were already missing when the scenario deleted their topic."""
         self._heals_ns: list[int] = []
+        self._restarts: list[Restarted] = []
         self._replicated_calls_ns: dict[str, int] = {}
         """When each fault was first passed to `replicated`."""
 
@@ -68,8 +68,17 @@ class ScenarioCluster(Cluster):
         self._heals_ns.append(time.monotonic_ns())
         await super().heal(within=within)
 
+    async def restart(
+        self, target: int | str, *, rolling: bool = False, clean: bool = False, within: str = "20s"
+    ) -> tuple[Restarted, ...]:
+        restarted = await super().restart(target, rolling=rolling, clean=clean, within=within)
+        self._restarts += restarted
+        return restarted
+
     async def replicated(self, fault: Fault, *, within: str = "20s") -> Recovery:
         self._replicated_calls_ns.setdefault(fault.id, time.monotonic_ns())
+        if self.external and fault.target not in (await self.refresh()).live:
+            notices.say(f"waiting for broker {fault.target} to return: Apache Kafka does not move replicas by itself")
         return await super().replicated(fault, within=within)
 
     async def load(self, rate: str = "200/s", *, topic: str | None = None) -> None:
@@ -142,26 +151,3 @@ class ScenarioCluster(Cluster):
             # Retention has deleted the records before the log start offset.
             return sum(record.offset >= starts[record.topic, record.partition] for record in earlier)
         return None
-
-
-class _RestorableConfig(Config):
-    def __init__(self, cluster: Cluster) -> None:
-        super().__init__(cluster)
-        self._before: dict[str, dict[str, str]] = {}
-
-    async def set(self, scope: str, settings: Mapping[str, str], *, within: str = WITHIN) -> ConfigChange:
-        if scope not in self._before and not self._cluster.external:  # an external supervisor restores them itself
-            self._before[scope] = await self.get(scope)
-        return await super().set(scope, settings, within=within)
-
-    async def _restore(self) -> None:
-        """Give each scope that `set` has changed its earlier settings, unless its topic or broker is gone."""
-        for scope, before in self._before.items():
-            try:
-                now = await self.get(scope)
-            except ClusterError as error:
-                if error.code != Code.NOT_FOUND:
-                    raise
-                continue
-            if changes := {name: before.get(name) for name in now | before if now.get(name) != before.get(name)}:
-                await self._cluster._ask(verbs.config_set(scope=scope, settings=changes, check=False))

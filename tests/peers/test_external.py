@@ -5,12 +5,14 @@ import os
 import re
 import subprocess
 import sys
+import threading
 import time
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
-from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 
 from bench import kafka_peer
@@ -22,11 +24,12 @@ pytestmark = [pytest.mark.peers, pytest.mark.timeout(600)]
 ROOT = Path(__file__).parents[2]
 ONE_BROKER_DOWN = [
     "bounce_before_expiry", "kill_leader_under_load", "kill_master", "kill_worker", "pause_leader_under_load",
-    "pause_master", "rolling_restart",
+    "pause_master",
 ]  # fmt: skip
 TWO_BROKERS_DOWN = ["fast_double_failover", "kill_two_brokers"]
 
 STOCK_CLIENT = """
+import time
 import pytest
 from confluent_kafka import Producer
 
@@ -44,7 +47,7 @@ def test_writable_ms_is_the_wait_of_a_client(brokers, kind, role, min_isr):
     assert producer.flush(60) == 0
 
     fault = getattr(brokers, kind)(f"{role}:{topic}/0")
-    deliveries = []
+    deliveries, observed_s = [], time.monotonic() - fault.raw["t_ns"] / 1e9
     producer.produce(topic, b"after", on_delivery=lambda error, message: deliveries.append((error, message.latency())))
     if min_isr == 2:
         assert brokers.recovered(fault).writable_ms is None
@@ -55,7 +58,7 @@ def test_writable_ms_is_the_wait_of_a_client(brokers, kind, role, min_isr):
     print(f"{kind} {role}: the client waited {waited_s * 1000:.0f} ms, writable_ms {writable_ms:.0f}")
     assert error is None
     assert waited_s > 3
-    assert abs(writable_ms - waited_s * 1000) < 1000
+    assert abs(writable_ms - (observed_s + waited_s) * 1000) < 1000
     brokers.heal()
     assert brokers.replicated(fault).replicated_ms >= writable_ms
 """
@@ -89,7 +92,8 @@ class Staging:
         self.directory = kafka.directory
         self._client = {"bootstrap.servers": kafka.bootstrap, "log_level": 0}
         admin = AdminClient(self._client)
-        topics = [NewTopic("payments", 3, 3, config={"retention.ms": "3600000"}), NewTopic("scratch", 3, 1)]
+        payments = {"retention.ms": "3600000", "min.insync.replicas": "2"}
+        topics = [NewTopic("payments", 3, 3, config=payments), NewTopic("scratch", 3, 1)]
         for created in admin.create_topics(topics).values():
             created.result()
         consumer = Consumer({**self._client, "group.id": "billing"})
@@ -130,6 +134,32 @@ class Staging:
         flags = [f"--{option}={value}" for option, value in (self.options | options).items()]
         return json.loads(self._python("brokerdemo", "scenario", "run", name, "--repeat=1", "--json", *flags).stdout)
 
+    @contextmanager
+    def traffic(self):
+        """Write to `payments` with acks=all during the block. Yield a list that gets each write's error and latency."""
+        producer, deliveries, is_over = Producer({**self._client, "enable.idempotence": True}), [], threading.Event()
+
+        def write():
+            while not is_over.wait(0.05):
+                producer.produce(
+                    "payments", b"x", on_delivery=lambda error, sent: deliveries.append((error, sent.latency()))
+                )
+                producer.poll(0)
+
+        (writer := threading.Thread(target=write)).start()
+        try:
+            yield deliveries
+        finally:
+            is_over.set()
+            writer.join()
+            assert producer.flush(60) == 0
+
+    def command(self, *words, broker):
+        """Run a command with one broker's address, and return its JSON output."""
+        address = self.options["bootstrap"].split(",")[broker - 1]
+        command = [sys.executable, "-m", "brokerdemo", *words, "--json", "--bootstrap", address]
+        return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
+
     def passes(self, name, source=""):
         result = self.scenario(name, source)
         assert result["status"] == "passed", result["trouble"]
@@ -165,6 +195,21 @@ def example(page, name):
     return next(block for block in blocks if f"def {name}" in block)
 
 
+def admin_commands_work_at_each_broker(staging):
+    for broker in (1, 2, 3):
+        run = partial(staging.command, broker=broker)
+        assert len(run("topics", "create", "admin", "-p", "1")["partitions"]) == 1
+        run("topics", "alter", "admin", "-p", "2")
+        assert len(run("topics", "describe", "admin")["partitions"]) == 2
+        assert len(run("config", "set", "topic:admin", "retention.ms=3600000")["applied"]) == 3
+        assert run("config", "get", "topic:admin")["config"] == {"retention.ms": "3600000"}
+        run("elect", "admin")
+        run("reassign", "status")
+        run("groups", "describe", "billing")
+        run("topics", "delete", "admin", "-y")
+        assert [topic["name"] for topic in run("topics", "list")["topics"]] == ["payments", "scratch"]
+
+
 @pytest.fixture(scope="class")
 def combined():
     with staging_on(kafka_peer.with_kraft()) as staging:
@@ -184,8 +229,33 @@ class TestBrokersThatAreControllers:
         assert any(row["metric"].endswith("_ms") and row["value"] > 1000 for row in result["thresholds"])
         assert any("offline: scratch" in warning for warning in result["warnings"])
 
+    @pytest.mark.parametrize("returns_early", [False, True])
+    def test_rolling_restart(self, combined, returns_early):
+        restart = combined.options["restart"]
+        commands = {"stop": "", "restart": f"(sleep 6; {restart}) &"} if returns_early else {}
+        with combined.traffic() as deliveries:
+            result = combined.scenario("rolling_restart", **commands)
+        assert result["status"] == "passed", result["trouble"]
+        assert result["metrics"]["writable_ms"]["n"] == 3
+        assert result["metrics"]["rejoin_ms"]["min"] > (6000 if returns_early else 0)
+        assert {error for error, _ in deliveries} == {None}
+        assert max(latency_s for _, latency_s in deliveries) < 15, "with two brokers down, writes would wait longer"
+
+    def test_rolling_restart_of_the_wrong_broker(self, combined):
+        restart = combined.options["restart"].replace("{broker}", "3 # {broker}")
+        with combined.traffic() as deliveries:
+            result = combined.scenario("rolling_restart", stop="", restart=restart)
+        assert result["trouble"]["message"].startswith(
+            "the restart command was run for broker 1, but it has stopped broker 3"
+        )
+        assert result["not_restored"] is None
+        assert {error for error, _ in deliveries} == {None}
+
+    def test_admin_commands(self, combined):
+        admin_commands_work_at_each_broker(combined)
+
     def test_the_other_scenarios_are_refused(self, combined):
-        others = {path.stem for path in (ROOT / "scenarios").glob("*.py")} - set(ONE_BROKER_DOWN)
+        others = {path.stem for path in (ROOT / "scenarios").glob("*.py")} - {*ONE_BROKER_DOWN, "rolling_restart"}
         assert [name for name in sorted(others) if not combined.refuses(name)] == []
 
     def test_settings_are_restored(self, combined):
@@ -197,7 +267,7 @@ class TestBrokersThatAreControllers:
         assert "scratch would need an unclean election" in result["trouble"]["message"]
 
     def test_readme(self, combined):
-        combined.pytest(example("README.md", "test_orders").replace("< 1000", "< 30_000"))
+        combined.pytest(example("README.md", "test_orders"))
 
     def test_tutorial(self, combined):
         (skipped,) = combined.passes("twice.py", example("docs/tutorial.md", "kill_twice"))["skipped_thresholds"]
@@ -224,4 +294,5 @@ class TestSeparateControllerAndSasl:
 
 def test_zookeeper_mode():
     with staging_on(kafka_peer.with_zookeeper()) as staging:
+        admin_commands_work_at_each_broker(staging)
         staging.passes("kill_master_and_worker")

@@ -131,7 +131,9 @@ class _Restart:
 
         async def start(broker: LocalBroker) -> None:
             with noting_failure():
-                waiting.append(await self._start(broker))
+                waiting.append(started := await self._start(broker))
+                if broker.broker_id in running:
+                    started.entry["stopped_ns"] = self.asked_ns
 
         async def wait_in_sync(started: _Started) -> None:
             with noting_failure():
@@ -139,6 +141,7 @@ class _Restart:
             waiting.remove(started)
 
         async with self.context.brokers.changing(ids, "restart", self.within_ms / 1000) as brokers:
+            running = {broker.broker_id for broker in brokers if broker.alive}
             # A client that disconnects now must not leave the brokers stopped.
             with trio.CancelScope(shield=True):
                 await _stop(self.context, brokers, self.request)

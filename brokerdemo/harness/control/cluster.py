@@ -18,6 +18,7 @@ from typing import Any, cast
 
 import trio
 
+from brokerdemo.client.undo import Journal, Report, Settings
 from brokerdemo.cluster import targets
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
@@ -86,6 +87,8 @@ class Cluster(ClusterObserver):
         """The seeded random generator that chooses `"random"` targets. Use it to make your own choices reproducible."""
         self.config = Config(self)
         """Reads and changes dynamic settings."""
+        self._journal: Journal | None = None
+        """If set, notes the topics that this object creates and the settings that it changes."""
 
     # --- faults
 
@@ -481,6 +484,8 @@ class Cluster(ClusterObserver):
                 name=name, partitions=partitions, rf=rf, configs=dict(config or {}), within_ms=parse_ms(within)
             ),
         )
+        if self._journal is not None:
+            self._journal.topics[name] = None
 
     async def topic(
         self,
@@ -512,6 +517,8 @@ class Cluster(ClusterObserver):
     async def delete_topic(self, name: str, *, within: str = WITHIN) -> None:
         """Delete a topic, and wait until the deletion is complete."""
         await self._do(verbs.topics_delete(name=name, within_ms=parse_ms(within)))
+        if self._journal is not None:
+            self._journal.note_deletion(name)
 
     async def configure(self, scope: str, settings: Mapping[str, str]) -> ConfigChange:
         """Change settings, and wait until every live broker has applied or rejected them.
@@ -622,6 +629,9 @@ class Cluster(ClusterObserver):
                 nursery.start_soon(self._ask, call)
         await self.refresh()
 
+    async def _undo(self, journal: Journal, report: Report = lambda step: None) -> None:
+        await journal.undo(_SupervisedResources(self), report)
+
     async def _inject(self, call: verbs.Call[FaultsReply]) -> tuple[Fault, ...]:
         self._since = await self.now()
         found = await self._ask(call)
@@ -671,6 +681,8 @@ class Config:
             How long each broker took to apply the change, and the rejected settings.
         """
         cluster = self._cluster
+        if cluster._journal is not None:
+            cluster._journal.note_settings(scope, settings, await self.get(scope))
         found = await cluster._do(
             verbs.config_set(scope=scope, settings=dict(settings), check=False, within_ms=parse_ms(within))
         )
@@ -678,3 +690,22 @@ class Config:
         for delay_ms in applied.values():
             cluster._record("config_delay_ms", delay_ms, "")
         return ConfigChange(scope, applied, tuple(found.get("rejected", ())), found.get("warning", ""))
+
+
+class _SupervisedResources:
+    """Undoes a journal through the supervisor, so that its guards apply. See `brokerdemo.client.undo.Resources`."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    async def topic_ids(self) -> dict[str, None]:
+        return dict.fromkeys(topic["name"] for topic in (await self._cluster.refresh()).status["topics"])
+
+    async def delete_topic(self, name: str) -> None:
+        await self._cluster.delete_topic(name)
+
+    async def own_settings(self, scope: str) -> Settings:
+        return await self._cluster.config.get(scope)
+
+    async def change_settings(self, scope: str, settings: Settings) -> None:
+        await self._cluster._ask(verbs.config_set(scope=scope, settings=dict(settings), check=False))

@@ -18,6 +18,7 @@ from brokerdemo.cluster.replies import Status
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import only_here
+from brokerdemo.external.requirements import UNREPORTED_EVENTS
 from brokerdemo.harness.observation.view import View
 from brokerdemo.harness.observation.waiting import Condition, Event, NotInTime, Waiter, evaluate
 from brokerdemo.observe.events import matches
@@ -188,7 +189,10 @@ class ClusterObserver:
 
         Raises:
             NotInTime: If the timeout expires.
+            ClusterError: If the cluster is external, and Kafka's protocol does not reveal this event.
         """
+        if self.external and name in UNREPORTED_EVENTS:
+            raise only_here(f"the event {name}")
         pattern = {"event": name, **fields}
         wanted = " ".join([name, *(f"{key}={value}" for key, value in fields.items())])
         return await self._waiter.event(

@@ -344,6 +344,34 @@ def test_produce_handles_line_endings_encodings_and_keys(cli: Cli, up: Ran, monk
     assert cli("topics delete typed -y").code == 0
 
 
+@pytest.mark.usefixtures("whole")
+def test_produce_names_the_rejected_line_and_writes_those_before_it(cli: Cli, up: Ran) -> None:
+    assert cli("topics create keyed -p 1 -c cleanup.policy=compact").code == 0
+    ran = cli("produce keyed -K:", b"1:a\n2:b\nno key\n4:d\nno key\n")
+    assert ran.code == 2
+    assert "stdin:3: broker " in ran.err
+    assert "2 records were written, including all lines before line 3" in ran.err
+    assert cli("consume keyed -e -f %k").out == "12"
+    assert cli("topics delete keyed -y").code == 0
+
+
+@pytest.mark.usefixtures("whole")
+def test_admin_commands_report_the_same_with_bootstrap(cli: Cli, up: Ran) -> None:
+    bootstrap = f"--bootstrap {cli('status --json').json['bootstrap'].split(',')[-1]}"
+    assert cli(f"topics create both -p 2 -c retention.ms=60000 {bootstrap}").code == 0
+    applied = cli(f"config set topic:both segment.ms=60000 --json {bootstrap}").json["applied"]
+    assert [one["broker"] for one in applied] == [one["id"] for one in cli("status --json").json["brokers"]]
+    for command in (
+        "topics list",
+        "topics describe both",
+        "topics describe __prober",
+        "config get topic:both segment.ms",
+    ):
+        assert cli(f"{command} {bootstrap}").out == cli(command).out != ""
+    assert cli(f"topics delete both -y {bootstrap}").out == "topic both is gone\n"
+    assert cli(f"topics describe both {bootstrap}").code == 3
+
+
 def test_events_are_ordered_and_have_the_common_fields(cli: Cli, up: Ran) -> None:
     events = [json.loads(line) for line in cli("events --json").lines]
     seqs = [event["seq"] for event in events]

@@ -11,7 +11,7 @@ from kafka.partitioner import murmur2 as theirs
 from trio.testing import MockClock
 
 from brokerdemo.client.connection import ConnectionEnded, Connections
-from brokerdemo.client.consumer import Begin, Place
+from brokerdemo.client.consumer import Begin, Place, Position
 from brokerdemo.client.group_member import GroupMember, ranges
 from brokerdemo.client.partitions import murmur2, partition_of
 from brokerdemo.kafka.api.group_membership import (
@@ -87,6 +87,19 @@ async def test_a_member_joins_again_when_its_coordinator_hangs(successor, within
         with trio.fail_after(within_s):
             await broker.joined_again.wait()
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(
+    ("stored", "offset"),
+    [(Position(10, 0), 20), (Position(15, 0), 20), (Position(0, -1), 0), (Position(10, -1), 10), (Position(12, 0), 12)],
+    ids=["our commit", "our unanswered commit", "a reset", "a reset to our commit", "another member's commit"],
+)
+async def test_a_member_continues_at_its_own_position_unless_the_groups_offset_has_changed(stored, offset, nursery):
+    member, key = GroupMember("g", "t", Begin(Place.END), cast("Connections", Broker(1)), nursery), (b"id", 0)
+    member._committed, member._sent = {key: Position(10, 0)}, {key: Position(15, 0)}
+    member._last_positions = {key: Position(20, 0)}
+    member._adopt({key: stored})
+    assert member._begin_of(*key) == Begin(Place.OFFSET, offset, 0 if offset == 20 else stored.leader_epoch)
 
 
 @given(st.binary(max_size=40))

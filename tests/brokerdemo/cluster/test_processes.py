@@ -11,7 +11,7 @@ import pytest
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
-from brokerdemo.cluster.processes import launcher
+from brokerdemo.cluster.processes import fork_server, launcher
 from brokerdemo.cluster.processes.fork_server import ForkServer
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.up_options import UpOptions

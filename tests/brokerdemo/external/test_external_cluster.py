@@ -18,16 +18,13 @@ from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.errors import ClusterError
-from brokerdemo.external import commands, observer, requirements
+from brokerdemo.external import commands, observer
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.external.external_cluster import ExternalCluster
 from brokerdemo.external.supervisor import Needs, supervised
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
-from brokerdemo.scenario.declare import load_file, why_impossible
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN
 from tests.brokerdemo.scenario.pytest_in_project import run as run_pytest
-
-SCENARIOS = Path(__file__).parents[3] / "scenarios"
 
 
 @pytest.fixture(scope="module")
@@ -77,6 +74,13 @@ def test_scenarios(elsewhere: tuple[ControlClient, dict[str, str]], capsys: pyte
         [row["leader"] for row in topic["partitions"]] for topic in leaders
     ]
     assert left["internal_topics"] == [], "the prober's topic does not"
+
+
+def test_a_rolling_restart_with_a_controlled_shutdown(elsewhere, capfd):
+    _, options = elsewhere
+    code, found = run(capfd, options | {"stop": options["kill"] + " -s TERM --no-wait &"}, "rolling_restart")
+    assert code == 0, found["trouble"]
+    assert found["metrics"]["writable_ms"]["n"] == 3
 
 
 NEEDS_NINE_BROKERS = """
@@ -149,6 +153,7 @@ def test_a_run_is_judged_on_its_own_topics_with_their_own_min_isr(elsewhere, tmp
     assert "skip  writable_ms" in done.stdout
     assert "0 thresholds met, 1 skipped: writable_ms max<0.5" in done.stdout
     assert "no value" not in done.stdout
+    assert "; but stopping broker" in done.stdout.splitlines()[-1]
 
 
 @pytest.mark.parametrize(
@@ -168,6 +173,7 @@ def test_a_broker_that_stays_dead_is_reported_with_its_command(elsewhere, tmp_pa
     assert "the cluster could not be restored" in done.stdout
     assert f"try: false {restarted['broker']}" in done.stdout
     assert "as it was" not in done.stdout
+    assert ("interrupted; restoring the cluster\nrunning the restart command" in done.stdout) == (code == 130)
 
 
 def test_commands_during_a_run_and_the_settings_of_others(elsewhere, capsys):
@@ -204,21 +210,6 @@ async def test_polls_leave_out_the_topics_of_others_if_they_are_many(elsewhere, 
     assert await polling.refresh(all_topics=True)
     assert polling.metadata.state.topics == ["demo", "theirs"]
     client.call("topics_delete", name="theirs")
-
-
-def test_a_wait_for_replicas_is_refused_only_if_nothing_can_have_restarted_the_broker():
-    async def too_late(cluster):
-        await cluster.replicated(await cluster.kill(1))
-        await cluster.heal()
-
-    async def with_a_helper(cluster, repair):
-        fault = await cluster.kill(1)
-        await repair(cluster)
-        await cluster.replicated(fault)
-
-    requirements.check_awaits_no_move(with_a_helper)
-    with pytest.raises(ClusterError, match="calls `replicated` after a kill"):
-        requirements.check_awaits_no_move(too_late)
 
 
 TESTS = """
@@ -288,12 +279,3 @@ def test_the_error_names_a_command_that_hangs_or_fails(monkeypatch: pytest.Monke
         trio.run(options.run, "kill", 2)
     with pytest.raises(ClusterError, match=r"ended with exit code 3\n  no 2"):
         trio.run(options.run, "restart", 2)
-
-
-def test_which_scenarios_can_run_on_an_external_cluster() -> None:
-    both = ExternalOptions(bootstrap="a:1", kill="k {broker}", restart="r {broker}")
-    possible = {path.stem for path in SCENARIOS.glob("*.py") if not why_impossible(load_file(path)[0].story, both)}
-    assert {"kill_master", "kill_worker", "kill_leader_under_load", "rolling_restart"} <= possible
-    assert not possible & {"random_faults", "full_disk", "slow_follower", "empty_disk_restart", "stale_read"}
-    assert not possible & {"lost_disk", "last_replica_standing", "power_cut"}
-    assert "a command to pause" in str(why_impossible(load_file(SCENARIOS / "pause_master.py")[0].story, both))

@@ -186,9 +186,9 @@ def test_it_is_the_same_cluster(service, brokers):
     test_only_the_service_stays(service)
 
 
-@pytest.mark.parametrize("again", range(2))
-def test_without_the_service_the_topics_are_empty(brokers, again, request):
-    request.getfixturevalue("tmp_path")
+@pytest.mark.parametrize("group", ["service", "process"])
+def test_without_the_service_the_topics_are_empty(brokers, group, request):
+    request.getfixturevalue("tmp_path").joinpath("service").touch()  # these strings are no requests of fixtures
     offsets = []
     producer = Producer({"bootstrap.servers": brokers.bootstrap})
     producer.produce("orders", b"mine", on_delivery=lambda _error, record: offsets.append(record.offset()))

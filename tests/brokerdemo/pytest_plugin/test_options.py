@@ -156,9 +156,10 @@ def test_the_options_for_an_external_cluster_reach_the_fixture_and_the_scenarios
         ("brokers", "the fixture", "127.0.0.1:1"),
         ("scenario", "the scenario", "127.0.0.1:2"),
     ):
-        commands = {verb: f"{prefix}-{verb} {{broker}}" for verb in ("kill", "restart", "pause", "resume")}
+        commands = {verb: f"{prefix}-{verb} {{broker}}" for verb in ("kill", "restart", "pause", "resume", "stop")}
         words += [f"--{prefix}-{name}={value}" for name, value in {"bootstrap": address, **commands}.items()]
-        expected.append(f"{user} got {(address, *commands.values(), 'client.properties')}")
+        *released, stop = commands.values()
+        expected.append(f"{user} got {(address, *released, 'client.properties', stop)}")
     _, out = run(project, *PLAIN, *words)
     assert [line for line in expected if line not in out] == [], out
 

@@ -202,6 +202,17 @@ cluster.metric('replicated_ms', 7)"""
     assert code == 0, out
 
 
+def test_each_restart_of_a_running_broker_has_a_writable_ms(home: Path, call: Call, shared: Shared) -> None:
+    body = """\
+await cluster.create_topic("single", partitions=1, rf=1)
+(restarted,) = await cluster.restart("leader:single/0")
+await cluster.delete_topic("single")"""
+    _, out, _ = call(*shared, str(write(home, "bounce", body)), "--json")
+    metrics = json.loads(out)["metrics"]
+    assert metrics["writable_ms"]["n"] == 1
+    assert metrics["rejoin_ms"]["max"] <= metrics["writable_ms"]["max"] + 50, "its only replica was away until then"
+
+
 def test_the_example_of_the_manual_passes(home: Path, call: Call) -> None:
     page = (Path(__file__).resolve().parents[3] / "docs" / "scenarios.md").read_text()
     (home / "scenarios").mkdir()
@@ -381,8 +392,8 @@ await cluster.heal()"""
 
 def test_a_run_fails_if_the_running_cluster_cannot_be_restored(home: Path, call: Call, shared: Shared) -> None:
     body = """\
-async def refuse(): raise AssertionError('no answer')
-cluster.config._restore = refuse"""
+async def refuse(journal): raise AssertionError('no answer')
+cluster._undo = refuse"""
     code, out, _ = call(*shared, str(write(home, "guest", body)))
     assert (code, "could not be restored: no answer" in out) == (11, True)
 

@@ -6,8 +6,10 @@ from xml.etree import ElementTree
 import pytest
 
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.scenario.declare import scenario
-from brokerdemo.scenario.report import Result, Run, Trouble, junit
+from brokerdemo.scenario.external_run import last_result
+from brokerdemo.scenario.report import Result, Run, Trouble, junit, verdict_line
 
 FAILED, BROKEN = Trouble("assertion", "story", "too few"), Trouble("could_not_run", "heal", "broker 1 stays dead")
 
@@ -80,3 +82,22 @@ def test_the_self_test_fails_a_good_run():
 )
 def test_only_assertions_are_failures_of_the_cluster(errors, kind):
     assert Trouble.of(ExceptionGroup("in a nursery", errors), Path(__file__)).kind == kind
+
+
+@pytest.mark.parametrize(("outcome", "conjunction"), [(1, "but"), (900, "and")])
+def test_the_verdict_counts_the_warnings_and_quotes_the_worst(outcome, conjunction):
+    result = finished([outcome, outcome])
+    result.runs[0].warnings += ["a setting is unknown"]
+    result.runs[1].warnings += ["a setting is unknown", "audit rejects writes"]
+    result.runs[1].harm = ["audit rejects writes"]
+    line = verdict_line(result, lambda text, _role: text)
+    assert line.endswith(f"; {conjunction} audit rejects writes (the worst of 2 warnings)")
+
+
+@pytest.mark.parametrize(("outcome", "is_compared"), [(1, True), (900, False)])
+def test_a_run_is_compared_only_with_one_that_has_passed(outcome, is_compared, tmp_path, monkeypatch):
+    monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path))
+    earlier = finished([outcome])
+    earlier.directory, earlier.environment["bootstrap"] = tmp_path, "kafka:1"
+    earlier.write()
+    assert bool(last_result(ExternalOptions(bootstrap="kafka:1"), "story", tmp_path)) == is_compared

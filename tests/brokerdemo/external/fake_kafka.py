@@ -1,0 +1,300 @@
+"""An in-memory stand-in for Apache Kafka, below the connection pool, for tests under trio's mock clock.
+
+It keeps the behaviour that matters to an operator: a dead broker stays in the metadata until its session expires, a
+controlled shutdown hands over the leaderships first, a broker takes seconds to start, and with ZooKeeper only the
+controller accepts admin requests.
+"""
+
+import uuid
+from dataclasses import dataclass, field
+from types import SimpleNamespace as Message
+
+import trio
+
+from brokerdemo.client.connection import ConnectionEnded, Connections
+from brokerdemo.kafka.api import configs, groups, metadata, reassignments, topics
+from brokerdemo.kafka.api.configs import ConfigResource, ConfigSource
+from brokerdemo.kafka.errors import ErrorCode
+
+SESSION_S, START_S = 4, 2
+DEFAULTS = {"broker.session.timeout.ms": f"{SESSION_S}000", "min.insync.replicas": "1", "retention.ms": "604800000"}
+PROPAGATION_S = 0.3
+"""How long a deleted topic or a replaced setting remains visible."""
+_OF_CONTROLLER = {
+    topics.CREATE_TOPICS.key: "topics", topics.DELETE_TOPICS.key: "responses", topics.CREATE_PARTITIONS.key: "results",
+}  # fmt: skip
+
+
+@dataclass
+class Partition:
+    replicas: list[int]
+    leader: int
+    isr: list[int]
+    epoch: int = 0
+
+
+@dataclass
+class Node:
+    state: str = "running"
+    starts: int = 0
+    is_listed: bool = True
+
+
+@dataclass
+class FakeConnection:
+    kafka: "FakeKafka"
+    broker: int
+    starts: int
+    is_closed: bool = False
+    hangs: bool = False
+    is_busy: bool = False
+    versions: dict = field(default_factory=dict)
+
+    @property
+    def ended(self):
+        node = self.kafka.nodes[self.broker]
+        return self.is_closed or node.state == "dead" or node.starts != self.starts
+
+    def awaits(self, api):
+        return False
+
+    async def close(self):
+        self.is_closed = True
+
+    async def request(self, api, body, newest=None, *, timeout_s=None):
+        await trio.sleep(0.001)
+        while self.kafka.nodes[self.broker].state == "paused":
+            self.hangs = True
+            await trio.sleep(0.2)
+        self.hangs = False
+        if self.ended:
+            raise ConnectionEnded
+        return self.kafka.respond(self.broker, api, body)
+
+
+class FakeKafka:
+    """Three brokers. Without `voters`, the cluster runs with ZooKeeper."""
+
+    bootstrap = "kafka:1,kafka:2,kafka:3"
+
+    def __init__(self, nursery, monkeypatch, voters=(1, 2, 3)):
+        self.nodes = {broker: Node() for broker in (1, 2, 3)}
+        self.voters, self.controller = voters, voters[0] if voters else 3
+        self.topics, self.topic_ids, self.settings, self.moves = {}, {}, {}, []
+        self.hidden_topics = set()
+        """The topics whose settings the client may not describe."""
+        self.most_down = 0
+        """The largest number of brokers that were down at the same time."""
+        self._nursery = nursery
+
+        async def connect(_pool, address):
+            await trio.sleep(0.001)
+            node = self.nodes[address[1]]
+            if node.state == "dead":
+                raise ConnectionEnded("connection refused")
+            versions = {metadata.DESCRIBE_QUORUM.key: 0} if self.voters else {}
+            return FakeConnection(self, address[1], node.starts, versions=versions)
+
+        monkeypatch.setattr(Connections, "_new_connection", connect)
+
+    def add_topic(self, name, *assignment, **settings):
+        self.topics[name] = [Partition(list(replicas), replicas[0], list(replicas)) for replicas in assignment]
+        self.topic_ids[name] = uuid.uuid4().bytes
+        self.settings[f"topic:{name}"] = {key.replace("_", "."): value for key, value in settings.items()}
+
+    def _partitions(self):
+        return [partition for partitions in self.topics.values() for partition in partitions]
+
+    def _later(self, seconds, action):
+        async def run():
+            await trio.sleep(seconds)
+            action()
+
+        self._nursery.start_soon(run)
+
+    # --- what the user's commands do
+
+    def down(self):
+        return [broker for broker, node in self.nodes.items() if node.state != "running"]
+
+    def _lose(self, broker, state):
+        node = self.nodes[broker]
+        node.state, starts = state, node.starts
+        self.most_down = max(self.most_down, len(self.down()))
+        self._later(SESSION_S, lambda: node.state != "running" and node.starts == starts and self._fence(broker))
+
+    def _fence(self, broker):
+        self.nodes[broker].is_listed = False
+        for partition in self._partitions():
+            partition.isr = [other for other in partition.isr if other != broker]
+            if partition.leader == broker:
+                partition.leader, partition.epoch = next(iter(partition.isr), -1), partition.epoch + 1
+
+    def _unfence(self, broker):
+        self.nodes[broker].state, self.nodes[broker].is_listed = "running", True
+        for partition in self._partitions():
+            if broker in partition.replicas and broker not in partition.isr:
+                partition.isr.append(broker)
+                if partition.leader < 0:
+                    partition.leader, partition.epoch = broker, partition.epoch + 1
+
+    async def kill(self, broker):
+        self._lose(broker, "dead")
+
+    async def pause(self, broker):
+        self._lose(broker, "paused")
+
+    async def resume(self, broker):
+        if self.nodes[broker].state == "paused":
+            self._unfence(broker)
+
+    async def stop(self, broker):
+        if self.nodes[broker].state != "dead":
+            self._fence(broker)
+            await trio.sleep(0.5)
+            self._lose(broker, "dead")
+
+    async def start(self, broker):
+        node = self.nodes[broker]
+
+        async def register():
+            await trio.sleep(START_S)
+            while node.is_listed:  # noqa: ASYNC110 - the session of the old process must expire first
+                await trio.sleep(0.2)
+            node.starts += 1
+            self._unfence(broker)
+
+        if node.state == "dead":
+            self._nursery.start_soon(register)
+
+    async def restart(self, broker):
+        await self.stop(broker)
+        await self.start(broker)
+
+    async def bounce(self, broker):
+        await self.kill(broker)
+        await self.start(broker)
+
+    async def nothing(self, broker):
+        pass
+
+    async def execute(self, command):
+        """Run a command such as `kill 2`, `kill 2; kill 3`, or `later restart 2`, which returns six seconds early."""
+        if command.startswith("later "):
+            self._later(6, lambda: self._nursery.start_soon(self.execute, command.removeprefix("later ")))
+            return
+        for step in command.partition("#")[0].split(";"):
+            action, broker = step.split()
+            await getattr(self, action)(int(broker))
+
+    # --- requests
+
+    def respond(self, broker, api, request):
+        if api.key in _OF_CONTROLLER and not self.voters and broker != self.controller:
+            return Message(**{_OF_CONTROLLER[api.key]: [_result(ErrorCode.NOT_CONTROLLER)]})
+        return {
+            metadata.METADATA.key: self._metadata,
+            metadata.DESCRIBE_QUORUM.key: self._quorum,
+            topics.CREATE_TOPICS.key: self._create,
+            topics.CREATE_PARTITIONS.key: self._add_partitions,
+            topics.DELETE_TOPICS.key: self._delete,
+            configs.DESCRIBE_CONFIGS.key: self._describe,
+            configs.INCREMENTAL_ALTER_CONFIGS.key: self._alter,
+            reassignments.ELECT_LEADERS.key: lambda request: self._elect(broker, request),
+            reassignments.LIST_PARTITION_REASSIGNMENTS.key: lambda _: _result(topics=self.moves),
+            groups.LIST_GROUPS.key: lambda _: _result(groups=[]),
+        }[api.key](request)
+
+    def _metadata(self, request):
+        def described(name):
+            partitions = [
+                metadata.MetadataResponsePartition(
+                    partition_index=number, leader_id=one.leader, leader_epoch=one.epoch,
+                    replica_nodes=list(one.replicas), isr_nodes=list(one.isr),
+                )
+                for number, one in enumerate(self.topics.get(name, ()))
+            ]  # fmt: skip
+            error = 0 if partitions else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+            return Message(name=name, topic_id=self.topic_ids.get(name), partitions=partitions, error_code=error)
+
+        names = self.topics if request.topics is None else [topic.name for topic in request.topics]
+        brokers = [Message(node_id=b, host="kafka", port=b) for b, node in self.nodes.items() if node.is_listed]
+        return Message(brokers=brokers, controller_id=self.controller, topics=[described(name) for name in names])
+
+    def _quorum(self, _request):
+        voters = [Message(replica_id=voter) for voter in self.voters]
+        quorum = _result(current_voters=voters, leader_id=self.controller, leader_epoch=1)
+        return _result(topics=[Message(partitions=[quorum])])
+
+    def _create(self, request):
+        (topic,) = request.topics
+        if topic.name in self.topics:
+            return Message(topics=[_result(ErrorCode.TOPIC_ALREADY_EXISTS)])
+        rf = topic.replication_factor
+        self.add_topic(topic.name, *([(p + r) % 3 + 1 for r in range(rf)] for p in range(topic.num_partitions)))
+        return Message(topics=[_result()])
+
+    def _add_partitions(self, request):
+        (topic,) = request.topics
+        partitions = self.topics[topic.name]
+        added = [Partition([1], 1, [1]) for _ in range(topic.count - len(partitions))]
+        self._later(PROPAGATION_S, lambda: partitions.extend(added))
+        return Message(results=[_result()])
+
+    def _delete(self, request):
+        (name,) = request.topic_names
+        self._later(PROPAGATION_S, lambda: (self.topics.pop(name), self.topic_ids.pop(name)))
+        return Message(responses=[_result()])
+
+    def _describe(self, request):
+        return Message(results=[self._settings_of(resource) for resource in request.resources])
+
+    def _settings_of(self, resource):
+        name, scope = resource.resource_name, _scope_of(resource)
+        if scope.startswith("topic:") and (name in self.hidden_topics or name not in self.topics):
+            is_hidden = name in self.hidden_topics
+            error = ErrorCode.TOPIC_AUTHORIZATION_FAILED if is_hidden else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+            return _result(error, resource_name=name, configs=[])
+        layers = [(ConfigSource.ALL_BROKERS, self.settings.get("cluster", {}))]
+        if name:
+            own = ConfigSource.TOPIC if scope.startswith("topic:") else ConfigSource.BROKER
+            layers = [(own, self.settings.get(scope, {})), *layers, (ConfigSource.DEFAULT, DEFAULTS)]
+        entries = []
+        for key in {key for _, settings in layers for key in settings}:
+            synonyms = [Message(source=source, value=settings[key]) for source, settings in layers if key in settings]
+            is_known = key in DEFAULTS
+            entries.append(Message(
+                name=key, value=synonyms[0].value if is_known else None, config_source=synonyms[0].source,
+                is_sensitive=not is_known, synonyms=synonyms, documentation="Text." if is_known else None,
+            ))  # fmt: skip
+        return _result(resource_name=name, configs=entries)
+
+    def _alter(self, request):
+        (resource,) = request.resources
+        scope, changes = _scope_of(resource), {one.name: one.value for one in resource.configs}
+
+        def apply():
+            merged = self.settings.get(scope, {}) | changes
+            self.settings[scope] = {key: value for key, value in merged.items() if value is not None}
+
+        self._later(PROPAGATION_S, apply)
+        return Message(responses=[_result()])
+
+    def _elect(self, broker, request):
+        error = ErrorCode.NOT_CONTROLLER if not self.voters and broker != self.controller else 0
+        results = []
+        for topic in request.topic_partitions:
+            for partition in (self.topics[topic.topic][number] for number in topic.partitions if not error):
+                partition.leader, partition.epoch = partition.replicas[0], partition.epoch + 1
+            parts = [_result(error, partition_id=number) for number in topic.partitions]
+            results.append(Message(topic=topic.topic, partition_result=parts))
+        return _result(replica_election_results=results)
+
+
+def _scope_of(resource):
+    kind = ConfigResource(resource.resource_type).name.lower()
+    return f"{kind}:{resource.resource_name}" if resource.resource_name else "cluster"
+
+
+def _result(error=0, **fields):
+    return Message(error_code=error, error_message=None, **fields)
