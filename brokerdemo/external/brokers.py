@@ -169,6 +169,7 @@ class BrokerControl:
 
     def _note_wrong_effect(self, effect: Effect, error: WrongEffect) -> None:
         """Forbid further stops, and count the brokers that a command has hit by mistake as stopped."""
+        notices.say(f"error: {error.what}")  # the report follows only after the cleanup
         self._wrong_effects.setdefault(effect.name, error)
         self._count_as_stopped(error.strays)
         for broker in error.strays:

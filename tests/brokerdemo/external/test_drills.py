@@ -97,10 +97,11 @@ async def test_a_restart_without_an_effect_ends_the_run(drill, autojump_clock, c
     assert drill.ran == ["start 1"]
 
 
-async def test_a_restart_of_the_wrong_broker_is_awaited_and_not_repeated(drill, autojump_clock):
+async def test_a_restart_of_the_wrong_broker_is_awaited_and_not_repeated(drill, autojump_clock, capsys):
     await drill.begin(restart="restart 3 # {broker}")
     error = await drill.fails("restart", "all", rolling=True)
     assert error.what == "the restart command was run for broker 1, but it has stopped broker 3"
+    assert f"error: {error.what}" in capsys.readouterr().err
     await drill.leaves_it_healthy()
     assert len(drill.ran) == 1
 
