@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from brokerdemo.broker.ack_table import AckTableWriter
 from brokerdemo.observe import logs
 
 if TYPE_CHECKING:
@@ -39,8 +40,9 @@ _to_json = json.JSONEncoder(separators=(",", ":"), default=repr).encode
 class Channel:
     """A broker's connection to its supervisor. Without `fd`, events are only written to the log."""
 
-    def __init__(self, broker_id: int, fd: int | None = None) -> None:
+    def __init__(self, broker_id: int, fd: int | None = None, ack_table_fd: int | None = None) -> None:
         self.broker_id = broker_id
+        self.ack_table = AckTableWriter(ack_table_fd)
         self._source = f"broker {broker_id}"
         self._socket = socket.socket(fileno=fd) if fd is not None else None
         if self._socket is not None:

@@ -100,16 +100,17 @@ OWNER_FILE = "owner"
 LOCK_FILE = ".lock"
 
 
-def run(start: StartSettings, log_level: str | None = None) -> int:
+def run(start: StartSettings, log_level: str | None = None, *, ack_table_fd: int | None = None) -> int:
     """Run a broker in this process until it is stopped, and return the exit code. Safe to call in a forked child.
 
-    If neither `log_level` nor `start.log_file` is given, the caller must have set up logging.
+    If neither `log_level` nor `start.log_file` is given, the caller must have set up logging. `ack_table_fd` is
+    the memory in which a supervisor reads what the broker has acknowledged.
     """
     if log_level is not None:
         logs.set_up(process=f"broker {start.broker_id}", level=logs.LEVELS[log_level])
     elif start.log_file is not None:
         logs.set_up(process=f"broker {start.broker_id}", file=start.log_file)
-    channel = Channel(start.broker_id, start.channel_fd)
+    channel = Channel(start.broker_id, start.channel_fd, ack_table_fd)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.set_threshold(GC_THRESHOLD)
     try:

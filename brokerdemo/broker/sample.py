@@ -4,6 +4,7 @@ import heapq
 import time
 from typing import TYPE_CHECKING, Final
 
+from brokerdemo.broker.ack_table import AckTableWriter
 from brokerdemo.broker.coordinators.group_coordinator_service import GroupCoordinatorService
 from brokerdemo.broker.replicas.replica import Replica
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
@@ -33,6 +34,17 @@ def sample_of(apis: KafkaApis, logs_max: int | None = None) -> "BrokerSample":
         for one in replicas
         if (offset := one.log.last_stable_offset(one.partition.high_watermark)) < one.partition.high_watermark
     }
+    uncommitted = [one for one in replicas if one.partition.high_watermark < one.log.log_end_offset]
+    waiting = {
+        partition_name(*one.where): one.log.log_end_offset - one.partition.high_watermark
+        for one in uncommitted
+        if one.partition.has_unacknowledged
+    }
+    acked = {
+        partition_name(*one.where): end
+        for one in uncommitted
+        if (end := _acked_end(apis.channel.ack_table, one)) > one.partition.high_watermark
+    }
     groups = {
         group.group_id: _group_of(broker, apis.groups, shard, group)
         for shard in apis.groups.shards
@@ -40,10 +52,22 @@ def sample_of(apis: KafkaApis, logs_max: int | None = None) -> "BrokerSample":
         for group in shard.groups.values()
     }
     return {
-        "logs": {"broker": broker, "t_ns": time.monotonic_ns(), "partitions": logs, "stable": stable},
+        "logs": {
+            "broker": broker, "t_ns": time.monotonic_ns(), "partitions": logs, "stable": stable, "waiting": waiting,
+            "acked": acked,
+        },
         "groups": groups if apis.may_serve() else None,
         "writes": apis.producer_activity.collect(),
-    }
+        "connected": apis.producer_activity.connected(),
+    }  # fmt: skip
+
+
+def _acked_end(table: AckTableWriter, replica: Replica) -> int:
+    """Return the offset after the last record that this process has acknowledged, and has not truncated since."""
+    if (acked := table.latest(replica.where)) is None:
+        return 0
+    _epoch, end_of_epoch = replica.log.leader_epochs.end_offset_for(acked.leader_epoch, replica.log.log_end_offset)
+    return min(acked.end, end_of_epoch)
 
 
 def _log_of(replica: Replica) -> "LogSample":

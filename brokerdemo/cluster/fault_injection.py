@@ -155,6 +155,7 @@ class FaultInjector:
         granted_ms = None if isinstance(target, str) else state.broker(target).session_timeout_ms
         fields["session_timeout_ms"] = granted_ms or self._session_timeout_ms
         fields["checks_partitions"] = kind != "request"
+        fields["counts_acks"] = self._brokers.forks.ack_tables.are_complete
         fields["conditions"] = {
             "cpus": os.cpu_count(),
             "machine_load": round(os.getloadavg()[0], 2),

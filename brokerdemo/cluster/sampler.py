@@ -10,6 +10,7 @@ from typing import Final
 
 import trio
 
+from brokerdemo.cluster.lost_acks import LostAcks
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.cluster.processes.child import Child
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
@@ -29,6 +30,7 @@ VALID_NS: Final = 5 * NS_PER_S
 FIRST_PAUSE_S, PAUSE_MAX_S, QUIET_WITHIN_S = 0.1, 2.0, 1.0
 AFTER_RECOVERY_S, AFTER_CHANGE_S = 5.0, 60.0
 """For how long after the last change samples are recorded: once the cluster has recovered, and while it has not."""
+PRODUCERS_RETURN_NS: Final = NS_PER_S
 RECORDED_PARTITIONS_MAX: Final = 50
 RECORDED_GROUP_ENTRIES_MAX: Final = 500
 """The number of members and committed offsets in the groups of a recorded sample."""
@@ -51,8 +53,12 @@ class Sampler:
         self._groups: dict[str, tuple[int, GroupSample]] = {}
         """Each group, and the time at which its coordinator last reported it."""
         self._writes: list[Writes] = []
-        self._producers = Producers()
-        self._sampled_ns = self._recorded_ns = self._fault_ns = 0
+        self._connected: dict[int, list[str]] = {}
+        """The producers that have a connection, by broker."""
+        self._producers = Producers(self._model.outages)
+        self._lost_acks = LostAcks(self._log, brokers.forks.ack_tables.by_broker)
+        self._has_ongoing_gap = False
+        self._recorded_ns = self._fault_ns = 0
         self._recorded: object = None
         self._changed = trio.Event()
         self._taking = trio.Lock()
@@ -62,7 +68,7 @@ class Sampler:
         """Return a sample with up to `logs_max` logs of each broker."""
         async with self._taking:
             await self._ask(logs_max)
-        now_ns = self._sampled_ns = time.monotonic_ns()
+        now_ns = time.monotonic_ns()
         self._producers.add(self._writes)
         self._writes = []
         self._groups = {name: seen for name, seen in self._groups.items() if now_ns - seen[0] < VALID_NS}
@@ -92,28 +98,35 @@ class Sampler:
         if sample is None:
             return  # the broker is still starting
         self._logs[broker] = sample["logs"]
-        self._writes += sample["writes"]
+        self._connected[broker] = sample["connected"]
+        if not self._model.state.are_cut(broker, "clients"):  # otherwise its responses do not arrive
+            self._writes += sample["writes"]
         if (groups := sample["groups"]) is not None:
             self._groups = {name: seen for name, seen in self._groups.items() if seen[1]["coordinator"] != broker}
             self._groups |= {name: (sample["logs"]["t_ns"], group) for name, group in groups.items()}
 
     def listen(self, event: Event, update: Update) -> None:
         """Forget the logs that a fault has made unknown, and schedule the samples for its replay."""
+        self._lost_acks.listen(event, update)
         for change in update.changes:
             if isinstance(change, BrokerChange) and (logs := self._logs.get(change.broker)) is not None:
                 was_running = change.before is None or change.before.is_running
                 if was_running and event["t_ns"] - logs["t_ns"] > VALID_NS:
                     del self._logs[change.broker]  # if the broker has stopped, they are not its last offsets
         if event["event"] == "fault_injected" and self._model.latest and self._model.latest[-1].id == event["fault"]:
+            self._producers.measure_gaps_after(self._model.latest[0], self._connected_at(event["t_ns"]))
+            self._fault_ns = event["t_ns"]
             if "damage" in event and isinstance(event["target"], int):
                 self._logs.pop(event["target"], None)
-            is_sampled = event["t_ns"] - self._sampled_ns < VALID_NS
-            self._producers.measure_gaps_after(self._model.latest[0] if is_sampled else None)
-            self._fault_ns = event["t_ns"]
         if not self._fault_ns or not (update.changes or event["event"] in _WITHOUT_CHANGES):
             return
         if self._model.needs_checks or event["t_ns"] - self._fault_ns < AFTER_CHANGE_S * NS_PER_S:
             self._changed.set()
+
+    def _connected_at(self, t_ns: int) -> set[str]:
+        """Return the producers that have a connection to some broker. Without a recent sample, none is known."""
+        recent = (broker for broker, logs in self._logs.items() if t_ns - logs["t_ns"] < VALID_NS)
+        return {client_id for broker in recent for client_id in self._connected[broker]}
 
     # --- recorded samples
 
@@ -121,6 +134,20 @@ class Sampler:
         """Record the state from which a fault's replay starts."""
         if time.monotonic_ns() - self._recorded_ns > RECENT_NS:
             await self._record(even_if_unchanged=True)
+
+    async def before_report(self) -> None:
+        """Bring the losses and the producers' gaps up to date.
+
+        Just after a recovery, a producer is still looking for the new leaders. Wait for it, up to a second.
+        """
+        await self._record()
+        while self._has_ongoing_gap and self._has_just_recovered():
+            await trio.sleep(FIRST_PAUSE_S)
+            await self._record()
+
+    def _has_just_recovered(self) -> bool:
+        outages = self._model.outages
+        return outages.is_writable and bool(outages.since(time.monotonic_ns() - PRODUCERS_RETURN_NS))
 
     async def run(self) -> None:
         """Record samples after each change that follows a fault, until the cluster stops."""
@@ -132,7 +159,7 @@ class Sampler:
             changed_s, pause_s = trio.current_time(), FIRST_PAUSE_S
             while not self._brokers.stopping:
                 await self._record()
-                lasts_s = AFTER_CHANGE_S if self._model.needs_checks else AFTER_RECOVERY_S
+                lasts_s = AFTER_CHANGE_S if self._model.needs_checks or self._has_ongoing_gap else AFTER_RECOVERY_S
                 is_over, pause_s = trio.current_time() - changed_s > lasts_s, min(2 * pause_s, PAUSE_MAX_S)
                 if is_over or self._changed.is_set() or await self._changes_within(pause_s):
                     break
@@ -146,8 +173,11 @@ class Sampler:
     async def _record(self, *, even_if_unchanged: bool = False) -> None:
         began_ns = self._recorded_ns = time.monotonic_ns()
         sample = _shortened(await self.take(RECORDED_PARTITIONS_MAX))
-        content = [logs["partitions"] for logs in sample["logs"]], sample["groups"], sample["producers"]
-        if any(content[0]) and (even_if_unchanged or content != self._recorded):
+        self._lost_acks.check_stale_leaders()
+        gaps = (producer["longest_gap"] for producer in sample["producers"].values())
+        self._has_ongoing_gap = any(gap and gap.get("is_ongoing") for gap in gaps)
+        content = [{**logs, "t_ns": 0} for logs in sample["logs"]], sample["groups"], sample["producers"]
+        if any(logs["partitions"] for logs in sample["logs"]) and (even_if_unchanged or content != self._recorded):
             self._recorded = content
             self._log.emit(
                 BrokersSampled(

@@ -86,7 +86,7 @@ class FaultRecord:
                 self._client = t.RecordsChecked(at_ms, event["acked"], event["lost"], acks=event["acks"])
                 return True
             case "log_truncated" if event["topic"] not in OWN_TOPICS and is_open:
-                names, broker, records = self.truncations.get(event["broker"], ((), event["broker"], 0))
+                names, broker, records, _ = self.truncations.get(event["broker"], t.Truncated((), event["broker"], 0))
                 name, count = partition_of(event), event["to_offset"] - event["from_offset"]
                 self._truncated |= Counter({(name, event["from_offset"]): count})
                 self.truncations[broker] = t.Truncated(tuple(sorted({*names, name})), broker, records + count)

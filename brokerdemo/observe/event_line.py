@@ -232,6 +232,9 @@ def _about_partitions(e: "Event") -> str | None:
             return f"broker {e['leader']} leads {partition_of(e)}, and may lack acknowledged records"
         case "records_given_up":
             return "; ".join(describe_given_up(e["records"])) or f"the new leader of {e['elected']} has all its records"
+        case "records_lost":
+            ranges = (f"{one['partition']} offsets {one['first']} to {one['last']}" for one in e["records"])
+            return f"acknowledged records are lost: {some(ranges)}"
         case "assignment_planned":
             return _plan(e)
         case "assignment_written":
@@ -302,7 +305,7 @@ _EVENTS_OF: Mapping[str, tuple[str, ...]] = {
     ),
     "bad": (
         "config_rejected", "disk_failed", "fault_injected", "partition_offline", "process_exited", "records_given_up",
-        "unclean_election", "write_failed",
+        "records_lost", "unclean_election", "write_failed",
     ),
     "warn": (
         "broker_fenced", "broker_lost", "controller_resigned", "coordination_looking", "group_stood_still",

@@ -204,6 +204,18 @@ class GivenUp(TypedDict):
     cause: str
 
 
+class Lost(TypedDict):
+    """Consecutive offsets of a partition whose records were acknowledged to a producer, and are gone."""
+
+    partition: str
+    first: int
+    last: int
+    is_exact: bool
+    """False if some of these records may never have been acknowledged, or are transaction markers."""
+    acks: list[str]
+    """The settings with which they were written: `1`, `all` or both. Empty if that is not known."""
+
+
 Ack: TypeAlias = tuple[float, float, int]
 """An acknowledged batch: when its first record was due (ms), when it was acknowledged (ms), and its record count."""
 
@@ -229,6 +241,8 @@ class ClusterStarting(Attributable):
     version: NotRequired[str]
     unsafe: NotRequired[str | None]
     """The safety mechanism that `up --unsafe` has disabled."""
+    min_insync_replicas: NotRequired[int]
+    """The default that the options of `up` have chosen for `min.insync.replicas`, if it is not 2."""
 
 
 class ClusterReady(Attributable):
@@ -345,6 +359,8 @@ class FaultInjected(Stamped, TargetRoles, FaultCause):
     conditions: NotRequired[Conditions]
     checks_partitions: NotRequired[bool]
     """Whether `partitions_checked` events will follow. They do not for a request fault or an external cluster."""
+    counts_acks: NotRequired[bool]
+    """Whether the brokers of this host count their acknowledgements, so that a loss causes `records_lost`."""
     earlier: NotRequired[list[Any]]
     """For a deleted znode: the events between `t_ns` and the moment at which the supervisor learned of the fault."""
 
@@ -446,6 +462,13 @@ class RecordsGivenUp(Attributable):
     """Empty if the leader of an unclean election has turned out to have all records."""
     elected: NotRequired[str]
     """The partition, if the cause is an unclean election."""
+
+
+class RecordsLost(Attributable):
+    """Records of users' partitions that a broker of this host has acknowledged are lost. Each is reported once."""
+
+    event: Literal["records_lost"]
+    records: list[Lost]
 
 
 class RegistrationEnded(Attributable):
@@ -719,6 +742,9 @@ class IsrChanged(Attributable):
     """The broker that wrote the change."""
     controller_epoch: NotRequired[int]
     """Present if the controller wrote the change."""
+    log_end_offset: NotRequired[int]
+    high_watermark: NotRequired[int]
+    """The offsets of the leader after the change, if the leader wrote it."""
 
 
 class GroupResumed(Attributable):
@@ -1050,7 +1076,7 @@ SupervisorEvent: TypeAlias = (
     | CoordinationStarted | CoordinationSuspended | CoordinationResumed | CoordinationTakenOver
     | FaultInjected | RequestFaultArmed | RequestFaultDisarmed | FaultHealed | FaultUnnoticed | FaultRecovered
     | PartitionsChecked | ZnodesRead | RecordsGivenUp | RegistrationEnded | SessionClosed | ConfigWritten | TopicCreated
-    | BrokersSampled
+    | BrokersSampled | RecordsLost
 )  # fmt: skip
 ElectionEvent: TypeAlias = (
     CoordinationLooking | CoordinationVoted | CoordinationLeading | CoordinationFollowing | CoordinationObserving

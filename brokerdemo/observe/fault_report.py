@@ -12,8 +12,10 @@ from brokerdemo.observe.event_types import (
     Event,
     FaultDetails,
     GivenUp,
+    Lost,
     Outage,
 )
+from brokerdemo.observe.samples import Gap
 
 STAGES: Final = ("detected", "controller", "reassigned", "serving", "first_ack")
 LABELS: Final = {"reassigned": "elected"}
@@ -107,6 +109,27 @@ class ProberCheck(TypedDict):
     duplicates: int
 
 
+class PartitionOutage(TypedDict):
+    """A period in which a partition took no writes with `acks=all`. `began_ms` is negative if it began earlier."""
+
+    began_ms: float
+    ms: float
+    is_ongoing: bool
+
+
+class UsersReport(TypedDict):
+    """What has happened to users' partitions and producers, up to the next fault or until this one was over."""
+
+    counts_acks: bool
+    """False if `lost` may be incomplete, because a broker runs on another host or the recording is older."""
+    lost: list[Lost]
+    """The acknowledged records that are lost."""
+    outages: dict[str, PartitionOutage]
+    """For each partition that was out: its ongoing outage, or else its longest. Slow writes are no such outage."""
+    gaps: dict[str, Gap]
+    """The longest gap of each producer that was writing, by client id."""
+
+
 class Row(TypedDict):
     """An observed change. `fault` has the id of a fault that begins, and `t_ns` is None for an earlier condition."""
 
@@ -198,6 +221,8 @@ class FaultReport(ClientReport, FaultDetails):
     """Sentences about anything else that is notable."""
     moments: NotRequired[MomentsReport]
     """Absent for a request fault, after which the partitions are not checked."""
+    users: NotRequired[UsersReport]
+    """Absent if the cluster has no topic of a user. `acked`, `acked_lost` and `duplicates` are about the prober."""
     lost_brokers: NotRequired[list[int]]
     """The brokers whose registrations ended during this fault, and before the next one."""
     next_fault: NotRequired[NextFault]

@@ -20,6 +20,10 @@ class BrokerLogs(TypedDict):
     partitions: dict[str, LogSample]
     stable: NotRequired[dict[str, int]]
     """The last stable offsets that an open transaction keeps below the high watermark."""
+    waiting: NotRequired[dict[str, int]]
+    """Where writes with `acks=all` await their response: the number of records above the high watermark."""
+    acked: NotRequired[dict[str, int]]
+    """The offset after the last record that this broker has acknowledged, where that is above the high watermark."""
 
 
 class MemberSample(TypedDict):
@@ -49,7 +53,10 @@ class GroupSample(TypedDict):
 
 
 class Gap(TypedDict):
-    """A period after a fault in which the brokers acknowledged none of a producer's writes to a partition."""
+    """A period in which a producer waited, and the brokers acknowledged none of its writes to a partition.
+
+    It ends after `fault` began. If an overlapping fault came first, it may begin with that one.
+    """
 
     fault: str
     partition: str
@@ -66,6 +73,10 @@ class ProducerSample(TypedDict):
     """How many batches were rejected, by the name of Kafka's error code."""
     longest_gap: Gap | None
     """Null if the producer was not writing at the time of the latest fault."""
+    acks: NotRequired[str]
+    """`0`, `1` or `all`, as in its last request."""
+    partitions: NotRequired[list[str]]
+    """The first 50 partitions that have acknowledged its writes."""
 
 
 class Sample(TypedDict):
@@ -81,15 +92,22 @@ class Writes(TypedDict):
 
     client_id: str
     partition: str
+    acks: str
     answered_ns: int
     """The time of the last response."""
     records: int
     """The number of acknowledged records."""
+    batches: int
+    """The number of acknowledgements."""
     errors: dict[str, int]
     acks_ns: list[int]
     """The times of the first and the last acknowledgement; empty if there was none."""
+    first_age_ns: int
+    """At the first acknowledgement: the age of its oldest record, by the timestamp that the producer has set."""
     gap_ns: list[int]
     """The two consecutive acknowledgements that were furthest apart; empty if there were fewer."""
+    gap_age_ns: int
+    """The same as `first_age_ns`, for the second of those two."""
 
 
 class BrokerSample(TypedDict):
@@ -99,6 +117,8 @@ class BrokerSample(TypedDict):
     groups: dict[str, GroupSample] | None
     """Null while the broker is fenced."""
     writes: list[Writes]
+    connected: list[str]
+    """The client ids of the producers that have a connection to it."""
 
 
 DemoClientState: TypeAlias = Literal["live", "paused", "dead"]

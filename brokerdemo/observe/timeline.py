@@ -7,7 +7,7 @@ from brokerdemo.durations import NS_PER_MS, readable_ms
 from brokerdemo.observe.fault_chart import Stage, has_chart, headline, stages_of
 from brokerdemo.observe.fault_kinds import kind_of
 from brokerdemo.observe.fault_report import FaultReport, Incident, Row
-from brokerdemo.observe.statements import measurements
+from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.types import Verdict
 
@@ -54,12 +54,10 @@ def timeline_of(command: Sequence[FaultReport], incident: Incident | None = None
         lines = lines_of([row for row in incident["changes"] if not brief or (row["t_ns"] or 0) >= t0_ns], t0_ns)
         if not incident["is_complete"]:
             lines.insert(0, Line("", "", "(earlier changes are only in events.ndjson)"))
-    results: list[t.Statement | None] = [recovery, *measurements.pending(reports)]
+    results: list[t.Statement | None] = [recovery, *answers.answers(reports), *measurements.pending(reports)]
     if "strike" in fault and not lines:
         results.insert(0, t.FaultBegan((fault["target"],), fault))
-    wait = measurements.longest_wait(reports)
-    repeats_recovery = brief and wait and recovery.ms and abs(wait.ms - recovery.ms) < recovery.ms / 4
-    results += [None if repeats_recovery else wait, measurements.records(reports)]
+    results.append(answers.prober(reports))
     results += [] if lines else [measurements.given_up(reports)]
     results += [] if brief else measurements.circumstances(fault)
     stages = stages_of(fault, recovery) if is_charted else []
@@ -86,12 +84,16 @@ def stamp_of(ms: float) -> str:
 def role_of(statement: t.Statement) -> str:
     """Return the colour role of a result."""
     match statement:
-        case t.Recovery(Verdict.NOT_RECOVERED) | t.Unwritable() | t.RecordsGivenUp():
+        case t.Recovery(Verdict.NOT_RECOVERED) | t.Unwritable() | t.RecordsGivenUp() | t.RecordsLost():
             return "bad"
         case t.Recovery(_, ms):
             return "warn" if ms is None else "good"
+        case t.NoLoss.FINAL | t.NoLoss.SO_FAR:
+            return "good"
         case t.RecordsChecked(_, _, lost, unreadable, duplicates):
             return "bad" if lost or unreadable or duplicates else "good"
+        case t.Probed(check):
+            return "bad" if role_of(check) == "bad" else ""
         case t.Method() | t.MachineBusy():
             return "accent"
     return ""

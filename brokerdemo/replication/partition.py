@@ -253,6 +253,11 @@ class Partition:
         """True if at least `min.insync.replicas` are in sync."""
         return len(self.isr) >= self.min_insync_replicas
 
+    @property
+    def has_unacknowledged(self) -> bool:
+        """True while a write with `acks=all` waits for its records to be committed."""
+        return bool(self._unacknowledged)
+
     # --- the leader's log and its followers
 
     def appended(self, log_end_offset: int) -> None:

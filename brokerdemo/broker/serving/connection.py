@@ -74,10 +74,11 @@ class PendingResponse:
         """Encode the response, and send it once all earlier responses on the connection have been sent."""
         assert self.request is not None
         if self.intercept is None:
-            self.complete(self.request.frame(response))
-            if self.on_answer is not None:
+            frame = self.request.frame(response)
+            if self.on_answer is not None:  # first, because the broker may be killed once the client has the response
                 on_answer, self.on_answer = self.on_answer, None
                 on_answer(response)
+            self.complete(frame)
         else:
             intercept, self.intercept, self.end_wait = self.intercept, None, None
             intercept(response)

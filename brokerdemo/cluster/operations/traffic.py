@@ -1,6 +1,7 @@
-"""The dashboard's requests: `sample` returns the logs and the clients, and `traffic` controls the demo clients."""
+"""The requests that need samples: `incident`, and the dashboard's `sample`. `traffic` controls the demo clients."""
 
 from brokerdemo.client.demo_clients import TOPIC
+from brokerdemo.cluster import event_log
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.operations.topics import no_topic
@@ -8,6 +9,13 @@ from brokerdemo.cluster.processes.demo_clients import ACKS, SIGNALS
 from brokerdemo.cluster.replies import SampleReply, TrafficReply
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.observe.fault_report import Incident
+
+
+async def incident(context: ClusterContext, request: Request) -> Incident:
+    context.model.fault(request.text("fault", "last"))  # take no sample for an unknown fault
+    await context.sampler.before_report()
+    return await event_log.incident(context, request)
 
 
 async def sample(context: ClusterContext, _request: Request) -> SampleReply:

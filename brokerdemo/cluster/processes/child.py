@@ -16,6 +16,7 @@ from typing import Any
 
 import trio
 
+from brokerdemo.broker.ack_table import AckTables
 from brokerdemo.cluster.processes.fault_table import FaultTable
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.targets import Target
@@ -205,6 +206,7 @@ class ZygoteClient:
 
     def __init__(self, sock: socket.socket, fault_table: FaultTable) -> None:
         self.fault_table = fault_table
+        self.ack_tables = AckTables()
         self._zygote = MessageSocket(sock)
         self._children: dict[int, Child] = {}
         self._forking = trio.Lock()
@@ -250,12 +252,13 @@ class ZygoteClient:
         this call from cancellation, because the child exists as soon as the request is sent.
         """
         message = {"kind": kind, "name": name, "options": options, "log": os.fspath(log)}
+        ack_table = self.ack_tables.fds_of(name) if isinstance(name, int) else []
         async with self._forking:
             try:
                 # The socket stays open until the zygote has it: macOS may shut down a socket that is only in flight.
                 with self.fault_table.open(name) as faults:
                     # A request is far smaller than the socket's buffer, so this does not block.
-                    self._zygote.send(message, [fd, faults.fileno()])
+                    self._zygote.send(message, [fd, *ack_table, faults.fileno()])
                     child = await self._next_forked.receive()
             except (OSError, trio.EndOfChannel) as error:
                 raise ClusterError(

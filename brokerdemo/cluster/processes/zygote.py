@@ -272,8 +272,8 @@ def _broker(options: dict[str, Any], fds: list[int]) -> int:
     from brokerdemo.broker import main as broker_main
     from brokerdemo.settings.startup import StartSettings
 
-    (channel,) = fds
-    return broker_main.run(StartSettings(**options, channel_fd=channel))
+    channel, *ack_table = fds
+    return broker_main.run(StartSettings(**options, channel_fd=channel), ack_table_fd=next(iter(ack_table), None))
 
 
 def _coordination_server(options: dict[str, Any], fds: list[int]) -> int:

@@ -16,7 +16,7 @@ from typing import Final, cast
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.event_types import Event, FaultInjected, Outage, PartitionsChecked, TargetRoles
+from brokerdemo.observe.event_types import BrokersSampled, Event, FaultInjected, Outage, PartitionsChecked, TargetRoles
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model import recovery
@@ -30,6 +30,8 @@ from brokerdemo.observe.model.state import State, is_evidence
 
 FAULTS_MAX: Final = 1_000
 HISTORY_MAX: Final = 40_000
+TOUCHED_MAX: Final = 10
+"""For how many faults of an incident a loss or a gap counts as a change of their reports."""
 
 
 @dataclass(slots=True)
@@ -116,6 +118,11 @@ class ClusterModel:
                         fault.impact.given_up += event["records"]
                         update.advanced = update.advanced or fault
                         update.touched[fault.id] = fault
+            case "records_lost":
+                for fault in self.latest[0].incident[-TOUCHED_MAX:] if self.latest else ():
+                    update.touched[fault.id] = fault
+            case "brokers_sampled":
+                self._note_gaps(event, update)
             case "group_resumed" | "group_stood_still":
                 for fault in self.latest:
                     recovery.note_group(fault, event, self.state)
@@ -132,6 +139,14 @@ class ClusterModel:
                 update.to_check += [] if fault in update.to_check else [fault]
             if fault.is_over:
                 self._recovering.pop(fault.id, None)
+
+    def _note_gaps(self, sample: BrokersSampled, update: Update) -> None:
+        gaps = {name: gap for name, producer in sample["producers"].items() if (gap := producer["longest_gap"])}
+        for fault in self.latest:
+            own = {name: gap for name, gap in gaps.items() if gap["fault"] == self.latest[0].id}
+            if own != fault.impact.gaps:
+                fault.impact.gaps = own
+                update.touched |= {one.id: one for one in fault.incident[-TOUCHED_MAX:]}
 
     def _end_command(self, injected: FaultInjected, update: Update) -> None:
         """Decide the moments that have come before a new command's fault, although no check has followed them yet."""

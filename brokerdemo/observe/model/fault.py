@@ -14,10 +14,11 @@ from brokerdemo.observe.event_types import Event, FaultHealed, FaultInjected, Fa
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.fault_report import GroupImpact
 from brokerdemo.observe.model import stages
-from brokerdemo.observe.model.entities import BrokerChange, Change
+from brokerdemo.observe.model.entities import BrokerChange, Change, Process
 from brokerdemo.observe.model.failover import Failover, Phase
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.target_partitions import ReplicaMoves
+from brokerdemo.observe.samples import Gap
 
 _E = TypeVar("_E", bound=JSON)
 
@@ -42,6 +43,8 @@ class Impact:
     lost_brokers: set[int] = field(default_factory=set)
     given_up: list[GivenUp] = field(default_factory=list)
     groups: dict[str, GroupImpact] = field(default_factory=dict)
+    gaps: dict[str, Gap] = field(default_factory=dict)
+    """The longest gap of each producer, by client id, as of the latest sample."""
     check: RecordsChecked | None = None
     """The prober's check of this fault. Once it is complete, a check that covers a later fault does not replace it."""
     latest_check: RecordsChecked | None = None
@@ -55,6 +58,9 @@ class Fault:
         self.id = injected["fault"]
         self.target = injected["target"]
         self.has_moments = bool(injected.get("checks_partitions"))
+        has_remote_broker = any(broker.process is Process.REMOTE for broker in state.brokers.values())
+        self.counts_acks = state.counts_acks and not has_remote_broker
+        """True if every loss of an acknowledged record causes an event."""
         self.incident = incident
         """The faults that overlap with this one or with each other, oldest first. They all share this list."""
         self.next_faults: Sequence[Fault] = ()

@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 
 SPANS_MAX: Final = 1_000
 INTERVALS_MAX: Final = 20_000
+BRIEF_NS: Final = 100 * NS_PER_MS
+"""A shorter outage is mentioned only if it begins with a fault. Most handovers and elections cause one."""
 
 
 class Cause(Enum):
@@ -174,6 +176,12 @@ class Outages:
     def ongoing(self) -> list[tuple[TopicPartition, Interval]]:
         """Return the outages that are not over. A partition is listed twice if both witnesses report one."""
         return [*self._shown.items(), *self._stalled.items()]
+
+    def latest_of(self, key: TopicPartition, now_ns: int) -> Interval | None:
+        """Return the last outage of a partition that the state has shown. An ongoing one ends at `now_ns`."""
+        if (ongoing := self._shown.get(key)) is not None:
+            return Interval(ongoing.began_ns, now_ns, ongoing.cause)
+        return self._last_shown.get(key)
 
     def causes(self) -> dict[TopicPartition, Cause]:
         """Return the cause of each ongoing outage."""

@@ -1,41 +1,62 @@
 """Adds up what the brokers report about users' producers: their rates, their errors, and the gaps in their writes.
 
-A gap is measured for each partition, because a producer goes on writing to the other partitions during a failover.
-It runs from one acknowledgement to the next, whichever brokers sent them, and begins no earlier than the fault.
+A gap is measured for each partition, because a producer goes on writing to the other partitions during a failover. It
+runs from one acknowledgement to the next, whichever brokers sent them, without the time in which the producer had
+nothing to write. A gap that an earlier fault has begun counts whole.
 """
 
 from collections import Counter, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.observe.model.fault import Fault
+from brokerdemo.observe.model.injections import slows_records
+from brokerdemo.observe.model.outages import Interval, Outages
+from brokerdemo.observe.moments import STALL_NS
+from brokerdemo.topic_partition import TopicPartition
 
 if TYPE_CHECKING:
     from brokerdemo.observe.samples import Gap, ProducerSample, Writes
 
 RATE_WINDOW_NS: Final = (NS_PER_S, 10 * NS_PER_S)
 """The shortest and the longest period over which a rate is averaged."""
-ACTIVE_WITHIN_NS: Final = 5 * NS_PER_S
-"""A producer that has not written to a partition for this long before a fault has no gap there."""
-ONGOING_AFTER_MS: Final = 1_000
-RETURNS_WITHIN_NS: Final = 10 * NS_PER_S
+RETRIES_WITHIN_NS: Final = 250 * NS_PER_MS
+"""A record that is created this soon after an outage may be another attempt at a write that failed during it."""
+OVERDUE_INTERVALS: Final = 3
+"""An acknowledgement is overdue after this many of the producer's usual intervals."""
+RETURNS_WITHIN_NS: Final = 60 * NS_PER_S
 """A producer that has not written for this long after the recovery may have exited, so it has no ongoing gap."""
 FORGET_AFTER_NS: Final = 300 * NS_PER_S
 PRODUCERS_MAX: Final = 100
+NAMED_PARTITIONS_MAX: Final = 50
+
+
+@dataclass(slots=True)
+class _Pace:
+    """When a producer's last write to a partition was acknowledged, and the usual time between two."""
+
+    acked_ns: int
+    interval_ns: int | None = None
+
+    def is_overdue(self, now_ns: int) -> bool:
+        return self.interval_ns is not None and now_ns - self.acked_ns > OVERDUE_INTERVALS * self.interval_ns
 
 
 @dataclass(slots=True)
 class _Producer:
     answered_ns: int = 0
+    acks: str = ""
     records: int = 0
     errors: Counter[str] = field(default_factory=Counter)
-    acked_ns: dict[str, int] = field(default_factory=dict)
-    """The time of the last acknowledgement, by partition."""
+    paces: dict[str, _Pace] = field(default_factory=dict)
+    """By partition."""
     totals: deque[tuple[int, int]] = field(default_factory=deque)
     """The time of each recent sample, and `records` at that time."""
     longest_gap: "Gap | None" = None
+    may_have_exited: bool = False
+    """True if it had no connection when the present incident began, and has not written since."""
 
     def rate_per_s(self, now_ns: int) -> float | None:
         shortest_ns, longest_ns = RATE_WINDOW_NS
@@ -52,59 +73,82 @@ class _Producer:
 class Producers:
     """The producers of a cluster, by client id."""
 
-    def __init__(self) -> None:
+    def __init__(self, outages: Outages) -> None:
+        self._outages = outages
         self._producers: dict[str, _Producer] = {}
         self._fault: Fault | None = None
 
-    def measure_gaps_after(self, fault: Fault | None) -> None:
-        """Reset each producer's longest gap between acknowledged writes, and measure it from `fault` on.
-
-        Pass None if no sample was taken before the fault, because a gap that began then cannot be measured.
-        """
+    def measure_gaps_after(self, fault: Fault, connected: Collection[str]) -> None:
+        """Reset each producer's longest gap, and measure it for `fault`. `connected` has the producers' client ids."""
         self._fault = fault
-        for producer in self._producers.values():
+        for name, producer in self._producers.items():
             producer.longest_gap = None
+            if fault is fault.incident[0]:  # later on, a fault may be why it has no connection
+                producer.may_have_exited = name not in connected
 
     def add(self, reports: Iterable["Writes"]) -> None:
         """Add the brokers' latest reports."""
         for writes in sorted(reports, key=lambda writes: writes["acks_ns"]):
             producer = self._producers.setdefault(writes["client_id"], _Producer())
-            producer.answered_ns = max(producer.answered_ns, writes["answered_ns"])
+            producer.answered_ns, producer.acks = max(producer.answered_ns, writes["answered_ns"]), writes["acks"]
             producer.records += writes["records"]
             producer.errors.update(writes["errors"])
-            if not writes["acks_ns"]:
-                continue
-            partition, (first_ns, last_ns) = writes["partition"], writes["acks_ns"]
-            previous_ns = producer.acked_ns.get(partition)
-            if previous_ns is not None:
-                self._note_gap(producer, partition, previous_ns, first_ns)
-            if writes["gap_ns"]:
-                self._note_gap(producer, partition, *writes["gap_ns"])
-            producer.acked_ns[partition] = max(last_ns, previous_ns or 0)
+            if self._fault is not None and writes["answered_ns"] > self._fault.t0_ns:
+                producer.may_have_exited = False
+            if writes["acks_ns"]:
+                self._add_acks(producer, writes)
 
-    def _note_gap(self, producer: _Producer, partition: str, from_ns: int, to_ns: int) -> None:
-        producer.longest_gap = _longest([producer.longest_gap, self._gap(partition, from_ns, to_ns)])
+    def _add_acks(self, producer: _Producer, writes: "Writes") -> None:
+        partition, (first_ns, last_ns) = writes["partition"], writes["acks_ns"]
+        pace = producer.paces.setdefault(partition, _Pace(0))
+        gaps = [producer.longest_gap, self._ended_gap(partition, pace.acked_ns, first_ns, writes["first_age_ns"])]
+        if writes["gap_ns"]:
+            from_ns, to_ns = writes["gap_ns"]
+            gaps.append(self._ended_gap(partition, from_ns, to_ns, writes["gap_age_ns"]))
+        producer.longest_gap = _longest(gaps)
+        if writes["batches"] > 1 or pace.acked_ns:
+            began_ns, count = (first_ns, writes["batches"] - 1) if writes["batches"] > 1 else (pace.acked_ns, 1)
+            interval_ns = max(0, last_ns - began_ns) // count
+            # A single report says little: after an outage, the batches come late and in a burst.
+            pace.interval_ns = interval_ns if pace.interval_ns is None else (interval_ns + pace.interval_ns) // 2
+        pace.acked_ns = max(last_ns, pace.acked_ns)
 
-    def _gap(self, partition: str, from_ns: int, to_ns: int) -> "Gap | None":
-        fault = self._fault
-        if fault is None or to_ns <= max(fault.t0_ns, from_ns) or from_ns < fault.t0_ns - ACTIVE_WITHIN_NS:
+    def _ended_gap(self, partition: str, previous_ns: int, acked_ns: int, age_ns: int) -> "Gap | None":
+        """Return the gap between two acknowledgements. `age_ns` is the age of the record that got the second.
+
+        The producer has waited since it created that record. Example: it writes to a partition every 6 s, and a
+        failover of 100 ms falls in between. That is no gap of 6 s.
+        """
+        if self._fault is None or acked_ns <= self._fault.t0_ns:
             return None
-        writable_ns = fault.moments.writable_ns
-        if not fault.is_lasting and writable_ns is not None and from_ns > max(writable_ns, fault.t0_ns):
-            return None  # the producer has paused for a reason of its own
-        ms = round((to_ns - max(from_ns, fault.t0_ns)) / NS_PER_MS, 1)
-        return {"fault": fault.id, "partition": partition, "ms": ms}
+        waiting_ns, outage = acked_ns - age_ns, self._outage_between(partition, previous_ns, acked_ns)
+        if outage is not None and previous_ns and waiting_ns < outage.ended_ns + RETRIES_WITHIN_NS:
+            waiting_ns = min(waiting_ns, outage.began_ns)  # it may have given up on earlier records meanwhile
+        from_ns = max(previous_ns, waiting_ns)
+        if outage is None and _is_over(self._fault, from_ns):
+            return None
+        return _gap(self._fault, partition, from_ns, acked_ns)
+
+    def _outage_between(self, partition: str, from_ns: int, to_ns: int) -> Interval | None:
+        """Return the partition's latest outage, if it overlaps both this period and the present incident."""
+        assert self._fault is not None
+        outage = self._outages.latest_of(TopicPartition.parse(partition), to_ns)
+        from_ns = max(from_ns, self._fault.incident[0].t0_ns)
+        return outage if outage is not None and outage.began_ns < to_ns and outage.ended_ns > from_ns else None
 
     def _ongoing_gaps(self, producer: _Producer, now_ns: int) -> Iterator["Gap"]:
-        """Yield the gaps that no acknowledgement has ended yet, on the partitions of the faults' targets."""
+        """Yield the gaps that no acknowledgement has ended yet, where the producer would have written by now."""
         fault = self._fault
-        if not fault or (not fault.is_lasting and now_ns - (fault.moments.writable_ns or now_ns) > RETURNS_WITHIN_NS):
+        if fault is None or producer.may_have_exited or _is_over(fault, now_ns - RETURNS_WITHIN_NS):
             return
-        faults = [one.injected for one in fault.incident]
-        held = {name for one in faults for name in (*one.get("led", producer.acked_ns), *one.get("follows", ()))}
-        for partition in sorted(held & producer.acked_ns.keys()):
-            if (gap := self._gap(partition, producer.acked_ns[partition], now_ns)) and gap["ms"] > ONGOING_AFTER_MS:
-                yield {**gap, "is_ongoing": True}
+        is_slowed = any(one.is_lasting and slows_records(one.injected) for one in fault.incident)
+        for partition, pace in producer.paces.items():
+            if not pace.is_overdue(now_ns) or pace.is_overdue(fault.incident[0].t0_ns - STALL_NS):
+                continue  # its next write is not due yet, or it had stopped writing before the fault
+            if (outage := self._outage_between(partition, pace.acked_ns, now_ns)) is not None:
+                yield {**_gap(fault, partition, max(pace.acked_ns, outage.began_ns), now_ns), "is_ongoing": True}
+            elif is_slowed and now_ns - pace.acked_ns > STALL_NS:
+                yield {**_gap(fault, partition, pace.acked_ns, now_ns), "is_ongoing": True}
 
     def sample(self, now_ns: int) -> dict[str, "ProducerSample"]:
         """Return the producers that were active most recently, and forget the others."""
@@ -115,9 +159,24 @@ class Producers:
                 "records_per_s": one.rate_per_s(now_ns),
                 "errors": dict(one.errors),
                 "longest_gap": _longest([one.longest_gap, *self._ongoing_gaps(one, now_ns)]),
+                "acks": one.acks,
+                "partitions": sorted(one.paces, key=TopicPartition.parse)[:NAMED_PARTITIONS_MAX],
             }
             for name, one in self._producers.items()
         }
+
+
+def _is_over(fault: Fault, t_ns: int) -> bool:
+    """Return True if by this time the fault had ended, and clients could write again."""
+    if not fault.has_moments:
+        return t_ns > fault.t0_ns + STALL_NS
+    writable_ns, is_lasting = fault.moments.writable_ns, any(one.is_lasting for one in fault.incident)
+    return not is_lasting and writable_ns is not None and t_ns > max(writable_ns, fault.failover.seen.healed or 0)
+
+
+def _gap(fault: Fault, partition: str, from_ns: int, to_ns: int) -> "Gap":
+    from_ns = max(from_ns, fault.incident[0].t0_ns)
+    return {"fault": fault.id, "partition": partition, "ms": round(max(0, to_ns - from_ns) / NS_PER_MS, 1)}
 
 
 def _longest(gaps: Iterable["Gap | None"]) -> "Gap | None":

@@ -7,11 +7,13 @@ Some changes cause no event, such as the last write of a controller that is kill
 So the supervisor compares each read of the znodes with this state, and emits the differences as `znodes_read`.
 """
 
+from collections import deque
 from collections.abc import Iterable, Mapping
 from copy import copy, deepcopy
 from typing import TYPE_CHECKING, Any, Final, Literal, Self
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.events import SafetyOff
 from brokerdemo.observe.fault_kinds import are_cut, kind_of
 from brokerdemo.observe.model.entities import (
@@ -46,6 +48,7 @@ if TYPE_CHECKING:
         FollowerStarted,
         IsrChanged,
         LeaderStarted,
+        Lost,
         PartitionOffline,
         ProcessExited,
         ProcessStarted,
@@ -56,6 +59,7 @@ if TYPE_CHECKING:
 CLUSTER_CONFIG, TOPIC_CONFIGS = "/config/cluster", "/config/topics/"
 MIN_ISR: Final = "min.insync.replicas"
 DEFAULT_MIN_ISR: Final = 2
+LOSSES_MAX: Final = 20_000
 LATE_REPORT_NS: Final = NS_PER_S
 """For how long after a broker has registered a report of its loss may still be about its previous registration."""
 _SIGNALLED: Final = {"KILL": Process.DEAD, "STOP": Process.PAUSED, "TERM": Process.STOPPING, "INT": Process.STOPPING}
@@ -94,6 +98,10 @@ class State:
         """The settings that brokers have applied, by znode."""
         self.written: dict[str, Mapping[str, str | None]] = {}
         """The settings that `config set` has written, by znode."""
+        self.counts_acks = False
+        """True if the supervisor reports the loss of acknowledged records, as of the latest fault."""
+        self.losses: deque[tuple[int, Lost]] = deque(maxlen=LOSSES_MAX)
+        """The latest acknowledged records that were lost, and when that was found."""
         self.safety_off = SafetyOff()
         self._controller_ns = 0
         self._changes: list[Change] = []
@@ -103,6 +111,7 @@ class State:
         """Return a state that changes independently of this one."""
         other = copy(self)
         vars(other).update({name: copy(value) for name, value in vars(self).items() if isinstance(value, dict)})
+        other.losses = self.losses.copy()
         other.safety_off = deepcopy(self.safety_off)
         return other
 
@@ -112,6 +121,16 @@ class State:
         """Return a broker. One that no event has named is taken to be a registered broker of another host."""
         return self.brokers.get(broker, _REMOVED_BROKER if broker in self.removed else _NEW_BROKER)
 
+    @property
+    def has_user_topics(self) -> bool:
+        return any(key.topic not in OWN_TOPICS for key in self.partitions)
+
+    def lost_among(self, partition: str, from_offset: int, to_offset: int) -> int:
+        """Count the offsets from `from_offset` up to `to_offset` that were reported as acknowledged and lost."""
+        ranges = (one for _, one in self.losses if one["partition"] == partition)
+        count = sum(len(range(max(from_offset, one["first"]), min(to_offset, one["last"] + 1))) for one in ranges)
+        return min(count, to_offset - from_offset)
+
     def setting(self, name: str, topic: str) -> Any:
         """Return the value that brokers have applied for a topic's setting, or None if it has its default."""
         cluster = self.applied.get(CLUSTER_CONFIG, {})
@@ -119,7 +138,8 @@ class State:
 
     def min_isr(self, key: TopicPartition, partition: Partition) -> int:
         """Return `min.insync.replicas`. As in the broker, it is capped at the old and the new number of replicas."""
-        setting = int(self.setting(MIN_ISR, key.topic) or DEFAULT_MIN_ISR)
+        default = self.started.get("min_insync_replicas", DEFAULT_MIN_ISR) if self.started else DEFAULT_MIN_ISR
+        setting = int(self.setting(MIN_ISR, key.topic) or default)
         return min(setting, len(partition.original or partition.replicas), len(partition.target))
 
     def affected_by(self, change: ConditionChange) -> Iterable[TopicPartition]:
@@ -493,6 +513,9 @@ class State:
                 self.safety_off.listen(event)
                 if after == before:
                     return True
+            case "records_lost":
+                self.losses.extend((event["t_ns"], lost) for lost in event["records"])
+                return True
             case "znodes_read":
                 self._on_znodes_read(event)
                 return True
@@ -503,6 +526,7 @@ class State:
 
     def _on_fault_injected(self, event: "FaultInjected") -> None:
         target, process = event["target"], _SIGNALLED.get(event.get("signal") or "")
+        self.counts_acks = event.get("counts_acks", False)
         if event["kind"] == "exit" and process is None:
             process = Process.STOPPING if "exit" in event else Process.DEAD
         if kind_of(event).part or process is Process.PAUSED:

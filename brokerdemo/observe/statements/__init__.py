@@ -4,6 +4,7 @@
     wording.py        the sentence for each statement, and the explanations of terms
     changes.py        derives the changes from the model's history
     measurements.py   derives the measurements from the reports of faults
+    answers.py        derives the answers to "did I lose anything?" and "what was out?" from the same reports
     conditions.py     derives the conditions from the model's state
 
 No statement assigns a cause, and only `MovesDue` is about the future.

@@ -8,13 +8,13 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 from brokerdemo import znodes
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.observe.event_types import CoordinationVoted, Event
+from brokerdemo.observe.event_types import CoordinationVoted, Event, LogTruncated
 from brokerdemo.observe.events import is_internal, partition_of
 from brokerdemo.observe.model import entities
 from brokerdemo.observe.model.entities import BrokerChange, ControllerChange, PartitionChange, Process, ServerChange
 from brokerdemo.observe.model.failover import vacant_ns
 from brokerdemo.observe.model.history import Entry, Occurrence
-from brokerdemo.observe.model.outages import Cause, OutageChange, Stall
+from brokerdemo.observe.model.outages import BRIEF_NS, Cause, OutageChange, Stall
 from brokerdemo.observe.model.state import TOPIC_CONFIGS, State
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.types import ProcessStep, ReplicaStep, WritesStep
@@ -22,8 +22,6 @@ from brokerdemo.observe.statements.types import ProcessStep, ReplicaStep, Writes
 BURST_NS: Final = 250 * NS_PER_MS
 """Similar changes of partitions are merged if they happen within this time, and others within `TOGETHER_NS`."""
 TOGETHER_NS: Final = 50 * NS_PER_MS
-BRIEF_NS: Final = 100 * NS_PER_MS
-"""A shorter outage is listed only if it begins with a fault. Most handovers and elections cause one."""
 SLOW_GAP_NS: Final = 2 * NS_PER_S
 """Slow writes belong to one period unless they are further apart than this."""
 
@@ -58,7 +56,8 @@ def observed_in(history: Sequence[Entry], state: State) -> list[Observed]:
 # --- the statements for one entry
 
 
-def _statements(entry: Entry, *, is_external: bool) -> Iterator[Listed]:
+def _statements(entry: Entry, state: State) -> Iterator[Listed]:
+    is_external = state.is_external
     match entry:
         case BrokerChange():
             yield from _of_broker(entry, is_external=is_external)
@@ -82,6 +81,8 @@ def _statements(entry: Entry, *, is_external: bool) -> Iterator[Listed]:
             yield t.WritesChanged((str(key),), WritesStep.TOO_FEW_IN_SYNC)
         case OutageChange(key, before=None):
             yield t.WritesChanged((str(key),), WritesStep.STOPPED)
+        case Occurrence(event) if event["event"] == "log_truncated":
+            yield _of_truncation(event, state)
         case entities.ConditionChange() | Occurrence():
             if statement := _of_event(entry.evidence, is_external=is_external):
                 yield statement
@@ -127,6 +128,14 @@ def _of_partition(change: PartitionChange) -> Iterator[Listed]:
         yield from (t.ReplicaChanged(names, broker, step) for broker in sorted(brokers))
 
 
+def _of_truncation(event: LogTruncated, state: State) -> t.Truncated:
+    name, begin, end = partition_of(event), event["from_offset"], event["to_offset"]
+    is_counted = state.counts_acks and not is_internal(name)
+    return t.Truncated(
+        (name,), event["broker"], end - begin, state.lost_among(name, begin, end) if is_counted else None
+    )
+
+
 def _of_event(event: Event, *, is_external: bool) -> Listed | None:
     match event["event"]:
         case "fault_injected":
@@ -145,8 +154,6 @@ def _of_event(event: Event, *, is_external: bool) -> Listed | None:
             return t.ProcessChanged(("the supervisor",), ProcessStep.CONNECTED)
         case "config_applied" if not is_external and event["znode"].removeprefix(TOPIC_CONFIGS) not in OWN_TOPICS:
             return t.ConfigChanged((event["znode"],), event["changed"])
-        case "log_truncated":
-            return t.Truncated((partition_of(event),), event["broker"], event["to_offset"] - event["from_offset"])
         case "log_discarded":
             return t.ReplicaChanged((partition_of(event),), event["broker"], ReplicaStep.DISCARDED)
         case "unclean_election":
@@ -175,7 +182,7 @@ def _dated(history: Sequence[Entry], state: State) -> Iterator[Observed]:
             missed_ns[entry.before.broker].append(vacant_ns(event))
     latest_ns: dict[object, int] = {}
     for entry in history:
-        for statement in _statements(entry, is_external=state.is_external):
+        for statement in _statements(entry, state):
             t_ns = entry.evidence["t_ns"]
             if isinstance(entry, PartitionChange | OutageChange):
                 is_last = isinstance(entry, OutageChange) and entry.was_last
@@ -295,8 +302,8 @@ def _merge_key(statement: Listed) -> object:
     match statement:
         case t.LeaderChanged(_, old, new):
             return t.LeaderChanged, old, new
-        case t.Truncated(_, broker):
-            return t.Truncated, broker
+        case t.Truncated(_, broker, _, acknowledged):
+            return t.Truncated, broker, acknowledged is None
         case t.WritesChanged(_, WritesStep.RESUMED | WritesStep.ALL_RESUMED):
             return WritesStep.RESUMED
         case t.FaultBegan() | t.ControllerElected() | t.Rebalanced():
@@ -311,7 +318,9 @@ def _combined(group: Sequence[Observed]) -> Observed:
     if isinstance(combined, t.LeaderChanged) and any(statement[1:] != combined[1:] for statement in statements):
         combined = combined._replace(epoch=None)
     if isinstance(combined, t.Truncated):
-        combined = combined._replace(records=sum(one.records for one in statements if isinstance(one, t.Truncated)))
+        parts = [one for one in statements if isinstance(one, t.Truncated)]
+        acknowledged = None if combined.acknowledged is None else sum(one.acknowledged or 0 for one in parts)
+        combined = combined._replace(records=sum(one.records for one in parts), acknowledged=acknowledged)
     return last._replace(statement=combined)
 
 

@@ -42,13 +42,17 @@ def _verdict(reports: Reports) -> tuple[Verdict, float | None]:
         return Verdict.NOT_CHECKED, None
     ends = [(_since_first(reports, report, ms), moments) for report, moments in checked if (ms := _end_ms(moments))]
     if not ends:
-        lasts = any(r["healed_ms"] is None and (kind_of(r).part or r["kind"] == "pause") for r in reports)
-        return Verdict.NO_OUTAGE_SO_FAR if lasts else Verdict.NO_OUTAGE, 0.0
+        return Verdict.NO_OUTAGE_SO_FAR if any(map(is_lasting, reports)) else Verdict.NO_OUTAGE, 0.0
     ms, last = max(ends, key=lambda end: end[0])
     if last.get("was_only_slow"):
         return Verdict.WAS_SLOW, ms
     is_one_command = len(reports) <= len(reports[0].get("injected_with", [reports[0]]))
     return Verdict.RECOVERED if is_one_command and not last.get("later_outages") else Verdict.RECOVERED_AT_LAST, ms
+
+
+def is_lasting(report: FaultReport) -> bool:
+    """Return True for a pause, or a fault of a link or a disk, that has not ended."""
+    return report["healed_ms"] is None and bool(kind_of(report).part or report["kind"] == "pause")
 
 
 def _verdict_from_stages(reports: Reports) -> tuple[Verdict, float | None]:

@@ -95,9 +95,12 @@ class ReplicaChanged(NamedTuple):
 
 
 class Truncated(NamedTuple):
+    """At most `acknowledged` of the records were acknowledged to a producer. It is None if nobody has counted them."""
+
     subjects: Names
     broker: int
     records: int
+    acknowledged: int | None = None
 
 
 class RecordsGivenUp(NamedTuple):
@@ -139,8 +142,34 @@ class SlowWrites(NamedTuple):
     lasted_ms: float
 
 
+class RecordsLost(NamedTuple):
+    """By the brokers: so many acknowledged records are lost, or up to so many. `acks` has their settings, if known."""
+
+    subjects: Names
+    records: int
+    is_exact: bool
+    acks: Names
+
+
+class NoLoss(Enum):
+    """No loss of an acknowledged record of a user is known."""
+
+    FINAL = auto()
+    SO_FAR = auto()
+    """A fault lasts, or the cluster has not recovered."""
+    NOT_JUDGED = auto()
+
+
+class PartitionsOut(NamedTuple):
+    """By the supervisor: the longest outage of these partitions of users. Without `subjects`: none had an outage."""
+
+    subjects: Names
+    ms: float
+    is_ongoing: bool
+
+
 class ProducerGap(NamedTuple):
-    """By the brokers: for how long after a fault they acknowledged none of a producer's writes to a partition."""
+    """By the brokers: for how long a producer waited, and they acknowledged none of its writes to a partition."""
 
     producer: str
     partition: str
@@ -210,6 +239,13 @@ class RecordsChecked(NamedTuple):
     unreadable: int = 0
     duplicates: int = 0
     acks: str | None = None
+
+
+class Probed(NamedTuple):
+    """All that the prober has found, in one line."""
+
+    check: RecordsChecked
+    wait: LongestWait | None
 
 
 class MachineBusy(NamedTuple):
@@ -329,6 +365,21 @@ class Copying(NamedTuple):
     leader_end: int
 
 
+class AckedOnlyOn(NamedTuple):
+    """A leader has acknowledged so many records with `acks=1` that no other replica has."""
+
+    subjects: Names
+    broker: int
+    records: int
+
+
+class AwaitingAck(NamedTuple):
+    """Leaders have appended so many records with `acks=all`, and have not responded yet."""
+
+    subjects: Names
+    records: int
+
+
 class MemberSilent(NamedTuple):
     """A consumer sends no heartbeats. `lag` is that of its partitions, if they all have a committed offset."""
 
@@ -345,11 +396,11 @@ Change: TypeAlias = (
 )  # fmt: skip
 Measurement: TypeAlias = (
     Rebalanced | SlowWrites | ProducerGap | OutageLasted | Recovery | Replicated | FirstAck | LongestWait
-    | RecordsChecked | MachineBusy | Method
+    | RecordsChecked | MachineBusy | Method | RecordsLost | NoLoss | PartitionsOut | Probed
 )  # fmt: skip
 Condition: TypeAlias = (
     FaultActive | ProcessesAre | Missing | Offline | Unwritable | PartitionsAre | TopicUnplaced | KeepsFencing
-    | TwoLeaders | MovesDue | SettingRejected | Availability | Copying | MemberSilent
+    | TwoLeaders | MovesDue | SettingRejected | Availability | Copying | MemberSilent | AckedOnlyOn | AwaitingAck
 )  # fmt: skip
 Statement: TypeAlias = Change | Measurement | Condition
 

@@ -11,7 +11,7 @@ from brokerdemo.observe.model.entities import NO_LEADER
 from brokerdemo.observe.model.outages import Cause
 from brokerdemo.observe.moments import REPLICATED
 from brokerdemo.observe.statements import types as t
-from brokerdemo.observe.statements.types import Method, Missing, ProcessStep, ReplicaStep, Verdict, WritesStep
+from brokerdemo.observe.statements.types import Method, Missing, NoLoss, ProcessStep, ReplicaStep, Verdict, WritesStep
 from brokerdemo.plurals import noun_for, plural
 
 NEEDS_LOAD: Final = "only writes can show the effect of a slow link or a disk fault, and there was no load"
@@ -57,6 +57,9 @@ _WORDS: Final[Mapping[object, str]] = {
     Verdict.IS_SLOW: "writes are delayed",
     Verdict.NOT_CHECKED: "not judged yet: the final check of the partitions is pending",
     Verdict.NEEDS_LOAD: f"not judged: {NEEDS_LOAD}",
+    NoLoss.FINAL: "your topics lost no acknowledged record",
+    NoLoss.SO_FAR: "your topics have lost no acknowledged record so far",
+    NoLoss.NOT_JUDGED: "losses in your topics are not judged: acknowledgements were not counted",
     Method.CERTIFICATE: "a death certificate ends a session at once, because the kernel proves the death",
     Method.TIMEOUT: "a session expires one session timeout after its last heartbeat",
     Method.SIMULATED_POWER_CUT: "the death certificate is simulated: a real power cut costs the session timeout",
@@ -123,7 +126,9 @@ _TERMS: Final[Mapping[object, str]] = {
     t.ControllerElected: "The controller chooses the leaders of the partitions.",
     t.ConfigChanged: "Each broker watches its settings under /config.",
     t.LeaderChanged: "The controller elects the leader, and raises the leader epoch.",
-    t.Truncated: "A follower removes records that the leader lacks. Those acknowledged with acks=1 are lost.",
+    t.Truncated: "A follower removes records that the leader lacks.",
+    t.AckedOnlyOn: "With acks=1, the leader acknowledges a record before its followers have it.",
+    t.AwaitingAck: "With acks=all, the leader acknowledges a record once all in-sync replicas have it.",
     t.MovesDue: "The controller waits for reassign.delay.ms, because most brokers come back.",
     t.FirstAck: "The prober is a built-in client that writes continuously, with acks=all.",
     t.PartitionState.WATERMARK_WAITS: "Consumers read up to the high watermark, which all in-sync replicas have.",
@@ -151,6 +156,13 @@ def explain(statement: t.Statement) -> str:
         return _VOTE_ORDER[statement.by]
     if isinstance(statement, t.FaultBegan):
         return kind_of(statement.injected).explanation
+    if isinstance(statement, t.RecordsLost):
+        return _TERMS[t.AckedOnlyOn] if statement.acks == ("1",) else "Their producers will not send them again."
+    if isinstance(statement, t.Truncated) and statement.acknowledged is not None:
+        outcome = (
+            "The acknowledged ones are lost." if statement.acknowledged else "Their producers can send them again."
+        )
+        return f"{_TERMS[t.Truncated]} {outcome}"
     return _TERMS.get(statement.role if isinstance(statement, t.RoleChanged) else t.variant_of(statement), "")
 
 
@@ -209,8 +221,9 @@ def _change(change: t.Change, most: int) -> str:
             return f"{partitions(names, most)}: leader {before} -> {after}{suffix}"
         case t.ReplicaChanged(names, broker, replica_step):
             return _WORDS[replica_step].format(broker=broker, partitions=partitions(names, most))
-        case t.Truncated(names, broker, records):
-            return f"broker {broker} truncates {plural(records, 'record')} of {partitions(names, most)}"
+        case t.Truncated(names, broker, records, acknowledged):
+            kind = "unacknowledged record" if acknowledged == 0 else "record"
+            return f"broker {broker} truncates {plural(records, kind)} of {partitions(names, most)}"
         case t.RecordsGivenUp(given_up):
             return "; ".join(describe_given_up(given_up))
         case t.WritesChanged(names, writes_step):
@@ -243,6 +256,16 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
         case t.SlowWrites(names, longest_ms, lasted_ms):
             period = f", during the next {readable_ms(lasted_ms)}" if lasted_ms > 1.5 * longest_ms else ""
             return f"the prober waits up to {readable_ms(longest_ms)} for an ack from {partitions(names, most)}{period}"
+        case t.RecordsLost(names, count, is_exact, settings):
+            lost = f"{plural(count, 'acknowledged record')} of {partitions(names, most)} {noun_for(count, 'is', 'are')}"
+            written = f" (acks={' and '.join(settings)})" if settings else ""
+            return f"{'' if is_exact else 'up to '}{lost} lost{written}"
+        case t.PartitionsOut(()):
+            return "none of your partitions was out"
+        case t.PartitionsOut(names, ms, is_ongoing):
+            took = _inflect("[has|have] taken" if is_ongoing else "took", names)
+            length = f"{_inflect('[|up to ]', names)}{readable_ms(ms)}{' so far' if is_ongoing else ''}"
+            return f"{partitions(names, most)} {took} no writes with acks=all for {length}"
         case t.ProducerGap(producer, partition, ms, is_ongoing):
             return f"longest gap of {producer}: {readable_ms(ms)}{' so far' if is_ongoing else ''}, on {partition}"
         case t.OutageLasted(names, began_ms, ms, is_slow):
@@ -259,18 +282,29 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
             return f"{REPLICATED}: after {readable_ms(replicated_ms or 0)}{meanwhile}"
         case t.FirstAck(ms):
             return f"the prober's write is acknowledged after {readable_ms(ms)}"
-        case t.LongestWait(ms, until_ms, is_waiting):
-            wait = f"{'at least ' if is_waiting else ''}{readable_ms(ms)}"
-            return f"longest wait of the prober: {wait} (measured until +{readable_ms(until_ms)})"
-        case t.RecordsChecked(at_ms, acked, lost, unreadable, duplicates, acks):
-            records, whose = plural(acked, "acknowledged record"), f"acks={acks} client" if acks else "the prober's"
-            if unreadable:
-                return f"{unreadable} of {records} not read back by +{readable_ms(at_ms)} ({whose})"
-            return f"{lost} of {records} lost{f', {duplicates} stored twice' if duplicates else ''} ({whose})"
+        case t.LongestWait(_, until_ms):
+            return f"longest wait of the prober: {_waited(measurement)} (measured until +{readable_ms(until_ms)})"
+        case t.RecordsChecked(acks=acks):
+            whose = f"acks={acks} client" if acks else "the prober's"
+            return f"{_checked(measurement)} ({whose})"
+        case t.Probed(check, longest):
+            waited = f", longest wait {_waited(longest)}" if longest else ""
+            return f"the prober: {_checked(check)}{waited}"
         case t.MachineBusy(load, cpus):
             return f"the machine was busy, with a load of {load:.1f} on {cpus} CPUs"
-        case Method():
+        case Method() | NoLoss():
             return _WORDS[measurement]
+
+
+def _checked(check: t.RecordsChecked) -> str:
+    records = plural(check.acked, "acknowledged record")
+    if check.unreadable:
+        return f"{check.unreadable} of {records} not read back by +{readable_ms(check.at_ms)}"
+    return f"{check.lost} of {records} lost" + (f", {check.duplicates} stored twice" if check.duplicates else "")
+
+
+def _waited(wait: t.LongestWait) -> str:
+    return f"{'at least ' if wait.is_waiting else ''}{readable_ms(wait.ms)}"
 
 
 def _condition(condition: t.Condition, most: int) -> str:
@@ -316,5 +350,11 @@ def _condition(condition: t.Condition, most: int) -> str:
             return f"{count} of {plural(total, 'partition')} {noun_for(count, 'is', 'are')} {words}"
         case t.Copying(names, broker, offset, leader_end):
             return f"broker {broker} fills its new replica of {names[0]}: offset {offset} of {leader_end}"
+        case t.AckedOnlyOn(names, broker, records):
+            acked = f"{plural(records, 'record')} of {partitions(names, most)} {noun_for(records, 'is', 'are')}"
+            return f"{acked} acknowledged, but only on broker {broker}"
+        case t.AwaitingAck(names, records):
+            wait = noun_for(records, "waits", "wait")
+            return f"{plural(records, 'record')} of {partitions(names, most)} {wait} for an acknowledgement"
         case t.MemberSilent(member, group, member_state, lag):
             return f"consumer {member} of {group} is {member_state}" + (f", with a lag of {lag}" if lag else "")

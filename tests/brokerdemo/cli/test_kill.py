@@ -44,7 +44,7 @@ def test_kill_draws_the_waterfall(fake: Fake, cli: Cli) -> None:
     assert out.splitlines()[-4:] == [
         "",
         "recovered in 36.0 ms",
-        "0 of 120 acknowledged records lost (the prober's)",
+        "the prober: 0 of 120 acknowledged records lost",
         "  next: brokerdemo restart 2     brokerdemo timeline f7",
     ]
     assert max(map(len, out.splitlines())) <= 100

@@ -385,6 +385,40 @@ def _(check, seen):
     return is_plausible and (not (check.lost or check.duplicates) or seen.was_typed(DESTRUCTIVE))
 
 
+@checks(t.Probed)
+def _(probed, seen):
+    return CHECKS[t.RecordsChecked](probed.check, seen) and (
+        not probed.wait or CHECKS[t.LongestWait](probed.wait, seen)
+    )
+
+
+@checks(t.RecordsLost)
+def _(lost, seen):
+    # The witness does not see the response to a write that it has given up on, which a broker may have sent.
+    missing = [name for name, _ in seen.sequence.lost if name in lost.subjects]
+    return lost.records <= len(missing) + len(lost.subjects) or not lost.is_exact or not seen.own(lost.subjects)
+
+
+@checks(t.NoLoss)
+def _(no_loss, seen):
+    later = [step for step in seen.sequence.steps if step.began > seen.t0 and re.search(DESTRUCTIVE, step.command)]
+    earlier = Seen(seen.sequence, seen.t0, seen.t0, seen.t0).was_typed(DESTRUCTIVE)
+    # `witness_claims` checks that some fault reports each lost record.
+    return no_loss is not t.NoLoss.NOT_JUDGED and (not seen.sequence.lost or bool(later) or earlier)
+
+
+@checks(t.PartitionsOut)
+def _(out, seen):
+    witness = seen.sequence.witness
+    if not out.subjects:
+        return not any(
+            began < seen.t0 + LATE_S < ended for n in witness.partitions for began, ended in witness.gaps(n, 3)
+        )
+    gaps = [gap for name in seen.own(out.subjects) for gap in witness.gaps(name, 0) if gap[1] > seen.t0]
+    longest_s = max((ended - began for began, ended in gaps if began < seen.ended), default=math.inf)
+    return out.ms / 1000 <= longest_s + LATE_S
+
+
 @checks(t.MachineBusy)
 def _(busy, seen):
     return busy.load > busy.cpus == os.cpu_count()
@@ -560,6 +594,16 @@ def _(condition, seen):
     return not seen.own(condition.subjects)  # only the witness writes there, and without transactions
 
 
+@checks(t.AckedOnlyOn)
+def _(condition, seen):
+    return not seen.own(condition.subjects)  # only the witness writes there, with acks=all
+
+
+@checks(t.AwaitingAck)
+def _(condition, seen):
+    return seen.may_be_stalled(condition.subjects)
+
+
 @checks(t.Copying)
 def _(copy, seen):
     (name,) = copy.subjects
@@ -587,6 +631,6 @@ def _(change, seen):
 
 @checks(t.ProducerGap)
 def _(gap, seen):
-    acks = [at for at in seen.sequence.witness.acks(gap.partition) if seen.t0 < at < seen.ended]
-    longest_s = max(later - earlier for earlier, later in pairwise([seen.t0, *acks, seen.ended]))
+    gaps = seen.sequence.witness.gaps(gap.partition, 0)
+    longest_s = max(ended - began for began, ended in gaps if ended > seen.t0 and began < seen.ended)
     return gap.producer == "witness" and gap.ms / 1000 <= longest_s + LATE_S

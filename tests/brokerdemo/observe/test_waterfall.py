@@ -136,21 +136,18 @@ def test_the_chart_ends_with_the_impact_on_clients() -> None:
     fault = {**KILL, "probed": ["__prober/1"], "stages_ms": {**KILL["stages_ms"], "first_ack": 55.0}}
     lines = render({**fault, "last_check": CHECK}, brief=True)
     assert any("FIRST ACK" in line and "a write to __prober/1" in line for line in lines)
-    said = "9 of 130 acknowledged records lost (the prober's)"
-    assert lines[-2:] == ["recovered in 55.0 ms", said], "the longest wait would repeat the time of the recovery"
+    said = "the prober: 9 of 130 acknowledged records lost, longest wait 50.0 ms"
+    assert lines[-2:] == ["recovered in 55.0 ms", said]
     assert said in draw({**fault, "last_check": CHECK})
-    assert render({**fault, "last_check": CHECK | {"ms": 950, "longest_wait_ms": 900, "duplicates": 2}}, brief=True)[
-        -2:
-    ] == [
-        "longest wait of the prober: 900 ms (measured until +950 ms)",
-        "9 of 130 acknowledged records lost, 2 stored twice (the prober's)",
-    ]
+    lines = render({**fault, "last_check": CHECK | {"ms": 950, "longest_wait_ms": 900, "duplicates": 2}}, brief=True)
+    assert lines[-1] == "the prober: 9 of 130 acknowledged records lost, 2 stored twice, longest wait 900 ms"
 
 
 def test_uncertain_figures_are_not_shown_as_final() -> None:
     lines = render({**KILL, "last_check": CHECK | {"lost": 0, "unreadable": 20, "is_waiting": True}})
-    assert "longest wait of the prober: at least 50.0 ms (measured until +60.0 ms)" in lines
-    assert "20 of 130 acknowledged records not read back by +60.0 ms (the prober's)" in lines
+    assert (
+        "the prober: 20 of 130 acknowledged records not read back by +60.0 ms, longest wait at least 50.0 ms" in lines
+    )
 
 
 def test_a_report_of_another_version_is_drawn() -> None:

@@ -5,6 +5,7 @@ Kafka counterpart: KafkaApis.handleProduceRequest, DelayedProduce.
 
 from collections.abc import Awaitable
 from functools import partial
+from typing import NamedTuple
 
 import trio
 
@@ -12,6 +13,7 @@ from brokerdemo.broker.metadata.metadata_cache import is_current_epoch
 from brokerdemo.broker.replicas.replica import FlushWaiter
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import ELECTION_WAIT_S, KafkaApis
+from brokerdemo.broker.serving.producer_activity import Producer
 from brokerdemo.broker.timers import Timer, wall_ms
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.metadata import NodeEndpoint
@@ -80,6 +82,13 @@ def _awaits_election(apis: KafkaApis, topic: str, number: int) -> bool:
     return replica is not None and replica.partition.role is Role.LEADER and len(replica.partition.isr) > 1
 
 
+class _Appended(NamedTuple):
+    offsets: range
+    leader_epoch: int
+    timestamp_ms: int
+    """The timestamp that the producer has given the first record."""
+
+
 class _Produce:
     """A Produce request in progress. If transaction verification failed, `rejection` is the error to return."""
 
@@ -98,8 +107,8 @@ class _Produce:
         self._partitions: list[PartitionProduceResponse] = []
         self._endpoints: dict[int, NodeEndpoint] = {}
         self._response = ProduceResponse(responses=[])
-        self._client_id = request.client_id or ""
-        self._appended: dict[tuple[str, int], int] = {}  # the number of records, by topic and partition
+        self._producer = Producer(request.client_id or "", self._body.acks, pending.connection)
+        self._appended: dict[tuple[str, int], _Appended] = {}  # by topic and partition
 
     def run(self) -> Awaitable[None] | None:
         """Append the batches. If an awaitable is returned, the response depends on it, so run it in a task."""
@@ -164,7 +173,9 @@ class _Produce:
                 self._doubtful.append((number, failure.code, replica.partition.leader_epoch))
             return answer
         answer.base_offset, answer.log_start_offset = written.first_offset, log.log_start_offset
-        self._appended[topic, data.index] = written.last_offset - written.first_offset + 1
+        offsets = range(written.first_offset, written.last_offset + 1)
+        timestamp_ms = read_header(records).base_timestamp_ms
+        self._appended[topic, data.index] = _Appended(offsets, replica.partition.leader_epoch, timestamp_ms)
         if log.settings.log_append_time:
             answer.log_append_time_ms = written.max_timestamp_ms
         acknowledge = None
@@ -233,7 +244,14 @@ class _Produce:
             self._pending.complete([])
 
     def _count(self, response: ProduceResponse) -> None:
+        activity, producer = self._apis.producer_activity, self._producer
         for topic in response.responses:
             for answer in topic.partition_responses:
-                records = self._appended.get((topic.name, answer.index), 0)
-                self._apis.producer_activity.note(self._client_id, topic.name, answer.index, answer.error_code, records)
+                key = topic.name, answer.index
+                if answer.error_code:
+                    activity.note_error(producer, key, answer.error_code)
+                    continue
+                offsets, leader_epoch, timestamp_ms = self._appended[key]
+                activity.note_ack(producer, key, len(offsets), timestamp_ms)
+                if producer.acks != ACKS_NONE:
+                    self._apis.channel.ack_table.note(key, leader_epoch, offsets, producer.acks)

@@ -14,7 +14,7 @@ SLOW_DISK = {"disk": {"kind": "slow", "delay_ms": 5_000}}
 SLOW_LINK = {"peers": [2], "delay_ms": 5}
 
 
-def test_a_kill_prints_its_time_in_the_last_row_and_in_the_result_only() -> None:
+def test_a_kill_prints_its_time_in_the_last_row_the_verdict_and_the_outage() -> None:
     log = Log()
     log.fail_over(0, 1, leader=2, isr=[2, 3])
     assert log.moments() == (None, None), "no check has followed yet"
@@ -23,6 +23,7 @@ def test_a_kill_prints_its_time_in_the_last_row_and_in_the_result_only() -> None
     assert [line.split()[0] for line in log.text(brief=True).splitlines() if "30.0 ms" in line] == [
         "+30.0",
         "recovered",
+        "t/0",
     ]
 
 

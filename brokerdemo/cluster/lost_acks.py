@@ -1,0 +1,159 @@
+"""Finds the acknowledged records of users' partitions that are lost, and reports them as `records_lost` events.
+
+The brokers' tables (`broker/ack_table.py`) say which offsets were acknowledged in which leader epoch. A `Cut` says from
+which offset on the records of earlier epochs are gone. Whatever lies beyond a cut and was acknowledged is lost, for any
+client and any setting of `acks`. A truncation of records that nobody has acknowledged is no loss.
+"""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from brokerdemo.broker.ack_table import AckedOffsets, AckTableReader
+from brokerdemo.cluster.event_log import EventLog
+from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.observe.event_types import Event, GivenUp, LeaderStarted, LogTruncated, Lost
+from brokerdemo.observe.model.cluster_model import Update
+from brokerdemo.observe.model.entities import PartitionChange, Process
+from brokerdemo.topic_partition import TopicPartition
+
+
+class Cut(NamedTuple):
+    """The records from `offset` on are gone, if they were written before `leader_epoch` (by `broker`, if it is set)."""
+
+    leader_epoch: int
+    offset: int
+    broker: int | None = None
+
+
+@dataclass(slots=True)
+class _History:
+    """What is known about one partition since it was created, or since the cluster was started."""
+
+    first_epoch: int
+    inherited: int
+    """The number of records that it had at that time. Nobody knows which of them were acknowledged."""
+    leaders: set[int] = field(default_factory=set)
+    cuts: list[Cut] = field(default_factory=list)
+    reported: dict[tuple[int | None, int], range] = field(default_factory=dict)
+    """The offsets that were reported as lost, by the broker and the number of its entry."""
+
+
+class LostAcks:
+    """Compares acknowledgements with logs. `tables` has the table of each broker, and `listen` must see every event."""
+
+    def __init__(self, log: EventLog, tables: Mapping[int, AckTableReader]) -> None:
+        self._log = log
+        self._state = log.model.state
+        self._tables = tables
+        self._histories: dict[TopicPartition, _History] = {}
+        self._with_stale_leader: set[TopicPartition] = set()
+        """The partitions whose former leader may not know that it was replaced, and so may acknowledge more."""
+
+    def listen(self, event: Event, update: Update) -> None:
+        for change in update.changes:
+            if isinstance(change, PartitionChange) and change.after is None:
+                self._histories.pop(change.key, None)
+        if event.get("source") == "runner":
+            return
+        match event["event"]:
+            case "leader_started" if "log_end_offset" in event:
+                self._on_leader_started(event)
+            case "log_truncated":
+                self._on_log_truncated(event)
+            case "records_given_up" if "elected" not in event:
+                self._report([lost for given_up in event["records"] for lost in self._after_damage(given_up)])
+
+    def check_stale_leaders(self) -> None:
+        """Report what replaced leaders have acknowledged since the last check.
+
+        Example: without fencing, a leader that is cut off keeps taking writes with acks=1 until the cut is healed.
+        """
+        keys = sorted(self._with_stale_leader & self._histories.keys())
+        self._with_stale_leader = set(filter(self._has_stale_leader, keys))
+        self._report([lost for key in keys for lost in self._newly_lost(key)])
+
+    def _has_stale_leader(self, key: TopicPartition) -> bool:
+        partition = self._state.partitions[key]
+        unaware = (b for b in self._histories[key].leaders if b in partition.replicas and not partition.has_started(b))
+        return any(self._state.broker(broker).process is not Process.DEAD for broker in unaware)
+
+    def _on_leader_started(self, event: LeaderStarted) -> None:
+        """Cut where the log of a new leader ends.
+
+        Example: broker 1 has acknowledged offsets up to 99 with acks=1, and dies. Broker 2 has copied up to 89, and
+        takes over. Offsets 90 to 99 are lost now, although broker 1 truncates them only if it returns.
+        """
+        key = TopicPartition(event["topic"], event["partition"])
+        if key.topic in OWN_TOPICS or key not in self._state.partitions:
+            return
+        cut = Cut(event["leader_epoch"], event["log_end_offset"])
+        history = self._histories.setdefault(key, _History(cut.leader_epoch, inherited=cut.offset))
+        self._report(self._cut(key, cut))
+        history.leaders.add(event["broker"])
+        if self._has_stale_leader(key):
+            self._with_stale_leader.add(key)
+
+    def _on_log_truncated(self, event: LogTruncated) -> None:
+        """Cut what a former leader has acknowledged itself, where it truncates its log.
+
+        Example: an unclean election returns to broker 1, whose log is the longer one. Its end offset does not show that
+        it lacks the records that broker 2 has acknowledged meanwhile.
+        """
+        key, broker = TopicPartition(event["topic"], event["partition"]), event["broker"]
+        if key in self._histories and (epoch := self._state.partitions[key].started.get(broker)) is not None:
+            self._report(self._cut(key, Cut(epoch, event["from_offset"], broker)))
+
+    def _after_damage(self, given_up: GivenUp) -> list[Lost]:
+        """Cut where the longest log ends after data was deleted.
+
+        Example: the only replica loses its disk. Its records are lost, even if the partition never gets a leader again.
+        """
+        key = TopicPartition.parse(given_up["partition"])
+        if key not in self._histories:
+            return []
+        return self._cut(key, Cut(self._state.partitions[key].leader_epoch + 1, given_up["first"]))
+
+    def _cut(self, key: TopicPartition, cut: Cut) -> list[Lost]:
+        self._histories[key].cuts.append(cut)
+        return list(self._newly_lost(key))
+
+    def _newly_lost(self, key: TopicPartition) -> Iterator[Lost]:
+        history = self._histories[key]
+        for (broker, number), acked in self._acknowledged(key):
+            cuts = (cut for cut in history.cuts if cut.leader_epoch > acked.leader_epoch)
+            kept_end = min((cut.offset for cut in cuts if cut.broker in (None, broker)), default=acked.end)
+            if not (lost := range(max(kept_end, acked.first), acked.end)):
+                continue
+            # A later cut extends a loss downwards, and a stale leader extends it upwards.
+            known = history.reported.get((broker, number), range(lost.stop, lost.stop))
+            history.reported[broker, number] = lost
+            for offsets in filter(None, [range(lost.start, known.start), range(known.stop, lost.stop)]):
+                ends = {"1": acked.end_with_acks_1, "all": acked.end_with_acks_all}
+                yield {
+                    "partition": str(key),
+                    "first": offsets[0],
+                    "last": offsets[-1],
+                    "is_exact": offsets.start >= acked.contiguous_from and not self._may_lose_responses(broker),
+                    "acks": [] if broker is None else [acks for acks, end in ends.items() if end > offsets.start],
+                }
+
+    def _acknowledged(self, key: TopicPartition) -> Iterator[tuple[tuple[int | None, int], AckedOffsets]]:
+        """Yield the entries of a partition, without those of a deleted topic of the same name."""
+        history = self._histories[key]
+        yield (None, 0), AckedOffsets(0, history.first_epoch - 1, 0, history.inherited, 0, history.inherited)
+        for broker in sorted(history.leaders & self._tables.keys()):
+            for number, acked in enumerate(self._tables[broker].entries(key)):
+                if acked.leader_epoch >= history.first_epoch:
+                    yield (broker, number), acked
+
+    def _may_lose_responses(self, broker: int | None) -> bool:
+        """Return True if a producer may not have got the last acknowledgements that a broker has sent.
+
+        Example: after `cut 1 clients --one-way`, broker 1 still appends and responds, but no response arrives.
+        """
+        return broker is not None and any("clients" in f.get("peers", ()) for f in self._state.faults_of(broker))
+
+    def _report(self, lost: list[Lost]) -> None:
+        if lost:
+            self._log.emit({"event": "records_lost", "records": lost})

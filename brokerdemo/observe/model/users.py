@@ -1,0 +1,79 @@
+"""What a fault has meant for users' partitions and producers. It is derived when a report is built, not per event."""
+
+from itertools import takewhile
+from math import inf
+from typing import Final
+
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.observe.event_types import Lost
+from brokerdemo.observe.events import is_internal
+from brokerdemo.observe.fault_report import PartitionOutage, UsersReport
+from brokerdemo.observe.model.fault import Fault
+from brokerdemo.observe.model.outages import BRIEF_NS, Cause, Outages
+from brokerdemo.observe.model.state import State
+from brokerdemo.observe.samples import Gap
+
+LATE_NS: Final = NS_PER_S
+"""How much later than other events an event may arrive."""
+
+
+def users_report(fault: Fault, state: State, outages: Outages, now_ns: int) -> UsersReport:
+    """Return the field `users` of a fault's report."""
+    until_ns = _end_of_period(fault)
+    lost = [one for t_ns, one in state.losses if fault.t0_ns <= t_ns < until_ns]
+    return {
+        "counts_acks": fault.counts_acks,
+        "lost": lost if fault.counts_acks else lost + _given_up(fault, lost),
+        "outages": _longest_outages(fault, outages, until_ns, now_ns),
+        "gaps": {producer: _whole_gap(fault, producer) for producer in sorted(fault.impact.gaps)},
+    }
+
+
+def _end_of_period(fault: Fault) -> float:
+    """Return when the next fault began, or when this one was over if that was later."""
+    if not fault.next_faults or fault.is_lasting or (fault.has_moments and fault.moments.writable_ns is None):
+        return inf
+    return max(fault.next_faults[0].t0_ns, fault.moments.writable_ns or 0, fault.failover.seen.healed or 0)
+
+
+def _given_up(fault: Fault, counted: list[Lost]) -> list[Lost]:
+    """Return the records that were given up as an upper bound, for a cluster that did not count acknowledgements."""
+    known = {one["partition"] for one in counted}
+    return [
+        Lost(partition=one["partition"], first=one["first"], last=one["last"], is_exact=False, acks=[])
+        for one in fault.impact.given_up
+        if one["last"] is not None and not is_internal(one["partition"]) and one["partition"] not in known
+    ]
+
+
+def _longest_outages(fault: Fault, outages: Outages, until_ns: float, now_ns: int) -> dict[str, PartitionOutage]:
+    """Return the longest outage of each user partition, or its ongoing one. One that began earlier counts whole."""
+    recent = takewhile(lambda item: item[1].ended_ns > fault.t0_ns - LATE_NS, reversed(outages.ended))
+    intervals = [(key, one, one.ended_ns, False) for key, one in recent if one.ended_ns > fault.t0_ns]
+    intervals += [(key, one, max(now_ns, one.ended_ns), True) for key, one in outages.ongoing()]
+    longest: dict[str, PartitionOutage] = {}
+    for key, interval, ended_ns, is_ongoing in intervals:
+        if key.topic in OWN_TOPICS or interval.cause is Cause.STALLED or interval.began_ns >= until_ns:
+            continue
+        # Example: a preferred election, a minute after the recovery. The list of changes omits it too.
+        is_later_handover = interval.began_ns > (fault.moments.writable_ns or inf)
+        if is_later_handover and ended_ns - interval.began_ns < BRIEF_NS:
+            continue
+        ms = round((ended_ns - interval.began_ns) / NS_PER_MS, 3)
+        if is_ongoing or str(key) not in longest or ms > longest[str(key)]["ms"]:
+            longest[str(key)] = {"began_ms": fault.ms(interval.began_ns), "ms": ms, "is_ongoing": is_ongoing}
+    return dict(sorted(longest.items()))
+
+
+def _whole_gap(fault: Fault, producer: str) -> Gap:
+    """Return a producer's longest gap. One that had not ended when the next fault began is measured for that fault.
+
+    Example: the coordination service is paused, and a broker is killed 10 s later. Both have the same gap of 15 s.
+    """
+    gap = fault.impact.gaps[producer]
+    while gap.get("is_ongoing") and fault.next_faults:
+        fault = fault.next_faults[0]
+        later = fault.impact.gaps.get(producer, gap)
+        gap = later if later["ms"] > gap["ms"] else gap
+    return gap

@@ -1,0 +1,104 @@
+"""Answers a user's two questions about the faults of one command, or of an incident.
+
+* Did I lose anything? `loss`
+* Which of my partitions were out, and for how long? `partitions_out`, and `gaps` for what the producers experienced
+
+The prober is only mentioned after these. A report of an earlier release has no field `users`, and gives no answer.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from brokerdemo.observe.event_types import Lost
+from brokerdemo.observe.events import in_display_order
+from brokerdemo.observe.fault_report import PartitionOutage
+from brokerdemo.observe.statements import measurements
+from brokerdemo.observe.statements import types as t
+from brokerdemo.observe.statements.measurements import Reports
+from brokerdemo.observe.statements.types import NoLoss, Verdict
+
+SIMILAR_MS: Final = 500
+"""Outages share a statement if they differ by less than this, or by less than half of the longest."""
+STATEMENTS_MAX: Final = 3
+"""The number of statements about outages, and about producers."""
+
+
+def answers(reports: Reports) -> list[t.Measurement]:
+    """Return both answers."""
+    lost = loss(reports)
+    return [*([lost] if lost else []), *partitions_out(reports), *gaps(reports)[:STATEMENTS_MAX]]
+
+
+def loss(reports: Reports) -> t.RecordsLost | NoLoss | None:
+    """Return how many acknowledged records of users' partitions are lost."""
+    users = [report["users"] for report in reports if "users" in report]
+    if not users:
+        return None
+    if lost := {(one["partition"], one["first"], one["last"]): one for of_fault in users for one in of_fault["lost"]}:
+        return total_of(lost.values())
+    if not all(one["counts_acks"] for one in users):
+        return NoLoss.NOT_JUDGED
+    is_recovered = measurements.recovery(reports).verdict not in (Verdict.NOT_RECOVERED, Verdict.NOT_CHECKED)
+    return NoLoss.FINAL if is_recovered and not any(map(measurements.is_lasting, reports)) else NoLoss.SO_FAR
+
+
+def total_of(lost: Iterable[Lost]) -> t.RecordsLost:
+    """Add up some ranges of lost offsets."""
+    ranges = list(lost)
+    return t.RecordsLost(
+        tuple(in_display_order({one["partition"] for one in ranges})),
+        sum(one["last"] - one["first"] + 1 for one in ranges),
+        all(one["is_exact"] for one in ranges),
+        tuple(sorted({acks for one in ranges for acks in one["acks"]})) if all(one["acks"] for one in ranges) else (),
+    )
+
+
+def partitions_out(reports: Reports) -> list[t.PartitionsOut]:
+    """Return the users' partitions that took no writes, in groups of similar outages, the longest first."""
+    longest: dict[str, PartitionOutage] = {}
+    for report in reports:
+        for name, outage in report["users"]["outages"].items() if "users" in report else ():
+            longest[name] = max(longest.get(name, outage), outage, key=_order)
+    groups: list[tuple[PartitionOutage, list[str]]] = []
+    for name, outage in sorted(longest.items(), key=lambda item: _order(item[1]), reverse=True):
+        is_first_of_its_kind = not groups or groups[-1][0]["is_ongoing"] != outage["is_ongoing"]
+        if is_first_of_its_kind or (len(groups) < STATEMENTS_MAX and _is_much_shorter(outage, groups[-1][0])):
+            groups.append((outage, []))
+        groups[-1][1].append(name)
+    if not groups and _has_spared_users(reports):
+        return [t.PartitionsOut((), 0.0, is_ongoing=False)]
+    return [t.PartitionsOut(tuple(in_display_order(names)), one["ms"], one["is_ongoing"]) for one, names in groups]
+
+
+def _order(outage: PartitionOutage) -> tuple[bool, float]:
+    return outage["is_ongoing"], outage["ms"]
+
+
+def _is_much_shorter(outage: PartitionOutage, longest: PartitionOutage) -> bool:
+    return longest["ms"] - outage["ms"] > max(SIMILAR_MS, longest["ms"] / 2)
+
+
+def _has_spared_users(reports: Reports) -> bool:
+    """Return True if the verdict names an outage, and the state would have shown one of a user's partition too.
+
+    Example: the killed broker held only the prober's partitions. After a slow link or disk, the state proves nothing.
+    """
+    verdict = measurements.recovery(reports).verdict
+    is_visible = all("users" in report and report["kind"] not in ("slow", "disk") for report in reports)
+    return is_visible and verdict in (Verdict.RECOVERED, Verdict.RECOVERED_AT_LAST, Verdict.NOT_RECOVERED)
+
+
+def gaps(reports: Reports) -> list[t.ProducerGap]:
+    """Return the longest gap of each of the users' producers, the longest first. There is none if none was writing."""
+    longest: dict[str, t.ProducerGap] = {}
+    for report in reports:
+        for producer, gap in report["users"]["gaps"].items() if "users" in report else ():
+            if producer not in longest or gap["ms"] >= longest[producer].ms:
+                longest[producer] = t.ProducerGap(producer, gap["partition"], gap["ms"], gap.get("is_ongoing", False))
+    return sorted(longest.values(), key=lambda gap: (-gap.ms, gap.producer))
+
+
+def prober(reports: Reports) -> t.Probed | None:
+    """Return what the prober has found, for its one line."""
+    check = measurements.records(reports)
+    return None if check is None else t.Probed(check, measurements.longest_wait(reports))
