@@ -9,7 +9,7 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted, cleaning_up_first
-from brokerdemo.cli.up_settings import chosen_kafka_version
+from brokerdemo.cli.up_settings import chosen_behaviour, command_line_option, parse_fields
 from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.plurals import plural
@@ -30,6 +30,7 @@ def add(app: typer.Typer) -> None:
             "brokerdemo scenario run kill_master",
             "brokerdemo scenario run kill_worker --repeat 10 --seed 7",
             "brokerdemo scenario run kill_worker --threshold 'writable_ms:p(95)<200'",
+            "brokerdemo scenario run kill_worker --like-kafka",
             "brokerdemo scenario run ./my_scenario.py --json --junit junit.xml",
             "brokerdemo scenario run kill_master --self-test   # verify that it can fail",
             "brokerdemo scenario run kill_leader_under_load --bootstrap localhost:9092 \\",
@@ -89,6 +90,7 @@ def _described(one: "Scenario") -> dict[str, object]:
         "topics": one.topic_flags,
         "session_timeout_ms": one.session_timeout_ms,
         "certificates": one.certificates,
+        "like_kafka": one.like_kafka,
         "repeat": one.repeat,
         "seed": one.seed,
         "thresholds": [{"metric": t.metric, "expr": t.expr} for t in one.thresholds],
@@ -100,7 +102,7 @@ def _described(one: "Scenario") -> dict[str, object]:
 def _needs(one: "Scenario") -> str:
     topics = ", ".join(f"{t.name} {t.partitions}x{t.rf}" for t in one.topics) or "no topic"
     sure = "" if one.certificates else ", no certificates"
-    kafka = f", Kafka {one.kafka_version}" if one.kafka_version else ""
+    kafka = f", {'like ' if one.like_kafka else ''}Kafka {one.kafka_version}" if one.kafka_version else ""
     return f"{plural(one.brokers, 'broker')}, {topics}, session {one.session_timeout_ms} ms{sure}{kafka}"
 
 
@@ -143,6 +145,7 @@ def run(
             "scenario, or else as for up).",
         ),
     ] = "",
+    like_kafka: Annotated[bool | None, command_line_option("like-kafka")] = None,
     on: Annotated[
         str,
         typer.Option(
@@ -214,9 +217,10 @@ def run(
     )
     found = [one for name in names for one in declare.find(name)]
     if not (on or bootstrap):
-        found = _with_kafka_version(found, kafka_version)
-    elif kafka_version:
-        what = f"--kafka-version cannot change the running cluster of {'--on' if on else '--bootstrap'}"
+        found = _with_behaviour(found, kafka_version, like_kafka)
+    elif kafka_version or like_kafka is not None:
+        option = "--kafka-version" if kafka_version else "--like-kafka"
+        what = f"{option} cannot change the running cluster of {'--on' if on else '--bootstrap'}"
         raise opt.usage(what, "leave out one of the two options")
     codes = []
     results: list[Result] = []
@@ -242,16 +246,20 @@ def run(
     raise typer.Exit(max(codes, default=0))
 
 
-def _with_kafka_version(scenarios: "list[Scenario]", flag: str) -> "list[Scenario]":
-    """Return the scenarios with the Kafka version that each is to run with.
+def _with_behaviour(scenarios: "list[Scenario]", kafka_version: str, like_kafka: bool | None) -> "list[Scenario]":
+    """Return the scenarios with the Kafka version and the timing that each is to run with.
 
-    `--kafka-version` overrides the version that a scenario declares. A version from the environment or from a config
-    file applies only to the scenarios that declare none.
+    An option on the command line overrides the argument of that name in a scenario's declaration. A value from the
+    environment or from a config file applies only to the scenarios that declare none.
     """
-    chosen = chosen_kafka_version(flag)
-    if not chosen:
-        return scenarios
-    return [replace(one, kafka_version=int(chosen)) if flag or not one.kafka_version else one for one in scenarios]
+    chosen = chosen_behaviour(kafka_version=kafka_version, like_kafka=like_kafka)
+    defaults = parse_fields(chosen)
+    overrides = parse_fields({name: setting for name, setting in chosen.items() if setting.origin == f"--{name}"})
+    settings = dict(defaults.pop("settings", ()))
+    return [
+        replace(one.with_behaviour(defaults=defaults, overrides=overrides), settings={**settings, **one.settings})
+        for one in scenarios
+    ]
 
 
 def _print_summary(results: "list[Result]", as_json: bool) -> None:
@@ -295,7 +303,8 @@ def _run_one(one: "Scenario", wanted: "RunOptions", as_json: bool, results: "lis
     seed = one.seed if wanted.seed is None else wanted.seed
     where = _needs(one) if wanted.external is None else f"on {wanted.external.bootstrap}"
     print_line(f"{paint(one.name, 'strong')}   {where}, seed {seed}")
-    shown = one if wanted.external is None else replace(one, thresholds=(*one.external_thresholds, *one.thresholds))
+    is_slow = wanted.external is not None or one.like_kafka
+    shown = replace(one, thresholds=(*one.external_thresholds, *one.thresholds)) if is_slow else one
     try:
         result = runner.run(one, wanted, lambda done: print_line(report.run_line(done, shown, repeat, paint)))
     except InterruptedUnrestored as interruption:
@@ -323,6 +332,8 @@ def _run_one(one: "Scenario", wanted: "RunOptions", as_json: bool, results: "lis
         failed = [run.number for run in result.runs if run.trouble]
         only = f" --only-run {failed[0]}" if failed and result.repeat > 1 else ""
         kafka = f" --kafka-version {one.kafka_version}" if one.kafka_version and wanted.cluster is None else ""
+        if one.like_kafka and wanted.cluster is None:
+            kafka += " --like-kafka"
         print_line(f"rerun    {opt.command('scenario', 'run', word, '--seed', result.seed)}{only}{kafka}")
     if not wanted.self_test:
         print_line(report.verdict_line(result, paint))

@@ -40,6 +40,7 @@ from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError
 from brokerdemo.listeners import PLAINTEXT, format_endpoints
 from brokerdemo.observe.events import NO_FENCE
+from brokerdemo.settings.assignments import as_texts
 
 ANY_HOST, LOOPBACK = ("0.0.0.0", "::", ""), "127.0.0.1"
 GRACE_S = 5.0
@@ -240,6 +241,7 @@ class ClusterContext:
             "is_temporary": self.options.ends_with_owner,
             "started_by_group": self.options.process_group,
             "topics": [[topic.name, topic.partitions, topic.rf] for topic in self.options.initial_topics],
+            "settings": as_texts(dict(self.options.settings)),
             "up_options": up_arguments(self.options, sorted(self.brokers.by_id)),
         }
         try:

@@ -139,4 +139,5 @@ def up_arguments(options: UpOptions, broker_ids: list[int]) -> list[str]:
         "--observers": options.observers,
         "--base-port": options.base_port != DEFAULT_BASE_PORT and (options.base_port or "auto"),
     }
-    return ["-d", *(word for name, value in values.items() if value for word in (name, str(value)))]
+    flags = ["-d", "--like-kafka"] if options.like_kafka else ["-d"]
+    return [*flags, *(word for name, value in values.items() if value for word in (name, str(value)))]

@@ -169,6 +169,8 @@ class Status(TypedDict):
     """The longest session timeout that was granted to a broker."""
     certificates: bool
     """Whether the supervisor closes the session of a dead broker at once (death certificates)."""
+    like_kafka: NotRequired[bool]
+    """Whether the cluster was started with `--like-kafka`."""
     last_seq: int
     """The `seq` of the last event before this state was read."""
     last_fault: str | None

@@ -35,6 +35,8 @@ MULTI_BYTES_MAX = 512 * 1024
 # Path length, two integers and type of an operation, rounded up.
 OPERATION_OVERHEAD_BYTES = 64
 ANY_VERSION = -1
+NEVER = -1
+"""The reassignment delay with which the replicas of a lost broker stay where they are, as in Kafka."""
 
 
 @dataclass(frozen=True, slots=True)

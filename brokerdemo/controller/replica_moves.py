@@ -29,7 +29,7 @@ from dataclasses import dataclass, field, replace
 
 from brokerdemo import znodes
 from brokerdemo.controller import balanced_brokers, placement
-from brokerdemo.controller.model import Check, ControllerView, Delete, Fact, Set, Step, TopicView, names
+from brokerdemo.controller.model import NEVER, Check, ControllerView, Delete, Fact, Set, Step, TopicView, names
 from brokerdemo.internal_topics import INTERNAL_TOPICS, OWN_TOPICS
 from brokerdemo.znodes import (
     NO_LEADER,
@@ -199,6 +199,7 @@ class ReplicaMoves:
         if self.lost_since_ms:
             for name, topic in topics.items():
                 by_delay.setdefault(view.settings.reassign_delay_of(name), {})[name] = topic
+        by_delay.pop(NEVER, None)
         for delay_ms, group in sorted(by_delay.items()):
             targets = targets_of(group)
             gone = set()

@@ -14,13 +14,14 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.environment import stable_home
+from brokerdemo.settings.like_kafka import patience_ms
 
 if TYPE_CHECKING:
     from brokerdemo.external.commands import ExternalOptions
     from brokerdemo.harness.fixtures.external_brokers import ExternalBrokers
     from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
 
-_APPLIED_EXTERNALLY = ("n", "topics", "settings", "isolate", "seed", "load")
+_APPLIED_EXTERNALLY = ("n", "topics", "settings", "isolate", "seed", "load", "like_kafka")
 _TOLERATED_EXTERNALLY = ("session_timeout", "certificates", "tls", "sasl", "host", "advertise", "kafka_version")
 """The marker arguments with which a test still runs on an external cluster, although they cannot be applied there."""
 
@@ -28,12 +29,17 @@ _TOLERATED_EXTERNALLY = ("session_timeout", "certificates", "tls", "sasl", "host
 class Clusters:
     """The clusters of one pytest session, keyed by the arguments of the `brokers` marker."""
 
-    def __init__(self, *, keep: bool = False, isolate: bool = True) -> None:
+    def __init__(self, *, keep: bool = False, isolate: bool = True, like_kafka: bool | None = None) -> None:
         self._keep = keep
         self._isolate = isolate
+        self._defaults = {"isolate": isolate} | ({} if like_kafka is None else {"like_kafka": like_kafka})
         self._by_shape: dict[str, tuple[Brokers, ExitStack]] = {}
         self._numbers = itertools.count(1)
         self._has_failed = False
+        self._with_our_timing: set[str] = set()
+        """The names of the clusters whose failovers are quick, although their tests have not asked for that."""
+        self.has_failed_over_quickly = False
+        """True if a test has killed or paused a broker of such a cluster."""
         self.session_shape: Mapping[str, Any] = {}
         """The marker arguments of `session_brokers`."""
         self.running: list[str] = []
@@ -63,19 +69,19 @@ class Clusters:
         return self._key(shape) == self._key(self.session_shape)
 
     def _key(self, shape: Mapping[str, Any]) -> str:
-        return repr(sorted({"isolate": self._isolate, **shape}.items()))
+        return repr(sorted({**self._defaults, **shape}.items()))
 
     def _get(self, key: str, shape: Mapping[str, Any]) -> "Brokers":
         if key not in self._by_shape:
-            self._by_shape[key] = self.start(**{"isolate": self._isolate, **shape})
+            self._by_shape[key] = self.start(**{**self._defaults, **shape})
         return self._by_shape[key][0]
 
     def start(
         self,
         n: int = 5,
-        session_timeout: str = "1500ms",
+        session_timeout: str | None = None,
         topics: Mapping[str, tuple[int, int]] | None = None,
-        certificates: bool = True,
+        certificates: bool | None = None,
         seed: int = 42,
         tls: bool = False,
         sasl: str = "",
@@ -83,17 +89,19 @@ class Clusters:
         isolate: bool = True,
         host: str = "127.0.0.1",
         advertise: str | None = None,
-        kafka_version: int = 3,
+        kafka_version: int | None = None,
+        like_kafka: bool | None = None,
         **more: Any,
     ) -> tuple["Brokers", ExitStack]:
         """Start a cluster. The parameters are the arguments of `@pytest.mark.brokers`.
 
         Args:
             n: The number of brokers.
-            session_timeout: The brokers' session timeout, which determines how soon a hang is detected.
+            session_timeout: The brokers' session timeout, which determines how soon a hang is detected. The default is
+                `"1500ms"`.
             topics: Maps topic names to `(partitions, replication factor)`. The default is one topic, `demo`.
-            certificates: Close a broker's session as soon as its process exits. If False, every failure is detected
-                by the session timeout.
+            certificates: Close a broker's session as soon as its process exits, which is the default. If False, every
+                failure is detected by the session timeout.
             seed: The seed for the choice of `"random"` targets.
             tls: Add a TLS listener to each broker. Clients get their settings from `brokers.secure_settings`.
             sasl: `"USER:PASSWORD"`. Adds a listener that requires SASL authentication.
@@ -101,7 +109,10 @@ class Clusters:
             isolate: Restore topics, consumer groups and settings after each test. If False, only heal the cluster.
             host: The address that the brokers listen on.
             advertise: The address that the brokers advertise to clients.
-            kafka_version: Use the transaction protocol and the limits of this version of Apache Kafka, 3 or 4.
+            kafka_version: Use the transaction protocol and the limits of this version of Apache Kafka, 3 (the
+                default) or 4.
+            like_kafka: Use the defaults of Apache Kafka 4, also for `session_timeout`, `certificates` and
+                `kafka_version`. By default, `pytest --brokers-like-kafka` decides.
             **more: The other options of `brokerdemo up` that describe a cluster, such as `coordination=3`.
 
         Returns:
@@ -122,7 +133,8 @@ class Clusters:
             raise ValueError("0 brokers cannot be started; the `zookeeper` fixture has an ensemble without brokers")
         described = options_of({
             "n": n, "session_timeout": session_timeout, "topics": topics, "certificates": certificates, "seed": seed,
-            "tls": tls, "sasl": sasl, "host": host, "advertise": advertise, "kafka_version": kafka_version, **more,
+            "tls": tls, "sasl": sasl, "host": host, "advertise": advertise, "kafka_version": kafka_version,
+            "like_kafka": like_kafka, **more,
         })  # fmt: skip
         options = replace(described, name=name, certifies=True, load_per_s=0)  # each test starts the load anew
         with ExitStack() as stack:
@@ -132,7 +144,9 @@ class Clusters:
                 self.running.append(name)
             else:
                 stack.enter_context(fresh_cluster(options))
-            brokers = Brokers(name, seed)
+            brokers = Brokers(name, seed, patience_ms(options.session_timeout_ms) if options.like_kafka else 0)
+            if like_kafka is None and (session_timeout is None or options.certificates):
+                self._with_our_timing.add(name)
             brokers.isolate, brokers._load_per_s = isolate, described.load_per_s
             if settings and (rejected := run_in_real_time(brokers.aio.config.set, "cluster", settings).rejected):
                 raise ValueError(f"{rejected[0]['key']}={rejected[0]['value']}: {rejected[0]['reason']}")
@@ -146,11 +160,15 @@ class Clusters:
         new one, unless a session-scoped fixture uses it.
         With `keep`, the cluster of the first failed test is left untouched for inspection.
         """
+        if brokers.name in self._with_our_timing and not self.has_failed_over_quickly:
+            self.has_failed_over_quickly = _has_killed_or_paused(brokers)
         if self._keep and brokers.failed and not self._has_failed:
             self._has_failed = True
             self._forget(brokers)
             return ""
+        brokers.aio._is_cleaning_up = True
         trouble = brokers.clean_up()
+        brokers.aio._is_cleaning_up = False
         if (trouble or brokers._has_lost_brokers()) and not brokers.kept:
             self._forget(brokers)
         return trouble
@@ -164,6 +182,16 @@ class Clusters:
             _, (brokers, stack) = self._by_shape.popitem()
             brokers.stop_services()
             stack.close()
+
+
+def _has_killed_or_paused(brokers: "Brokers") -> bool:
+    """Return True if the current test has killed or paused a broker. A controlled shutdown is as quick on Kafka."""
+    try:
+        events = brokers.events(since=brokers._begin.seq)
+    except (ClusterError, OSError):
+        return False  # the cleanup reports what has happened to the supervisor
+    faults = (event for event in events if event["event"] == "fault_injected" and isinstance(event["target"], int))
+    return any(fault.get("signal") in ("KILL", "STOP") for fault in faults)
 
 
 class ExternalClusters(Clusters):

@@ -27,7 +27,7 @@ from brokerdemo.harness.zookeeper.fixture import ZooKeeper, zookeeper_ensemble, 
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.clusters import Clusters, ExternalClusters
 from brokerdemo.pytest_plugin.environment import monkey_patcher, require_sockets, require_trio, stable_home
-from brokerdemo.pytest_plugin.plugin import IN_USE, external_options
+from brokerdemo.pytest_plugin.plugin import IN_USE, chosen_like_kafka, external_options
 from brokerdemo.pytest_plugin.requested_by_name import depends_on, may_request
 
 if TYPE_CHECKING:
@@ -137,7 +137,7 @@ def _broker_clusters(request: pytest.FixtureRequest) -> Iterator["Clusters"]:
     keep = request.config.getoption("--brokers-keep")
     isolate = request.config.getini("brokers_isolate")
     if external is None:
-        clusters = Clusters(keep=keep, isolate=isolate)
+        clusters = Clusters(keep=keep, isolate=isolate, like_kafka=chosen_like_kafka(request.config))
     else:
         clusters = ExternalClusters(external, request.config, isolate=isolate)
         if keep:
@@ -147,6 +147,8 @@ def _broker_clusters(request: pytest.FixtureRequest) -> Iterator["Clusters"]:
     finally:
         summary.add(request.config, *map(summary.kept, clusters.running))
         summary.add(request.config, *(f"external cluster: {action}" for action in clusters.undone))
+        if clusters.has_failed_over_quickly:
+            summary.add(request.config, summary.QUICK_FAILOVERS)
         clusters.close()
 
 

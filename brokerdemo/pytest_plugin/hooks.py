@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from brokerdemo.pytest_plugin import summary
-from brokerdemo.pytest_plugin.plugin import IN_USE, VARIANT, external_options
+from brokerdemo.pytest_plugin.plugin import IN_USE, VARIANT, chosen_like_kafka, external_options
 
 if TYPE_CHECKING:
     from brokerdemo.scenario.declare import Scenario
@@ -59,7 +59,10 @@ class ScenarioItem(pytest.Item):
         options = runner.RunOptions(
             repeat=option("--scenario-repeat"), seed=option("--scenario-seed"), external=external
         )
-        result = runner.run(self.scenario, options)
+        scenario, like_kafka = self.scenario, chosen_like_kafka(self.config)
+        if like_kafka and external is None:
+            scenario = scenario.with_behaviour(defaults={"like_kafka": True}, overrides={})
+        result = runner.run(scenario, options)
         for metric, samples in result.samples().items():
             self.user_properties.append((metric, [sample.value for sample in samples]))
         self.user_properties.append(("brokerdemo_result", str(result.directory / "result.json")))

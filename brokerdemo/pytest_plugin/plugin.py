@@ -36,7 +36,7 @@ else:
 
 _MARKER = (
     "brokers(n=5, topics={'demo': (6, 3)}, coordination=1, settings={}, isolate=True, ...): configure the `brokers` "
-    "and `zookeeper` fixtures, also with options of `brokerdemo up` such as session_timeout, racks or kafka_version"
+    "and `zookeeper` fixtures, also with options of `brokerdemo up` such as like_kafka, session_timeout or racks"
 )
 _COMMANDS = ("kill", "stop", "restart", "pause", "resume")
 
@@ -45,7 +45,18 @@ def pytest_addoption(parser: "pytest.Parser") -> None:
     parser.addini(
         "brokers_isolate", "Restore topics, consumer groups and settings after each test", type="bool", default=True
     )
+    parser.addini(
+        "brokers_like_kafka",
+        "true is --brokers-like-kafka; false keeps the quick failovers, without the reminder in the summary",
+        type="bool",
+        default=None,
+    )
     group = parser.getgroup("brokerdemo", "broker clusters and scenarios")
+    group.addoption(
+        "--brokers-like-kafka",
+        action="store_true",
+        help="Give all clusters the defaults of Apache Kafka 4, including failovers of about 9 s",
+    )
     group.addoption(
         "--brokers-keep",
         action="store_true",
@@ -87,6 +98,12 @@ def pytest_addoption(parser: "pytest.Parser") -> None:
 
 def pytest_configure(config: "pytest.Config") -> None:
     config.addinivalue_line("markers", _MARKER)
+
+
+def chosen_like_kafka(config: "pytest.Config") -> bool | None:
+    """Return whether the suite runs with the defaults of Apache Kafka, or None if it has not chosen."""
+    chosen = config.getoption("--brokers-like-kafka") or config.getini("brokers_like_kafka")
+    return chosen if isinstance(chosen, bool) else None  # pytest 7 returns [] for a missing value
 
 
 def external_options(config: "pytest.Config", prefix: str) -> "ExternalOptions | None":

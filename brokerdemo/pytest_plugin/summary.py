@@ -9,6 +9,11 @@ import pytest
 _LINES = pytest.StashKey[list[str]]()
 _OF_WORKER = "brokerdemo_summary"
 
+QUICK_FAILOVERS = (
+    "brokerdemo: tests have killed or paused brokers, which Apache Kafka takes about 9 s to replace, much longer than "
+    "here; to test that, pass --brokers-like-kafka (brokers_like_kafka = false hides this line)"
+)
+
 
 def add(config: pytest.Config, *lines: str) -> None:
     """Add lines to the summary. A repeated line is shown once."""

@@ -9,11 +9,11 @@ import re
 import sys
 import unicodedata
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from brokerdemo.cluster.up_options import KAFKA_VERSIONS, TopicSpec, parse_load
+from brokerdemo.cluster.up_options import KAFKA_VERSIONS, TopicSpec, UpOptions, parse_load
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.requirements import NEEDS
@@ -71,11 +71,35 @@ class Scenario:
     kafka_version: int | None = None
     """The version of Apache Kafka whose transaction protocol and limits the cluster has, or None for the default."""
     external_thresholds: tuple[Threshold, ...] = ()
-    """The thresholds that apply only on an external cluster."""
+    """The thresholds that apply only on an external cluster, and with `like_kafka`."""
     up_fields: Mapping[str, Any] = field(default_factory=dict, repr=False)
     """Further fields of the cluster's `UpOptions`, such as `racks`."""
     needs: tuple[str, ...] = ()
     """What the function declares that it needs from its cluster."""
+    like_kafka: bool = False
+    """Whether the cluster has the defaults of Apache Kafka 4."""
+    declared_behaviour: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    """The values that the declaration gives for `like_kafka`, and for the fields whose defaults that chooses."""
+
+    def with_behaviour(self, *, defaults: Mapping[str, Any], overrides: Mapping[str, Any]) -> "Scenario":
+        """Return a copy with other values for `like_kafka`, `session_timeout_ms`, `certificates` or `kafka_version`.
+
+        Args:
+            defaults: The values that apply unless the scenario declares its own.
+            overrides: The values that replace those of the declaration.
+        """
+        chosen = {**defaults, **self.declared_behaviour, **overrides}
+        if not (chosen.get("like_kafka") or self.like_kafka):
+            version = overrides.get("kafka_version") or self.kafka_version or defaults.get("kafka_version")
+            return replace(self, kafka_version=version)
+        options = UpOptions(**chosen)
+        return replace(
+            self,
+            like_kafka=options.like_kafka,
+            session_timeout_ms=options.session_timeout_ms,
+            certificates=options.certificates,
+            kafka_version=options.kafka_version,
+        )
 
     @property
     def doc(self) -> str:
@@ -110,8 +134,8 @@ def scenario(
     *,
     brokers: int = 5,
     topics: Mapping[str, tuple[int, int]] | None = None,
-    session_timeout: str = "1500ms",
-    certificates: bool = True,
+    session_timeout: str | None = None,
+    certificates: bool | None = None,
     load: str = "0",
     coordination: int = 1,
     thresholds: Mapping[str, str | Sequence[str]] | None = None,
@@ -124,6 +148,7 @@ def scenario(
     kafka_version: int | None = None,
     external_thresholds: Mapping[str, str | Sequence[str]] | None = None,
     needs: Collection[str] = (),
+    like_kafka: bool | None = None,
     **cluster: Any,
 ) -> Callable[[Story], Scenario]:
     """Declare a scenario. Use it to decorate an async function that takes a `Cluster`.
@@ -132,9 +157,9 @@ def scenario(
         brokers: The number of brokers.
         topics: Maps topic names to `(partitions, replication factor)`. The default is `demo`, with 6 partitions and
             up to 3 replicas.
-        session_timeout: The brokers' session timeout, as a duration such as `"1500ms"`.
-        certificates: Close a broker's session as soon as its process exits. If False, every failure is detected by
-            the session timeout.
+        session_timeout: The brokers' session timeout, as a duration. The default is `"1500ms"`.
+        certificates: Close a broker's session as soon as its process exits, which is the default. If False, every
+            failure is detected by the session timeout.
         load: The prober's write rate, such as `"200/s"`. Client-side metrics are measured only under load.
         coordination: The number of coordination servers. Use 3 for an ensemble.
         thresholds: Maps metric names to one or more expressions, such as `{"recovery_ms": "max<500"}`.
@@ -147,12 +172,15 @@ def scenario(
             to survive this.
         kafka_version: Use the transaction protocol and the limits of this version of Apache Kafka, 3 or 4. By
             default, `scenario run` takes the version from the environment or brokerdemo.toml, or else uses 3.
-        external_thresholds: The thresholds for an external cluster, such as `{"writable_ms": "max<30000"}`. There,
-            those of `thresholds` are reported as skipped if they limit a time, or a metric that is named here.
+        external_thresholds: The thresholds for an external cluster and for `like_kafka`, such as
+            `{"writable_ms": "max<30000"}`. There, those of `thresholds` are reported as skipped if they limit a time,
+            or a metric that is named here.
         needs: What the function needs, so that an external cluster that lacks it is refused before the first fault.
             `"kill"`, `"terminate"`, `"restart"` and `"pause"` need the user's commands, and `"controller"` needs a
             controller that is a broker. No external cluster has `"network"`, `"disk"`, `"requests"`, `"watch"`,
             `"coordination"`, `"resize"` or `"replica_moves"`. A call that the function always makes needs no entry.
+        like_kafka: Use the defaults of Apache Kafka 4, also for `session_timeout`, `certificates` and `kafka_version`.
+            By default, `scenario run` takes the switch from the environment or brokerdemo.toml.
         **cluster: The other options of `brokerdemo up` that describe a cluster, such as `racks` or `observers`.
 
     Returns:
@@ -191,13 +219,21 @@ def scenario(
     def declare(story: Story) -> Scenario:
         if not inspect.iscoroutinefunction(story):
             raise ValueError(f"{getattr(story, '__name__', story)!r} must be an async function that takes a Cluster")
+        behaviour = {
+            "like_kafka": like_kafka,
+            "session_timeout_ms": None if session_timeout is None else parse_ms(session_timeout),
+            "certificates": certificates,
+            "kafka_version": kafka_version,
+        }
+        declared = {name: value for name, value in behaviour.items() if value is not None}
+        usual = UpOptions()
         return Scenario(
             name=story.__name__,
             story=story,
             brokers=brokers,
             topics=specs,
-            session_timeout_ms=parse_ms(session_timeout),
-            certificates=certificates,
+            session_timeout_ms=declared.get("session_timeout_ms", usual.session_timeout_ms),
+            certificates=usual.certificates if certificates is None else certificates,
             load_per_s=parse_load(str(load)),
             coordination=coordination,
             thresholds=parse_all(thresholds or {}, metrics=own),
@@ -212,7 +248,8 @@ def scenario(
             kafka_version=kafka_version,
             up_fields=up_fields,
             external_thresholds=parse_all(external_thresholds or {}, metrics=own),
-        )
+            declared_behaviour=declared,
+        ).with_behaviour(defaults={}, overrides={})
 
     return declare
 

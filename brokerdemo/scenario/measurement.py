@@ -65,6 +65,7 @@ class Measurement:
         for fault in cluster.awaited:
             moments = metrics.of_moments(unhealed[fault])
             self._note({name: value for name, value in moments.items() if name not in self._scenario.metrics}, fault)
+        cluster._is_cleaning_up = True
         check = await self._heal()
         for fault in cluster.awaited:
             self._note(metrics.of_fault(await self._final_timeline(fault)), fault)

@@ -29,7 +29,8 @@ import trio
 
 from brokerdemo.client.undo import Journal
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.control_socket.client import AsyncControlClient
+from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.cluster.control_socket.client import AsyncControlClient, ControlClient
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import notices
@@ -44,6 +45,7 @@ from brokerdemo.scenario.measurement import Measurement
 from brokerdemo.scenario.report import Result, Run, Trouble, check_replaceable, environment_of, html, junit
 from brokerdemo.scenario.scenario_cluster import ScenarioCluster
 from brokerdemo.scenario.thresholds import ThresholdError, parse_all
+from brokerdemo.settings import like_kafka
 from brokerdemo.syntax_trees import is_method_call, nodes_of
 
 STEADY_WITHIN = "10s"
@@ -76,7 +78,8 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
     cluster is started.
     """
     external = options.external
-    declared, skipped = (scenario.thresholds, ()) if external is None else external_run.split_thresholds(scenario)
+    patience_ms = _patience_ms(scenario, options)
+    declared, skipped = external_run.split_thresholds(scenario) if patience_ms else (scenario.thresholds, ())
     extra = parse_all({}, options.thresholds, metrics=scenario.metrics)
     scenario = replace(scenario, thresholds=(*declared, *extra))
     if options.self_test and not scenario.thresholds:
@@ -106,7 +109,7 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
         for number in numbers:
             one = Run(number, seed)
             result.runs.append(one)
-            _run_once(result, one, options)
+            _run_once(result, one, options, patience_ms)
             progress(one)
             result.write()
             if result.not_restored or (one.trouble and one.trouble.kind == "could_not_run"):
@@ -123,9 +126,20 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
     return result
 
 
-def _run_once(result: Result, one: Run, options: RunOptions) -> None:
+def _patience_ms(scenario: Scenario, options: RunOptions) -> float:
+    """Return the lower bound for timeouts on a cluster that fails over as slowly as Apache Kafka, and otherwise 0."""
+    if options.external is not None:
+        return PATIENCE_MS
+    is_like_kafka, session_timeout_ms = scenario.like_kafka, scenario.session_timeout_ms
+    if options.cluster is not None:
+        with suppress(ClusterError):  # the first run reports a cluster that does not respond
+            status = ControlClient(state_dir.select(options.cluster).socket_path).call(verbs.status())
+            is_like_kafka, session_timeout_ms = status.get("like_kafka", False), status["session_timeout_ms"]
+    return like_kafka.patience_ms(session_timeout_ms) if is_like_kafka else 0
+
+
+def _run_once(result: Result, one: Run, options: RunOptions, patience_ms: float) -> None:
     began = time.monotonic()
-    patience_ms = 0 if options.external is None else PATIENCE_MS
     try:
         with _cluster(result, one, options) as socket_path:
             one.up_ms = round((time.monotonic() - began) * 1000, 1)
@@ -253,6 +267,7 @@ def _cluster(result: Result, one: Run, wanted: RunOptions) -> Iterator[Path]:
     options = UpOptions(
         name=f"{scenario.cluster_prefix}-{os.getpid()}-{one.number}",
         brokers=scenario.brokers,
+        like_kafka=scenario.like_kafka,
         session_timeout_ms=scenario.session_timeout_ms,
         coordination=scenario.coordination,
         kafka_version=scenario.kafka_version or UpOptions().kafka_version,

@@ -9,7 +9,7 @@ Kafka counterpart: KafkaConfig and LogConfig.
 from dataclasses import replace
 from typing import Any
 
-from brokerdemo.controller.model import ControllerSettings
+from brokerdemo.controller.model import NEVER, ControllerSettings
 from brokerdemo.coordinator.group import group as groups
 from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api.configs import ConfigType
@@ -67,8 +67,8 @@ SESSION_TIMEOUT_MS = SETTINGS.define(
     "The broker's session timeout: it is considered dead after this long. The server may grant a different value.",
 )  # fmt: skip
 REASSIGN_DELAY_MS = SETTINGS.define(
-    "reassign.delay.ms", 10_000, integer(0, 30 * DAY_MS), (CLUSTER, TOPIC),
-    "How long a broker may be down before its replicas are moved to other brokers; 0 moves them immediately.",
+    "reassign.delay.ms", 10_000, integer(NEVER, 30 * DAY_MS), (CLUSTER, TOPIC),
+    "How long a broker may be down before its replicas are moved to other brokers; 0 is immediately, and -1 never.",
 )  # fmt: skip
 AUTO_LEADER_REBALANCE = SETTINGS.define(
     "auto.leader.rebalance.enable", True, boolean, (CLUSTER,),
@@ -101,6 +101,10 @@ CONNECTIONS_MAX_IDLE_MS = SETTINGS.define(
 AUTO_CREATE_TOPICS = SETTINGS.define(
     "auto.create.topics.enable", True, boolean, (CLUSTER,),
     "Create a topic automatically when a client first requests it.",
+)  # fmt: skip
+AUTO_CREATE_TOPICS_WAIT = SETTINGS.define(
+    "auto.create.topics.wait.enable", True, boolean, (CLUSTER,),
+    "Answer the request that creates a topic automatically with that topic. If false, it gets an error, as in Kafka.",
 )  # fmt: skip
 NUM_PARTITIONS = SETTINGS.define(
     "num.partitions", 1, integer(1, PARTITIONS_MAX), (CLUSTER,),
@@ -365,13 +369,15 @@ _TUNING = {
 }
 for _name, _number in _TUNING.items():
     SETTINGS.define(_name, _number, integer(-1, INT64_MAX), (CLUSTER,), "")
-# Clients may use any timeout here, so these lower bounds are accepted up to Kafka's defaults.
-for _name, _number in (
-    ("group.min.session.timeout.ms", 6000),
-    ("group.consumer.min.session.timeout.ms", 45_000),
-    ("group.consumer.min.heartbeat.interval.ms", 5000),
-):
-    SETTINGS.define(_name, 1, integer(0, _number), (CLUSTER,), "")
+# These lower bounds are accepted up to Kafka's defaults, and apply only with `--like-kafka`.
+GROUP_MIN_SESSION_TIMEOUT_MS, CONSUMER_MIN_SESSION_TIMEOUT_MS, CONSUMER_MIN_HEARTBEAT_INTERVAL_MS = (
+    SETTINGS.define(_name, 1, integer(0, LIKE_KAFKA_SETTINGS[_name]), (CLUSTER,), "")
+    for _name in (
+        "group.min.session.timeout.ms",
+        "group.consumer.min.session.timeout.ms",
+        "group.consumer.min.heartbeat.interval.ms",
+    )
+)
 # These are accepted with the one value that applies here.
 SETTINGS.define("delete.topic.enable", True, only(True), (CLUSTER,), "Topics can be deleted; only true is accepted.")
 _FIXED: dict[str, Value] = {
@@ -515,12 +521,12 @@ def log_settings(settings: Settings, topic: str) -> LogSettings:
 def replication_settings(settings: Settings, topic: str) -> ReplicationSettings:
     """Extract the settings that a topic's leaders use for replication."""
     min_isr, source = settings.find(MIN_INSYNC_REPLICAS, topic)
-    if topic == TRANSACTIONS_TOPIC and source != TOPIC:
-        min_isr = settings.cluster.get(TRANSACTIONS_TOPIC_MIN_ISR.name, min_isr)
+    if topic == TRANSACTIONS_TOPIC and source != TOPIC and settings.is_set(TRANSACTIONS_TOPIC_MIN_ISR):
+        min_isr = settings.get(TRANSACTIONS_TOPIC_MIN_ISR)
     return ReplicationSettings(min_isr, settings.get(REPLICA_LAG_TIME_MAX_MS))
 
 
 def replication_factor_of(settings: Settings, topic: str) -> int:
     """Return the replication factor for a new topic whose creator does not specify one."""
     own = INTERNAL_REPLICATION_FACTORS.get(topic)
-    return settings.get(own if own and own.name in settings.cluster else DEFAULT_REPLICATION_FACTOR)
+    return settings.get(own if own and settings.is_set(own) else DEFAULT_REPLICATION_FACTOR)

@@ -183,6 +183,10 @@ class Settings:
         _, value, scope = next(self.sources(setting, topic))
         return value, scope
 
+    def is_set(self, setting: Setting[Any]) -> bool:
+        """Return True if the broker's value comes from a znode or a startup option, and not from the definition."""
+        return self.find(setting)[1] != "default"
+
     def sources(self, setting: Setting[Any], topic: str = "") -> Iterator[tuple[str, Any, str]]:
         """Yield (setting name, value, scope) for every scope that has a value, highest precedence first."""
         own_scope, by_name = (GROUP, self.groups) if GROUP in setting.scopes else (TOPIC, self.topics)

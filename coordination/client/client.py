@@ -264,6 +264,13 @@ class Client:
         """
         return self._session.alive_until_s
 
+    def ping_often(self) -> None:
+        """Ping a standalone server after a tenth of the session timeout instead of a third, as in an ensemble.
+
+        The session then outlives a crash of the program by at least nine tenths of its timeout.
+        """
+        self._session.ping_often()
+
     def abandon_session_if(self, is_hung: Callable[[], bool]) -> None:
         """Stop the heartbeats of this session for good once `is_hung` returns True, so that the server expires it.
 

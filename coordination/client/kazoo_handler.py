@@ -115,6 +115,7 @@ class KazooHandler:
         self.session_timeout_s = session_timeout_ms / 1000
         self.host_count = 1
         self.is_ensemble = False  # whether a reply has had a zxid with an epoch, which only an election assigns
+        self.pings_often = False  # whether to ping a standalone server as often as a member of an ensemble
         self.last_heard_s = time.monotonic()
         self.confirmed_s = self.last_heard_s  # when the latest request that has been answered was sent
         self.round_trip_s = 0.0  # how long its reply took
@@ -225,7 +226,7 @@ class KazooHandler:
             return ([server, requests] if server.pending() else [requests]), [], []
         self._requests_since_poll = 0
         wait_s = 0.0 if server.pending() else self._bounded(timeout, True)
-        if self.is_ensemble:
+        if self.is_ensemble or self.pings_often:
             wait_s = min(wait_s, self._ping_member())
         ready = self._poll(server, requests, wait_s)
         if server.pending() and server not in ready:

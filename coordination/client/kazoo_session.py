@@ -192,6 +192,9 @@ class KazooSession:
         silent_s = min(waited_s, time.monotonic() - handler.confirmed_s - handler.round_trip_s)
         return OUTAGE_S + min(2 * handler.round_trip_s, handler.session_timeout_s) - silent_s
 
+    def ping_often(self) -> None:
+        self._handler.pings_often = True
+
     def abandon_if(self, is_hung: Callable[[], bool]) -> None:
         self._handler.is_program_hung = is_hung
 

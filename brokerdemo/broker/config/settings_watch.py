@@ -213,7 +213,8 @@ def _validate(
     rejected += check_listeners(values, start)
     # A group's znode is not checked for its timing, because it inherits from /config/cluster, which may be read later.
     if scope == CLUSTER:
-        rejected += check_timing(scope, config, config.keys() & {GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS.name}, {})
+        changed = config.keys() & {GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS.name}
+        rejected += check_timing(scope, config, changed, Settings(start))
     for setting in rejected:
         values.pop(setting.name, None)
         if setting.name in last_valid:

@@ -52,6 +52,7 @@ SHARE_SCHEDULED_WITHIN_MS = 500
 KEEP_LOCKS_S = 2.0
 REPORT_WAIT_AFTER_S = 3.0
 DRAIN_WITHIN_MS = 120_000.0
+EXPIRY_MARGIN_MS = 2_000  # a coordination server looks for expired sessions once per tick
 
 T = TypeVar("T")
 
@@ -157,6 +158,9 @@ class _Restart:
 
     async def _start(self, broker: LocalBroker) -> "_Started":
         """Start a broker, and wait until it has registered."""
+        options = self.context.options
+        if options.like_kafka and not options.certificates and not self.request.flag("at_once"):
+            await _wait_until_session_expired(self.context, broker.broker_id)
         child = await broker.start(self.context.nursery)
         self.context.write_cluster_json()
         entry = RestartedBroker(broker=broker.broker_id, pid=child.pid, registered_ms=None, in_sync_ms=None)
@@ -225,6 +229,19 @@ def _behind(state: ClusterState, broker: int) -> str:
     if awaited := sorted({other for partition in held for other in partition.waiting_for} - {broker}):
         missing += f"; some of its partitions are offline until these brokers return: {', '.join(map(str, awaited))}"
     return missing
+
+
+async def _wait_until_session_expired(context: ClusterContext, broker: int) -> None:
+    """Wait until a killed broker is no longer registered, because KRaft rejects its next incarnation until then.
+
+    A quick restart therefore does not shorten the outage. No session expires while the coordination service is away,
+    so the wait has a limit.
+    """
+
+    async def check(state: ClusterState) -> str:
+        return "its session to expire" if broker in state.workers and not context.brokers.stopping else ""
+
+    await wait_for_state(context, check, Timeout(None, context.faults.session_timeout_ms + EXPIRY_MARGIN_MS))
 
 
 async def _wait_until_share_is_due(context: ClusterContext, broker: int) -> None:

@@ -114,8 +114,8 @@ async def _timing_conflicts(context: ClusterContext, scope: str, changed: Collec
     """Return the changed settings that leave consumers with a heartbeat interval above their session timeout."""
     async with context.coordination.client("config set") as zk:
         config = (await read_config(zk, znode_of(scope)))[0].config
-        cluster = (await _in_force(context, zk, CLUSTER)).cluster
-    return check_timing(scope.partition(":")[0], config, changed, cluster)
+        present = await _in_force(context, zk, CLUSTER)
+    return check_timing(scope.partition(":")[0], config, changed, present)
 
 
 async def _change(

@@ -90,6 +90,7 @@ async def status(context: ClusterContext, request: Request) -> Status:
         },
         "session_timeout_ms": context.faults.session_timeout_ms,
         "certificates": context.options.certificates,
+        "like_kafka": context.options.like_kafka,
         "last_seq": last_seq,
         "last_fault": model.latest[-1].id if model.latest else None,
         "supervisor": {"pid": os.getpid(), "zygote_pid": context.zygote_pid, "rss_mib": _mib(os.getpid())},

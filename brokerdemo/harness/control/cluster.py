@@ -77,6 +77,8 @@ class Cluster(ClusterObserver):
     ) -> None:
         super().__init__(client, patience_ms=patience_ms, client_settings=client_settings)
         self._record = record
+        self._is_cleaning_up = False
+        """If True, `heal` starts a killed broker at once. With `like_kafka`, it otherwise waits for the old session."""
         self.awaited: dict[str, None] = {}
         """The ids of the faults that were passed to `recovered`, in order. Used as an ordered set."""
         self.watches: list[Watch] = []
@@ -151,7 +153,7 @@ class Cluster(ClusterObserver):
 
     async def resume(self, target: int | str) -> None:
         """Resume a paused process with SIGCONT. If a broker's session has expired, wait until it registers again."""
-        await self._do(verbs.resume(targets=[target], within_ms=parse_ms(WITHIN)))
+        await self._do(verbs.resume(targets=[target], within_ms=self._timeout_ms(WITHIN)))
 
     def paused(self, target: int | str) -> FaultBlock:
         """Return a context manager that pauses a process on entry, yields the `Fault`, and resumes it on exit."""
@@ -229,9 +231,9 @@ class Cluster(ClusterObserver):
         Raises:
             NotInTime: If the fault is not triggered before `within` expires.
         """
-        strikes = await self._ask(verbs.strikes(rule=fault.id, at_least=1, within_ms=parse_ms(within)))
+        strikes = await self._ask(verbs.strikes(rule=fault.id, at_least=1, within_ms=self._timeout_ms(within)))
         if not strikes["faults"]:
-            raise NotInTime(f"the fault {fault.rule} to strike", parse_ms(within), await self.events())
+            raise NotInTime(f"the fault {fault.rule} to strike", self._timeout_ms(within), await self.events())
         return Fault.of(strikes["faults"][0], strikes["faults"][0]["seq"])
 
     async def _arm(self, rule: Rule, pid: int | None) -> dict[str, Any]:
@@ -284,7 +286,7 @@ class Cluster(ClusterObserver):
         """
         found = await self._do(
             verbs.restart(
-                targets=[await self._choose(target)], rolling=rolling, clean=clean, within_ms=parse_ms(within)
+                targets=[await self._choose(target)], rolling=rolling, clean=clean, within_ms=self._timeout_ms(within)
             )
         )
         done = tuple(Restarted.of(raw) for raw in found.get("restarted", ()))
@@ -304,7 +306,7 @@ class Cluster(ClusterObserver):
             The id of the new broker.
         """
         await self._require_own_cluster("a broker that can be added")
-        (added,) = (await self._do(verbs.add(within_ms=parse_ms(within))))["added"]
+        (added,) = (await self._do(verbs.add(within_ms=self._timeout_ms(within))))["added"]
         return added["broker"]
 
     async def remove_broker(self, target: int | str, *, drain: bool = True, within: str = "60s") -> None:
@@ -316,7 +318,9 @@ class Cluster(ClusterObserver):
             within: The timeout.
         """
         await self._require_own_cluster("a broker that can be removed")
-        await self._do(verbs.remove(targets=[await self._choose(target)], drain=drain, within_ms=parse_ms(within)))
+        await self._do(
+            verbs.remove(targets=[await self._choose(target)], drain=drain, within_ms=self._timeout_ms(within))
+        )
 
     async def _require_own_cluster(self, feature: str) -> None:
         await self.refresh()
@@ -332,7 +336,7 @@ class Cluster(ClusterObserver):
         Raises:
             NotInTime: If the cluster does not reach the steady state in time.
         """
-        within_ms = parse_ms(within)
+        within_ms = self._timeout_ms(within)
         await self._resume_everything(within_ms=within_ms)
 
         async def look() -> list[str]:
@@ -341,8 +345,9 @@ class Cluster(ClusterObserver):
                 await self._ask(verbs.resume(targets=paused, within_ms=within_ms))
             # Go by the process table: the coordination service may take a session timeout to notice a dead broker.
             if gone := [b["id"] for b in rows if b.get("pid") is None and b.get("local", True)]:
+                step_ms = min(within_ms / 2, HEAL_STEP_MS)
                 with suppress(NotInTime):
-                    await self._ask(verbs.restart(targets=gone, within_ms=min(within_ms / 2, HEAL_STEP_MS)))
+                    await self._ask(verbs.restart(targets=gone, within_ms=step_ms))
             return (await self.refresh()).not_steady()
 
         # Repeat after every event, because the last signal may not have taken effect yet.
@@ -481,7 +486,7 @@ class Cluster(ClusterObserver):
             rf = min(3, len((await self.refresh()).brokers))
         await self._do(
             verbs.topics_create(
-                name=name, partitions=partitions, rf=rf, configs=dict(config or {}), within_ms=parse_ms(within)
+                name=name, partitions=partitions, rf=rf, configs=dict(config or {}), within_ms=self._timeout_ms(within)
             ),
         )
         if self._journal is not None:
@@ -516,7 +521,7 @@ class Cluster(ClusterObserver):
 
     async def delete_topic(self, name: str, *, within: str = WITHIN) -> None:
         """Delete a topic, and wait until the deletion is complete."""
-        await self._do(verbs.topics_delete(name=name, within_ms=parse_ms(within)))
+        await self._do(verbs.topics_delete(name=name, within_ms=self._timeout_ms(within)))
         if self._journal is not None:
             self._journal.note_deletion(name)
 
@@ -684,7 +689,7 @@ class Config:
         if cluster._journal is not None:
             cluster._journal.note_settings(scope, settings, await self.get(scope))
         found = await cluster._do(
-            verbs.config_set(scope=scope, settings=dict(settings), check=False, within_ms=parse_ms(within))
+            verbs.config_set(scope=scope, settings=dict(settings), check=False, within_ms=cluster._timeout_ms(within))
         )
         applied = {int(one["broker"]): float(one["delay_ms"]) for one in found.get("applied", ())}
         for delay_ms in applied.values():

@@ -193,13 +193,15 @@ class SelectedRequest:
         """Throttle the client as a quota would: report `duration` as the throttle time, and mute the connection."""
         return self._fault(Action.THROTTLE, after=True, duration=duration)
 
-    def kill_broker(self, *, after: bool = True) -> RequestFault:
+    def kill_broker(self, *, after: bool = True, outage: str = "") -> RequestFault:
         """Kill the broker that received the request, before it responds.
 
         Args:
             after: Let the request take effect first.
+            outage: How long the broker stays registered after its death, so that its partitions have no new leader,
+                such as `"10s"` for a failover of Apache Kafka. By default the cluster's options decide.
         """
-        return self._fault(Action.KILL_BROKER, after=after)
+        return self._fault(Action.KILL_BROKER, after=after, duration=outage)
 
     def kill_leader_ahead(self) -> RequestFault:
         """Kill the leader after it has appended a Produce request, but before any follower has fetched the records.

@@ -32,7 +32,8 @@ class ClusterObserver:
     """A read-only handle to a running cluster.
 
     Properties such as `controller` use the cached `view`, which `refresh()` and the waits for a state update.
-    `patience_ms` (a lower bound for all timeouts) and `client_settings` are used for external clusters.
+    `patience_ms` (a lower bound for all timeouts) and `client_settings` are used for external clusters, and the
+    first also with `--like-kafka`.
     """
 
     def __init__(
@@ -40,6 +41,7 @@ class ClusterObserver:
     ) -> None:
         self._client = client
         self._client_settings = client_settings or {}
+        self._patience_ms = patience_ms
         self._waiter = Waiter(client, patience_ms)
         self._since = 0  # sequence number of the last event before the latest command; waits start after it
         self.view = View(cast("Status", {}))
@@ -224,6 +226,10 @@ class ClusterObserver:
                 raise
             seen = await self.events()
             raise NotInTime(f"{call.verb}: {error.what}", call.arguments.get("within_ms") or 0, seen) from None
+
+    def _timeout_ms(self, within: str) -> int:
+        """Parse the timeout of a wait in the supervisor, and extend it if the cluster fails over slowly."""
+        return max(parse_ms(within), int(self._patience_ms))
 
     async def _until(self, missing: Callable[[View], list[str]], within: str) -> None:
         async def look() -> list[str]:

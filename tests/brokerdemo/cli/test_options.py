@@ -80,6 +80,8 @@ CLUSTER = {
     "--data /data": {"data": "/data"},
     "--seed 7": {"seed": 7},
     "--no-certificates": {"certificates": False},
+    "--like-kafka": {"like_kafka": True, "session_timeout_ms": 9000, "certificates": False, "kafka_version": 4},
+    "--set num.partitions=3": {"settings": (("num.partitions", "3"),)},
     "--racks a,b": {"racks": ("a", "b")},
     "--broker-ids 4-6": {"ids": (4, 5, 6)},
     "--unsafe no-fence": {"unsafe": "no-fence"},

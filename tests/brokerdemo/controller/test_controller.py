@@ -152,6 +152,15 @@ def test_replicas_move_after_the_delay_and_not_before() -> None:
     assert controller.next_deadline() is None
 
 
+def test_replicas_stay_with_a_negative_delay() -> None:
+    tree, controller, version = cluster(4, HOME)
+    tree.stop(1)
+    plans = run_until_idle(tree, controller, version, 1_000, ControllerSettings(reassign_delay_ms=-1))
+    assert {a.replicas for a in tree.topic("t").partitions.values()} == {(1, 2, 3), (2, 3, 1)}
+    assert facts(plans, "replica_moves_scheduled") == []
+    assert controller.next_deadline() is None
+
+
 def test_a_delay_of_zero_moves_at_once_and_a_topic_may_differ() -> None:
     tree, controller, version = cluster(4, HOME)
     tree.create_topic("u", HOME)

@@ -27,6 +27,9 @@ from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
         ("tls", True, "tls", True),
         ("sasl", "me:secret", "sasl", "me:secret"),
         ("kafka_version", 4, "kafka_version", 4),
+        ("like_kafka", True, "session_timeout_ms", 9000),
+        ("like_kafka", True, "certificates", False),
+        ("like_kafka", True, "kafka_version", 4),
         ("host", "127.0.0.2", "host", "127.0.0.2"),
         ("advertise", "localhost", "advertise", "localhost"),
         ("coordination", 3, "coordination", 3),
@@ -74,6 +77,40 @@ def test_only_tests_with_equal_values_share_a_cluster(unstarted: Clusters) -> No
 def test_a_session_with_a_fixed_port_has_one_cluster(unstarted: Clusters, advertise: str, is_shared: bool) -> None:
     shape = unstarted.session_shape = {"advertise": advertise}
     assert (unstarted.for_session(**shape) is unstarted.get(**shape)) == is_shared
+
+
+def test_a_marker_overrides_the_choice_of_the_suite(unstarted: Clusters) -> None:
+    clusters = Clusters(like_kafka=True)
+    assert clusters.get()["like_kafka"] is True
+    assert clusters.get(like_kafka=False)["like_kafka"] is False
+
+
+KILLS = """
+def test_kill(brokers):
+    print("like Kafka:", brokers.view().status["like_kafka"])
+    brokers.kill(1{})
+"""
+
+
+@pytest.mark.parametrize(
+    ("options", "signal", "is_like_kafka"),
+    [
+        (["--brokers-like-kafka"], "", True),
+        pytest.param(["-o", "brokers_like_kafka=true"], "", True, marks=pytest.mark.long),
+        pytest.param(["-o", "brokers_like_kafka=false"], "", False, marks=pytest.mark.long),
+        pytest.param([], ", signal='TERM'", False, marks=pytest.mark.long),
+    ],
+)
+def test_no_reminder_if_the_suite_has_chosen_or_has_only_shut_brokers_down(
+    project: Path, options: list[str], signal: str, is_like_kafka: bool
+) -> None:
+    marker = "import pytest\npytestmark = pytest.mark.brokers(n=1, topics={})\n"
+    (project / "pyproject.toml").write_text("")
+    (project / "test_shop.py").write_text(marker + KILLS.format(signal))
+    code, out = run(project, *PLAIN, "-s", *options)
+    assert code == 0, out
+    assert f"like Kafka: {is_like_kafka}" in out
+    assert "--brokers-like-kafka" not in out
 
 
 SCENARIOS = '''

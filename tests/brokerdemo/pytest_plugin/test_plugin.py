@@ -77,6 +77,7 @@ def test_fixtures(project: Path) -> None:
     code, out = run(project, *PLAIN, "--junitxml=j.xml")
     assert code == 0, out
     assert "7 passed" in out
+    assert out.count("--brokers-like-kafka") == 1, "one line says what a pass with our timing is worth"
     assert state_dir.running() == []
 
 

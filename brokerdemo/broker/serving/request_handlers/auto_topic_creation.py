@@ -10,7 +10,7 @@ from brokerdemo.broker.serving.request_handlers.topics import check_topic, creat
 from brokerdemo.kafka.api.metadata import MetadataRequest
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.schema import NO_UUID
-from brokerdemo.settings.definitions import AUTO_CREATE_TOPICS
+from brokerdemo.settings.definitions import AUTO_CREATE_TOPICS, AUTO_CREATE_TOPICS_WAIT
 
 
 def missing_topics(apis: KafkaApis, body: MetadataRequest) -> list[str]:
@@ -29,6 +29,8 @@ async def create_missing_topics(apis: KafkaApis, body: MetadataRequest) -> dict[
             if await _is_reserved(apis, name):
                 raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"topic {name} is about to be created")
             await create_topic(apis, name, check_topic(apis, name))
+            if not apis.live.present.get(AUTO_CREATE_TOPICS_WAIT):
+                errors[name] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION  # Kafka responds before the topic exists
         except KafkaError as error:
             # The client should retry if the topic has no leaders yet, or another broker has just created it.
             exists = error.code in (ErrorCode.TOPIC_ALREADY_EXISTS, ErrorCode.REQUEST_TIMED_OUT)

@@ -58,7 +58,7 @@ from brokerdemo.settings.definitions import (
     TRANSACTIONS_TOPIC_MIN_ISR,
     check_listeners,
 )
-from brokerdemo.settings.group_timing import check_timing
+from brokerdemo.settings.group_timing import check_lower_bounds, check_timing
 from brokerdemo.settings.legacy import check_legacy, is_removed
 from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Setting, Settings, Values, as_text
 
@@ -210,7 +210,8 @@ def describe_topic(
         for setting in SETTINGS.all()
         if TOPIC in setting.scopes and not is_removed(setting.name, settings)
     ]
-    return [one for one in found if one.name != REASSIGN_DELAY_MS.name or not one.is_default or one.name in names]
+    is_set = settings.find(REASSIGN_DELAY_MS, topic)[1] in (TOPIC, CLUSTER)
+    return [one for one in found if one.name != REASSIGN_DELAY_MS.name or is_set or one.name in names]
 
 
 def _describe(settings: Settings, setting: Setting[object], topic: str = "") -> DescribeConfigsResourceResult:
@@ -297,8 +298,11 @@ async def _write(apis: KafkaApis, scope: str, znode: str, change: Callable[[Conf
         # Validate only what this request changes: hand-written values in the znode may be invalid.
         check_config(apis, scope, {name: text for name, text in changed.items() if present.get(name) != text})
         different = {name for name, _ in changed.items() ^ present.items()}
-        if scope == GROUP and (conflicts := check_timing(scope, changed, different, apis.live.present.cluster)):
-            raise KafkaError(ErrorCode.INVALID_CONFIG, conflicts[0].reason)
+        if scope == GROUP:
+            invalid = check_lower_bounds(changed, different, apis.live.present)
+            invalid += check_timing(scope, changed, different, apis.live.present)
+            if invalid:
+                raise KafkaError(ErrorCode.INVALID_CONFIG, invalid[0].reason)
         return changed
 
     zk = apis.session_for_writes()

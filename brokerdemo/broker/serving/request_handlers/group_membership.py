@@ -37,7 +37,12 @@ from brokerdemo.kafka.api.group_membership import (
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.settings.definitions import GROUP_INITIAL_REBALANCE_DELAY_MS
+from brokerdemo.settings.definitions import (
+    AUTO_CREATE_TOPICS_WAIT,
+    GROUP_INITIAL_REBALANCE_DELAY_MS,
+    GROUP_MIN_SESSION_TIMEOUT_MS,
+)
+from brokerdemo.settings.group_timing import lower_bound_ms
 
 MEMBERS_LISTED_SINCE = 3  # version of LeaveGroup
 
@@ -57,7 +62,13 @@ async def find_coordinator(apis: KafkaApis, request: Request, pending: PendingRe
         found = [rejected(key, ErrorCode.INVALID_REQUEST, message) for key in keys]
         pending.answer(FindCoordinatorResponse.of(found))
         return
-    await create_internal_topic(apis, OFFSETS_TOPIC if key_type == GROUP else TRANSACTIONS_TOPIC)
+    topic = OFFSETS_TOPIC if key_type == GROUP else TRANSACTIONS_TOPIC
+    is_new = topic not in apis.metadata.topics
+    await create_internal_topic(apis, topic)
+    if is_new and not apis.live.present.get(AUTO_CREATE_TOPICS_WAIT):
+        found = [rejected(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{topic} is being created") for key in keys]
+        pending.answer(FindCoordinatorResponse.of(found))
+        return
 
     def partition_of(key: str) -> PartitionMetadata | None:
         where = (apis.groups if key_type == GROUP else apis.transactions).partition_of(key)
@@ -85,6 +96,9 @@ def join_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> N
     body: JoinGroupRequest = request.body
 
     def join(shard: GroupMetadataManager) -> None:
+        if body.session_timeout_ms < lower_bound_ms(apis.live.present, GROUP_MIN_SESSION_TIMEOUT_MS):
+            reject(ErrorCode.INVALID_SESSION_TIMEOUT)
+            return
         # A join with an unknown member id must not create a group.
         group = shard.known_group(body.group_id) if body.member_id else shard.group(body.group_id)
         if isinstance(group, MixedGroup) and not group.members:

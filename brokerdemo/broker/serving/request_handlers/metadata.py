@@ -122,7 +122,8 @@ def _topics(apis: KafkaApis, body: MetadataRequest, errors: dict[str, ErrorCode]
         by_id = asked.topic_id != NO_UUID
         name = cache.names.get(asked.topic_id) if by_id else asked.name
         topic = cache.topics.get(name or "")
-        if topic is not None:
+        is_withheld = errors.get(name or "") is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+        if topic is not None and not is_withheld:
             yield _topic(apis, topic)
             continue
         error = ErrorCode.UNKNOWN_TOPIC_ID if by_id else errors.get(name or "") or _why_unknown(name or "")

@@ -1,0 +1,65 @@
+"""What clients and tests see of a cluster with `like_kafka=True`. A short session timeout keeps the failovers quick."""
+
+import pytest
+import trio
+from confluent_kafka import Consumer, KafkaError, KafkaException
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
+
+from brokerdemo.client.connection import Connections
+from brokerdemo.external.commands import parse_bootstrap
+from brokerdemo.kafka.errors import ErrorCode
+
+pytestmark = pytest.mark.brokers(
+    n=3,
+    like_kafka=True,
+    session_timeout="2s",
+    topics={"orders": (1, 2)},
+    settings={"offsets.topic.num.partitions": "1"},
+)
+PATIENCE_S = 30
+
+
+async def test_a_topic_that_is_created_automatically_is_unknown_at_first_and_has_one_replica(brokers):
+    async with trio.open_nursery() as nursery:
+        connections = Connections(parse_bootstrap(brokers.aio.bootstrap)[:1], "shop", nursery)
+        first, second = [(await connections.metadata("new", create=True)).topics[0] for _ in range(2)]
+        nursery.cancel_scope.cancel()
+    assert first.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    assert first.partitions == []
+    assert [len(partition.replica_nodes) for partition in second.partitions] == [1]
+
+
+def test_groups_have_the_lower_bounds_of_kafka(brokers):
+    client = {"bootstrap.servers": brokers.bootstrap, "log_level": 0}
+    consumer = Consumer({**client, "group.id": "shop", "session.timeout.ms": 5999})
+    consumer.subscribe(["orders"])
+    error = consumer.poll(PATIENCE_S).error()
+    consumer.close()
+    assert error.code() == KafkaError.INVALID_SESSION_TIMEOUT
+    assert len(brokers.isr("__consumer_offsets", 0)) == 3
+
+    admin = AdminClient(client)
+    entry = ConfigEntry("consumer.session.timeout.ms", "44999", incremental_operation=AlterConfigOpType.SET)
+    group = ConfigResource(ResourceType.GROUP, "shop", incremental_configs=[entry])
+    with pytest.raises(KafkaException, match=r"group\.consumer\.min\.session\.timeout\.ms"):
+        admin.incremental_alter_configs([group])[group].result(PATIENCE_S)
+
+
+def test_a_killed_leader_is_replaced_after_its_session_and_keeps_its_replica(brokers):
+    recovery = brokers.recovered(brokers.kill("leader:orders/0"), within="100ms")  # the switch extends this timeout
+    assert recovery.detected_by == "session_timeout"
+    assert brokers.view().status["replica_moves_due"] == []
+
+
+def test_a_quick_restart_does_not_shorten_the_outage(brokers):
+    fault = brokers.kill("leader:orders/0")
+    brokers.heal()
+    assert not brokers.event("broker_registered", since=fault.seq, broker=fault.target)["replaced"]
+
+
+def test_the_cleanup_does_not_wait_for_a_session(brokers, _broker_clusters):  # noqa: PT019
+    brokers.configure("cluster", {"session.timeout.ms": "30000"})
+    brokers.event("session_timeout_changed", broker=brokers.controller)
+    fault = brokers.kill("controller")
+    assert _broker_clusters.clean_up(brokers) == ""
+    assert brokers.event("broker_registered", since=fault.seq, broker=fault.target)["replaced"]
