@@ -1,9 +1,9 @@
 """Runs the same faults here and on Apache Kafka, and reports what a stock client experiences.
 
-    python -m bench.differences [EXPERIMENT ...] [--on ours options 4.3 3.9] [--seconds 30]
+    python -m bench.differences [EXPERIMENT ...] [--on ours like-kafka 4.3 3.9] [--seconds 30]
 
-Each experiment gets a new cluster of three brokers with default settings. `options` is our cluster with the options
-that are meant to give Kafka's outcome. docs/differences.md has the results.
+Each experiment gets a new cluster of three brokers with default settings. `like-kafka` is our cluster with
+`--like-kafka`. docs/differences.md has the results.
 """
 
 import argparse
@@ -15,7 +15,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
 from itertools import pairwise
 
@@ -31,7 +31,8 @@ from brokerdemo.external.observer import Observer
 from coordination.testing import apache
 
 TOPIC = GROUP = "orders"
-SYSTEMS = ("ours", "options", "4.3", "3.9")
+SYSTEMS = ("ours", "like-kafka", "4.3", "3.9")
+OUR_OPTIONS = {"ours": [], "like-kafka": ["--like-kafka"]}
 INTERVAL_S = 0.05
 STOPPED_S = 3
 """A client that has had no acknowledgement for this long at the end of an experiment counts as stopped."""
@@ -39,7 +40,7 @@ CLIENT = {"log_level": 0, "topic.metadata.refresh.interval.ms": 500, "socket.tim
 """With its defaults, librdkafka would wait for a paused broker for a minute, whatever the cluster does."""
 
 Act = Callable[[str, int | str], object]
-"""Applies `kill`, `stop`, `pause` or `start` to a broker id, or to `coordination`."""
+"""Applies `kill`, `stop`, `pause`, `resume` or `start` to a broker id, or to `coordination`."""
 
 
 @dataclass(frozen=True)
@@ -49,41 +50,33 @@ class Experiment:
     steps: Sequence[tuple[str, str]]
     replicas: int = 3
     topic_config: Mapping[str, str] = field(default_factory=dict)
-    up_options: Sequence[str] = ()
-    settings: Sequence[str] = ()
 
     @property
     def roles(self) -> set[str]:
         return {role for _action, role in self.steps}
 
 
-_TIMEOUT = ("--session-timeout", "9s")
-_UNDETECTED = ("--no-certificates", *_TIMEOUT)
-_ONE_IN_SYNC = "min.insync.replicas=1"
 EXPERIMENTS = {
     "stop_leader": Experiment([("stop", "leader")]),
-    "kill_leader": Experiment([("kill", "leader")], up_options=_UNDETECTED),
-    "pause_leader": Experiment([("pause", "leader")], up_options=_TIMEOUT),
-    "pause_follower": Experiment([("pause", "follower")], up_options=_TIMEOUT),
+    "kill_leader": Experiment([("kill", "leader")]),
+    "pause_leader": Experiment([("pause", "leader")]),
+    "pause_follower": Experiment([("pause", "follower")]),
     "kill_controller": Experiment([("kill", "third")], replicas=2),
-    "kill_coordinator": Experiment([("kill", "coordinator")], up_options=_UNDETECTED),
-    "stop_one_of_two": Experiment(
-        [("stop", "follower")], replicas=2, settings=[_ONE_IN_SYNC, "reassign.delay.ms=86400000"]
-    ),
-    "kill_two_of_three": Experiment(
-        [("kill", "leader"), ("kill", "follower")], up_options=_UNDETECTED, settings=[_ONE_IN_SYNC]
-    ),
+    "kill_coordinator": Experiment([("kill", "coordinator")]),
+    "stop_one_of_two": Experiment([("stop", "follower")], replicas=2),
+    "kill_two_of_three": Experiment([("kill", "leader"), ("kill", "follower")]),
+    "restart_killed_leader": Experiment([("kill", "leader"), ("start", "leader")]),
     "kill_last_in_sync": Experiment(
         [("stop", "follower"), ("kill", "leader"), ("start", "follower")],
         replicas=2,
         topic_config={"min.insync.replicas": "1"},
     ),
-    "pause_zookeeper": Experiment([("pause", "coordination")], up_options=["--unsafe", "no-fence"]),
+    "pause_zookeeper": Experiment([("pause", "coordination")]),
 }
 
 
 @contextmanager
-def _ours(up_options: Sequence[str] = (), settings: Sequence[str] = ()) -> Iterator[tuple[str, Act]]:
+def _ours(up_options: Sequence[str]) -> Iterator[tuple[str, Act]]:
     name = f"differences-{os.getpid()}"
     commands = {"kill": "kill --no-wait", "stop": "kill --signal TERM", "pause": "pause --no-wait", "start": "restart"}
 
@@ -96,27 +89,31 @@ def _ours(up_options: Sequence[str] = (), settings: Sequence[str] = ()) -> Itera
 
     call("up", "-d", "--name", name, "-n", 3, "--base-port", "auto", "--topic", "none", *up_options)
     try:
-        if settings:
-            call("config", "set", "cluster", *settings)
         bootstrap = json.loads(call("status", "--json"))["bootstrap"]
-        yield bootstrap, lambda action, target: call(*commands[action].split(), target)
+        yield bootstrap, lambda action, target: call(*commands.get(action, action).split(), target)
     finally:
         call("down", "--force")
 
 
 @contextmanager
-def _kafka(version: str, experiment: Experiment) -> Iterator[tuple[str, Act]]:
-    # If the brokers were also the controllers, the loss of two would leave these without a quorum.
-    is_separate = len(experiment.roles) > 1
+def _kafka(version: str, separate_controller: bool) -> Iterator[tuple[str, Act]]:
+    is_kraft = version != "3.9"
     cluster = (
-        kafka_peer.with_zookeeper() if version == "3.9" else kafka_peer.with_kraft(separate_controller=is_separate)
+        kafka_peer.with_kraft(separate_controller=separate_controller) if is_kraft else kafka_peer.with_zookeeper()
     )
     with cluster as kafka:
         processes = {"coordination": kafka.zookeeper, **kafka.nodes}
         yield kafka.bootstrap, lambda action, target: getattr(processes[target], action)()
 
 
-async def _controller(bootstrap: str) -> int:
+def cluster_of(system: str, *, separate_controller: bool = False) -> AbstractContextManager[tuple[str, Act]]:
+    """Return a context manager that runs three brokers of one of `SYSTEMS`, and yields their addresses and an `Act`."""
+    if system in OUR_OPTIONS:
+        return _ours(OUR_OPTIONS[system])
+    return _kafka(system, separate_controller)
+
+
+async def controller_of(bootstrap: str) -> int:
     """Return the controller's id. In KRaft mode, a stock client's metadata names a random broker instead."""
     async with trio.open_nursery() as nursery:
         observer = Observer(ExternalOptions(bootstrap=bootstrap), EventLog(), nursery)
@@ -146,7 +143,10 @@ def _commit(client: dict, acknowledge: Callable[[], None], done: threading.Event
 def _observe(experiment: Experiment, bootstrap: str, act: Act, seconds: float) -> str:
     """Apply the faults while a client writes or commits, and describe the gaps between its acknowledgements."""
     client = {**CLIENT, "bootstrap.servers": bootstrap}
-    admin, controller = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0}), trio.run(_controller, bootstrap)
+    admin, controller = (
+        AdminClient({"bootstrap.servers": bootstrap, "log_level": 0}),
+        trio.run(controller_of, bootstrap),
+    )
     brokers = sorted((1, 2, 3), key=lambda broker: broker == controller)
     targets = {**dict(zip(("leader", "follower", "third"), brokers, strict=True)), "coordination": "coordination"}
     replicas = brokers[: experiment.replicas]
@@ -187,17 +187,12 @@ def _observe(experiment: Experiment, bootstrap: str, act: Act, seconds: float) -
 
 def outcome(experiment: Experiment, system: str, seconds: float) -> str:
     """Run an experiment on a new cluster, and return the table's cell. It is `-` if there is nothing to run."""
-    if system == "ours":
-        cluster = _ours()
-    elif system == "options" and (experiment.up_options or experiment.settings):
-        cluster = _ours(experiment.up_options, experiment.settings)
-    elif system == "options" or (system == "4.3" and "coordination" in experiment.roles):
+    if system == "4.3" and "coordination" in experiment.roles:
         return "-"
-    elif apache.why_unavailable():
+    if system not in OUR_OPTIONS and apache.why_unavailable():
         return "needs Java and Maven"
-    else:
-        cluster = _kafka(system, experiment)
-    with cluster as (bootstrap, act):
+    # If Kafka's brokers were also its controllers, the loss of two would leave these without a quorum.
+    with cluster_of(system, separate_controller=len(experiment.roles) > 1) as (bootstrap, act):
         return _observe(experiment, bootstrap, act, seconds)
 
 

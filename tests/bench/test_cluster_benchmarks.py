@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from bench import differences, idle, latency, many_partitions, prober
+from bench import differences, idle, latency, like_kafka, many_partitions, prober
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
@@ -23,10 +23,18 @@ def test_many_partitions(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_differences(capsys: pytest.CaptureFixture[str]) -> None:
-    assert differences.main(["stop_one_of_two", "--on", "ours", "options", "--seconds", "5"]) == 0
-    *_, ours, with_options, _ = capsys.readouterr().out.split("|")
+    assert differences.main(["stop_one_of_two", "--on", "ours", "like-kafka", "--seconds", "5"]) == 0
+    *_, ours, with_switch, _ = capsys.readouterr().out.split("|")
     assert ours == " stops "
-    assert with_options.endswith(" s ")
+    assert with_switch.endswith(" s ")
+
+
+def test_like_kafka(capsys: pytest.CaptureFixture[str]) -> None:
+    services = ["--services", "confluent_delivery_5s", "confluent_defaults"]
+    assert like_kafka.main(["kill", "--on", "ours", "like-kafka", *services]) == 0
+    *_, impatient, patient, _agreement = capsys.readouterr().out.splitlines()
+    assert impatient.startswith("| kill | confluent_delivery_5s | passes | not delivered")
+    assert patient == "| kill | confluent_defaults | passes | passes |"
 
 
 def test_idle(capsys: pytest.CaptureFixture[str]) -> None:
