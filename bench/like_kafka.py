@@ -86,7 +86,7 @@ class Running:
 
     def verdict(self, orders: int) -> str:
         if self.process.poll():
-            return self.log.read_text(errors="replace").strip().rpartition("\n")[2][:160] or "it has exited"
+            return self.log.read_text(errors="replace").strip().rpartition("\n")[2][:100] or "it has exited"
         missing = orders - len(self.delivered)
         return f"{missing} orders are missing" if missing else ""
 

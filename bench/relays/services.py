@@ -1,8 +1,9 @@
 """The Python services. Each function is one service; an exception ends the process."""
 
 import asyncio
+import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 NAME, BOOTSTRAP, IDENTITY = sys.argv[1:]
 INPUT, OUTPUT = f"{NAME}-in", f"{NAME}-out"
@@ -34,7 +35,7 @@ def _confluent_consumer():
 
 def _exit_on_error(error: object, _message: object) -> None:
     if error:
-        sys.exit(f"not delivered: {error}")
+        raise RuntimeError(f"not delivered: {error}")
 
 
 def _confluent_source(settings: dict[str, object]) -> None:
@@ -66,7 +67,7 @@ def confluent_flush_3s() -> None:
     for order in requests():
         producer.produce(OUTPUT, order, on_delivery=_exit_on_error)
         if producer.flush(3):
-            sys.exit("503: the order was not acknowledged in 3 s")
+            raise TimeoutError("the order was not acknowledged in 3 s")
 
 
 def confluent_relay() -> None:
@@ -149,6 +150,12 @@ def aiokafka_relay() -> None:
     asyncio.run(relay())
 
 
+def _exit_at_once(_kind: object, error: BaseException, _traceback: object) -> None:
+    """Make the error the last line of the output. The clients would add warnings while the interpreter exits."""
+    print(repr(error), file=sys.stderr, flush=True)
+    os._exit(1)
+
+
 if __name__ == "__main__":
-    service: Callable[[], None] = globals()[NAME]
-    service()
+    sys.excepthook = _exit_at_once
+    globals()[NAME]()

@@ -3,6 +3,8 @@
 import os
 import shutil
 import signal
+from collections.abc import Mapping
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -15,6 +17,7 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.up_settings import Given, Setting, find_settings, parse_settings, with_up_options
 from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.processes.host import check_ports_free
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
 
@@ -29,12 +32,14 @@ def add(app: typer.Typer) -> None:
         epilog=opt.examples(
             "brokerdemo run -n 3 -- mvn test",
             "brokerdemo run -n 3 --topic orders:1:3 -- go test -count=1 ./...",
+            "brokerdemo run -n 3 --like-kafka --set num.partitions=3 -- pytest",
+            "brokerdemo run -n 0 -- pytest       # only the ZooKeeper-compatible service",
             "brokerdemo run --host 172.17.0.1 -- ./tests-in-containers.sh",
         ),
     )(run)
 
 
-@with_up_options
+@with_up_options({"name": "a unique one", "base-port": "auto", "load": "0", "log-requests": "always on"})
 def run(
     command: Annotated[
         list[str], typer.Argument(metavar="-- COMMAND...", help="Test command and its arguments.", show_default=False)
@@ -52,23 +57,23 @@ def run(
     the cluster through the environment variables KAFKA_BOOTSTRAP_SERVERS, ZOOKEEPER_CONNECT and BROKERDEMO_CLUSTER.
 
     The cluster options are the same as for `up`, but by default the cluster gets a unique name, free ports and no load.
+
+    With -n 0, only the coordination service starts. It then takes --coordination and --observers, or for a single
+    server --base-port as its own port.
     """
-    options = _options(given)
+    settings = _settings(given)
+    if settings["brokers"].value == "0" and not settings["broker-ids"].value:
+        raise typer.Exit(_run_without_brokers(command, settings))
+    options = _options(settings)
     if not yes:
         opt.confirm_many_brokers(len(options.ids))
-    if shutil.which(command[0]) is None and command[0] != "brokerdemo" and not os.path.exists(command[0]):
-        raise ClusterError(NOT_FOUND, f"there is no command {command[0]!r}", "", "brokerdemo run -n 3 -- mvn test")
+    _check_exists(command)
     from brokerdemo.harness.control.fresh_cluster import fresh_cluster
     from brokerdemo.harness.fixtures.shell_fixture import ShellFixture
-    from coordination.tools.process_group import run_group
 
     with fresh_cluster(options) as name:
         fixture = ShellFixture(state_dir.layout(name))
-        environment = fixture.begin_run()
-        try:
-            code = trio.run(partial(run_group, command, environment, LEFTOVERS_END_WITHIN_S, always_end_group=True))
-        except OSError as error:
-            raise ClusterError(CANNOT_EXECUTE, f"{command[0]} cannot be executed", str(error.strerror)) from None
+        code = _execute(command, fixture.begin_run())
         if code not in (0, 128 + signal.SIGINT):
             # Omit the arguments, which may hold secrets. The cluster name gives each run its own directory.
             title = f"{Path(command[0]).name} {name}"
@@ -82,7 +87,44 @@ def run(
     raise typer.Exit(code)
 
 
-def _options(given: Given) -> UpOptions:
+def _run_without_brokers(command: list[str], settings: Mapping[str, Setting]) -> int:
+    """Run the command against the coordination service of the `zookeeper` fixture, and return its exit code."""
+    from brokerdemo.harness.zookeeper import members
+    from brokerdemo.harness.zookeeper.fixture import zookeeper_server
+
+    applied = {name: settings[name] for name in ("coordination", "observers", "base-port")}
+    for name in sorted(settings.keys() - applied.keys() - {"brokers"}):
+        if settings[name].origin == f"--{name}":
+            raise opt.usage(f"--{name} does not apply without brokers", "leave it out, or start brokers with -n 3")
+    options = parse_settings(applied)
+    if options.coordination > 1 and options.base_port:
+        raise opt.usage("without brokers, --base-port applies only to a single server", "leave it out")
+    _check_exists(command)
+    check_ports_free(options.host, {options.base_port: "the coordination service"})
+    with ExitStack() as stack:
+        if options.coordination > 1:
+            connect, _members = stack.enter_context(members.running(options.coordination, options.observers))
+        else:
+            connect = stack.enter_context(zookeeper_server(options.base_port)).hosts
+        return _execute(command, {**os.environ, "ZOOKEEPER_CONNECT": connect, "COORDINATION_CONNECT": connect})
+
+
+def _check_exists(command: list[str]) -> None:
+    if shutil.which(command[0]) is None and command[0] != "brokerdemo" and not os.path.exists(command[0]):
+        raise ClusterError(NOT_FOUND, f"there is no command {command[0]!r}", "", "brokerdemo run -n 3 -- mvn test")
+
+
+def _execute(command: list[str], environment: dict[str, str]) -> int:
+    """Run the command in its own process group, end that group, and return the exit code."""
+    from coordination.tools.process_group import run_group
+
+    try:
+        return trio.run(partial(run_group, command, environment, LEFTOVERS_END_WITHIN_S, always_end_group=True))
+    except OSError as error:
+        raise ClusterError(CANNOT_EXECUTE, f"{command[0]} cannot be executed", str(error.strerror)) from None
+
+
+def _settings(given: Given) -> dict[str, Setting]:
     """Read the `up` options. Those that identify a cluster must not be shared, so only the command line sets them."""
     settings = find_settings(given, {"load": "0"})
     connect = settings["connect"]
@@ -92,6 +134,11 @@ def _options(given: Given) -> UpOptions:
     for name, value in own.items():
         if settings[name].origin != f"--{name}":
             settings[name] = Setting(value, "default")
+    return settings
+
+
+def _options(settings: Mapping[str, Setting]) -> UpOptions:
+    """Parse the options of the cluster. Raise ClusterError if its name is taken."""
     options = parse_settings(settings)
     place = state_dir.layout(options.name)
     if state_dir.is_running(place):

@@ -39,7 +39,7 @@ def add(app: typer.Typer) -> None:
     )(up)
 
 
-@with_up_options
+@with_up_options()
 def up(
     *,
     detach: Annotated[bool, typer.Option("-d", "--detach", help="Run the cluster in the background.")] = False,

@@ -2,6 +2,7 @@
 
 import inspect
 import os
+import re
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple, TypeVar
@@ -25,27 +26,34 @@ Given = Mapping[str, str | bool | list[str] | None]
 _Command = TypeVar("_Command", bound=Callable[..., None])
 
 
-def with_up_options(command: _Command) -> _Command:
-    """Add the options of `up` to a command, which receives them in its `**given`."""
-    # typer derives the options from the function's signature, so replace the signature.
-    own = [one for one in inspect.signature(command).parameters.values() if one.kind is not one.VAR_KEYWORD]
-    parameters = sorted([*map(_parameter, OPTIONS.values()), *own], key=lambda one: one.kind)
-    vars(command)["__signature__"] = inspect.Signature(parameters)
-    return command
+def with_up_options(own_defaults: Mapping[str, str] | None = None) -> Callable[[_Command], _Command]:
+    """Return a decorator that adds the options of `up` to a command, which receives them in its `**given`.
+
+    `own_defaults` has the text that `--help` shows for each default in which the command differs from `up`.
+    """
+
+    def decorate(command: _Command) -> _Command:
+        # typer derives the options from the function's signature, so replace the signature.
+        own = [one for one in inspect.signature(command).parameters.values() if one.kind is not one.VAR_KEYWORD]
+        added = [_parameter(option, (own_defaults or {}).get(name, "")) for name, option in OPTIONS.items()]
+        vars(command)["__signature__"] = inspect.Signature(sorted([*added, *own], key=lambda one: one.kind))
+        return command
+
+    return decorate
 
 
-def _parameter(option: UpOption) -> inspect.Parameter:
+def _parameter(option: UpOption, own_default: str) -> inspect.Parameter:
     kind, default = str, ""  # type: Any, Any
     if option.is_flag:
         kind, default = bool | None, None
     elif option.name in _REPEATABLE:
         kind, default = list[str] | None, None
-    annotation = Annotated[kind, command_line_option(option.name)]
+    annotation = Annotated[kind, command_line_option(option.name, own_default)]
     name = option.name.replace("-", "_")
     return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=annotation)
 
 
-def command_line_option(name: str) -> Any:
+def command_line_option(name: str, own_default: str = "") -> Any:
     """Return the typer declaration of an option of `up`, such as `like-kafka`. A flag's value is None if not given."""
     option = OPTIONS[name]
     flags = [f"--{name}/--no-{name}" if name in _NEGATABLE else f"--{name}"]
@@ -53,7 +61,8 @@ def command_line_option(name: str) -> Any:
         flags.insert(0, option.short)
     if name == "wait":
         flags.append("--within")  # the name that all other commands use
-    return typer.Option(*flags, metavar=option.metavar or None, help=option.does, show_default=False)
+    does = re.sub(r"( \(default: .*\))?\.$", f" (default: {own_default}).", option.does) if own_default else option.does
+    return typer.Option(*flags, metavar=option.metavar or None, help=does, show_default=False)
 
 
 class Setting(NamedTuple):

@@ -277,7 +277,7 @@ class UpOptions:
         "certificates",
         "",
         "Death certificates end a crashed broker's session at once. "
-        "When they are turned off, crashes are detected only by the session timeout.",
+        "When they are turned off, crashes are detected only by the session timeout (default: on).",
     )
     racks: tuple[str, ...] = _option((), _words, "racks", "A,B,...", "Rack names, assigned to the brokers round-robin.")
     broker_ids: tuple[int, ...] | None = _option(

@@ -1,5 +1,6 @@
 """Recognizes the settings of Apache Kafka 3.9 and 4.3 that do not exist here, and names their equivalents."""
 
+import re
 from fnmatch import fnmatchcase
 
 _PREFIXES = """
@@ -49,8 +50,8 @@ EQUIVALENT_SETTINGS = {
 _EQUIVALENTS = {
     "`up --session-timeout`": "broker.session.timeout.ms zookeeper.session.timeout.ms",
     "`up --racks`, or `racks=` in a test": "broker.rack",
-    "`up --sasl`": "sasl.* listener.name.*.sasl.*",
-    "`up --tls`": "ssl.* listener.name.*.ssl.*",
+    "`up --sasl`, which offers PLAIN and SCRAM": "sasl.enabled.mechanisms sasl.jaas.config",
+    "`up --tls`": "ssl.key.password ssl.keystore.*",
     "`up --tls` or `up --sasl`": "listener.security.protocol.map",
     "`up --host`, `--base-port` and `--advertise`": "listeners",
     "`up --broker-ids`": "broker.id broker.id.generation.enable node.id reserved.broker.max.id",
@@ -67,8 +68,10 @@ _EQUIVALENTS = {
 def equivalent_of(name: str) -> str:
     """Return the settings and options that replace an unsupported or read-only setting, as text; or ""."""
     equivalents = [EQUIVALENT_SETTINGS[name]] if name in EQUIVALENT_SETTINGS else []
+    # `listener.name.external.plain.sasl.jaas.config` is `sasl.jaas.config` for one listener and mechanism.
+    general = re.sub(r"^listener\.name\..+?\.(?=sasl\.|ssl\.)", "", name)
     equivalents += [
-        ours for ours, names in _EQUIVALENTS.items() if any(fnmatchcase(name, one) for one in names.split())
+        ours for ours, names in _EQUIVALENTS.items() if any(fnmatchcase(general, one) for one in names.split())
     ]
     return " or ".join(equivalents)
 

@@ -33,7 +33,7 @@ def test_like_kafka(capsys: pytest.CaptureFixture[str]) -> None:
     services = ["--services", "confluent_delivery_5s", "confluent_defaults"]
     assert like_kafka.main(["kill", "--on", "ours", "like-kafka", *services]) == 0
     *_, impatient, patient, _agreement = capsys.readouterr().out.splitlines()
-    assert impatient.startswith("| kill | confluent_delivery_5s | passes | not delivered")
+    assert impatient.startswith("| kill | confluent_delivery_5s | passes | RuntimeError")
     assert patient == "| kill | confluent_defaults | passes | passes |"
 
 

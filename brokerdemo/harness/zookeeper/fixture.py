@@ -264,13 +264,16 @@ class ZooKeeper:
 
 
 @contextmanager
-def zookeeper_server() -> Iterator[ZooKeeper]:
-    """Start an in-memory coordination server on a free port. It has no connection limit, because tests leak clients."""
+def zookeeper_server(port: int = 0) -> Iterator[ZooKeeper]:
+    """Start an in-memory coordination server, by default on a free port.
+
+    It has no connection limit, because tests leak clients.
+    """
     from coordination.testing.server import serve
 
     with tempfile.NamedTemporaryFile("w", suffix=".properties") as properties:
         print("maxClientCnxns=0", file=properties, flush=True)
-        with serve(options=["--props", properties.name]) as server:
+        with serve(options=["--props", properties.name], port=port) as server:
             yield ZooKeeper(server.connect)
 
 

@@ -12,6 +12,7 @@ import pytest
 from confluent_kafka import Consumer, Producer
 
 from brokerdemo.cluster import state_dir
+from coordination.testing.apache import free_ports
 from tests.brokerdemo.cli.conftest import Cli, Ran, environ_of, stop_all_clusters
 from tests.brokerdemo.cli.test_terminal import Terminal
 
@@ -174,3 +175,40 @@ def test_reset_spares_a_cluster_that_the_tests_do_not_use(cli: Cli, home: Path, 
         assert cli("reset --yes --cluster default", KAFKA_BOOTSTRAP_SERVERS=other_address).code == 0
     finally:
         stop_all_clusters()
+
+
+ASK_FOR_MODE = """
+import os, socket, sys
+addresses = os.environ["ZOOKEEPER_CONNECT"].split(",")
+with socket.create_connection(("127.0.0.1", addresses[0].rpartition(":")[2])) as server:
+    server.sendall(b"srvr")
+    print(addresses, server.makefile().read(), "KAFKA_BOOTSTRAP_SERVERS" in os.environ)
+sys.exit(7)
+"""
+
+
+@pytest.mark.parametrize("servers", [1, pytest.param(3, marks=pytest.mark.long)])
+def test_the_coordination_service_runs_without_brokers(servers: int) -> None:
+    Path("ask.py").write_text(ASK_FOR_MODE)
+    (port,) = free_ports(1)
+    options = ["--base-port", str(port)] if servers == 1 else ["--coordination", str(servers)]
+    done = subprocess.run([*RUN[:4], "-n", "0", *options, sys.executable, "ask.py"], capture_output=True, text=True)
+    assert done.returncode == 7, done.stderr
+    assert done.stdout.partition("]")[0].count("127.0.0.1:") == servers
+    assert (f"127.0.0.1:{port}" in done.stdout) == (servers == 1)
+    assert ("Mode: standalone" in done.stdout) == (servers == 1)
+    assert done.stdout.endswith("False\n")
+
+
+@pytest.mark.parametrize("options", ["--topic orders", "--like-kafka", "--base-port 2181 --coordination 3"])
+def test_an_option_that_needs_brokers_is_rejected_without_them(options: str, cli: Cli) -> None:
+    ran = cli(f"run -n 0 {options} -- true")
+    assert ran.code == 2
+    assert options.split()[0] in ran.err
+
+
+def test_the_help_shows_the_defaults_of_run(cli: Cli) -> None:
+    text = " ".join(cli("run --help").out.split())
+    assert "free ports (default: auto)" in text
+    assert "0 disables them (default: 0)" in text
+    assert "(default: default)" not in text

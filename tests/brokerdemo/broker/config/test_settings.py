@@ -167,7 +167,18 @@ BAD = [
     (TOPIC, "log.retention.hours", "1", "use retention.ms", "retention.ms"),
     (CLUSTER, "connections.max.idle.ms", "-2", "use -1", "connections.max.idle.ms"),
     (CLUSTER, "qqq", "1", "no such setting", ""),
+    (CLUSTER, "ssl.keystore.location", "/keys", "use `up --tls`", ""),
+    (CLUSTER, "listener.name.external.plain.sasl.jaas.config", "x", "use `up --sasl`", ""),
 ]
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["ssl.client.auth", "listener.name.ssl.ssl.client.auth", "ssl.truststore.location", "sasl.kerberos.kinit.cmd"],
+)
+def test_no_option_is_recommended_for_a_missing_kind_of_authentication(name: str) -> None:
+    (rejected,) = SETTINGS.check(CLUSTER, {name: "x"})[1]
+    assert rejected.reason == "this setting of Apache Kafka is not supported"
 
 
 @pytest.mark.parametrize(("scope", "key", "text", "value"), GOOD)
