@@ -17,6 +17,7 @@ from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata.metadata_cache import MetadataCache
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import KafkaApis, errors_in
+from brokerdemo.broker.serving.request_handlers import rejections
 from brokerdemo.kafka.api.configs import (
     ALTER_CONFIGS,
     CREATE_ACLS,
@@ -113,7 +114,7 @@ async def scope_of(apis: KafkaApis, resource_type: int, name: str) -> tuple[str,
         except ValueError as error:
             raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, str(error)) from None
         if not await topic_exists(apis, name):
-            raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
+            raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"The topic '{name}' does not exist.")
         return TOPIC, znodes.topic_config_path(name)
     if resource_type == ConfigResource.GROUP:  # as in Kafka, the group need not exist yet
         if not name:
@@ -136,7 +137,7 @@ def check_config(apis: KafkaApis, scope: str, config: Mapping[str, str]) -> Valu
     values, rejected = SETTINGS.check(scope, config)
     rejected += check_listeners(values, apis.live.start) + check_legacy(values, apis.live.present)
     if rejected:
-        raise KafkaError(ErrorCode.INVALID_CONFIG, "; ".join(map(str, rejected)))
+        raise rejections.invalid_config(scope, rejected)
     return values
 
 
@@ -255,7 +256,7 @@ def _changed(operations: list[ConfigChange], present: Config) -> Config:
         text = _text(one.name, one.value)
         if one.config_operation in (ConfigOperation.APPEND, ConfigOperation.SUBTRACT):
             if one.name not in SETTINGS or SETTINGS[one.name].parse.type is not ConfigType.LIST:
-                raise KafkaError(ErrorCode.INVALID_CONFIG, f"{one.name} is not a list: set its value as a whole")
+                raise rejections.not_a_list(one.name, ConfigOperation(one.config_operation).name)
             changed = text.split(",")
             words = config.get(one.name, SETTINGS[one.name].default).split(",")
             kept = [word for word in words if word and word not in changed]

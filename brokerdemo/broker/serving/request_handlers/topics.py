@@ -20,6 +20,7 @@ from brokerdemo.broker.metadata.controller_context import read_draining, transla
 from brokerdemo.broker.replicas.replica import Replica
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import KafkaApis, errors_in
+from brokerdemo.broker.serving.request_handlers import rejections
 from brokerdemo.broker.serving.request_handlers.configs import (
     check_config,
     describe_topic,
@@ -111,9 +112,9 @@ def check_topic(
     try:
         check_new_name(name, apis.metadata.topics, apis.replica_manager.data_dir)
     except ValueError as error:
-        raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, str(error)) from None
+        raise rejections.invalid_name(name, error) from None
     if name in apis.metadata.topics:
-        raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"topic {name} exists")
+        raise rejections.topic_exists(name)
     live, absent = apis.metadata.placement_candidates()
     if assignment:
         if partitions != DEFAULT or replication_factor != DEFAULT:
@@ -154,7 +155,7 @@ def _check_size(apis: KafkaApis, name: str, partitions: int, replication_factor:
     try:
         check_partitions(name, partitions, replication_factor, existing)
     except ValueError as error:
-        raise KafkaError(ErrorCode.INVALID_PARTITIONS, str(error)) from None
+        raise rejections.invalid_partition_count(partitions, error) from None
 
 
 def _place(apis: KafkaApis, partitions: int, replication_factor: int) -> dict[int, tuple[int, ...]]:
@@ -167,7 +168,7 @@ def _place(apis: KafkaApis, partitions: int, replication_factor: int) -> dict[in
     try:
         return assign_new_topic(partitions, replication_factor, racks, existing, absent)
     except ValueError as error:
-        raise KafkaError(ErrorCode.INVALID_REPLICATION_FACTOR, str(error)) from None
+        raise rejections.invalid_replication_factor(replication_factor, len(racks) + len(absent), error) from None
 
 
 def _check_assignment(apis: KafkaApis, assignment: Mapping[int, tuple[int, ...]], first: int = 0) -> None:
@@ -179,8 +180,8 @@ def _check_assignment(apis: KafkaApis, assignment: Mapping[int, tuple[int, ...]]
         check_replicas(partition, replicas, known, apis.metadata.draining.brokers)
     if sorted(assignment) != list(range(first, first + len(assignment))):
         problem = f"the partitions are {some(sorted(assignment), 10)}; number them from {first} without gaps"
-    elif len({len(replicas) for replicas in assignment.values()}) > 1:
-        problem = "all partitions need the same number of replicas"
+    elif len(sizes := list(dict.fromkeys(map(len, assignment.values())))) > 1:
+        raise rejections.uneven_assignment(sizes[1], sizes[0], "all partitions need the same number of replicas")
     elif leaderless := [partition for partition, replicas in assignment.items() if live.isdisjoint(replicas)]:
         problem = f"partition {leaderless[0]} needs a replica on a live broker ({', '.join(map(str, sorted(live)))})"
     if problem:
@@ -194,15 +195,17 @@ def check_replicas(
 
     `known` holds all brokers, live or not, and `draining` those that must not receive a replica.
     """
-    problem = ""
     if not replicas or len(set(replicas)) != len(replicas):
-        problem = f"partition {partition} needs replicas on different brokers, not {list(replicas)}"
-    elif unknown := [broker for broker in replicas if broker not in known]:
-        problem = f"partition {partition}: there is no broker {unknown[0]}; use {', '.join(map(str, sorted(known)))}"
-    elif leaving := [broker for broker in replicas if broker in draining]:
-        problem = f"partition {partition}: broker {leaving[0]} is being drained; use another broker"
-    if problem:
-        raise KafkaError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, problem)
+        repeated = max(replicas, key=replicas.count, default=None)
+        includes = "an empty replica list" if repeated is None else f"the broker {repeated} more than once"
+        reason = f"partition {partition} needs replicas on different brokers, not {list(replicas)}"
+        raise rejections.invalid_assignment(includes, reason)
+    if unknown := [broker for broker in replicas if broker not in known]:
+        reason = f"partition {partition}: there is no broker {unknown[0]}; use {', '.join(map(str, sorted(known)))}"
+        raise rejections.invalid_assignment(f"broker {unknown[0]}, but no such broker is registered", reason)
+    if leaving := [broker for broker in replicas if broker in draining]:
+        reason = f"partition {partition}: broker {leaving[0]} is being drained; use another broker"
+        raise KafkaError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, reason)
 
 
 @dataclass(slots=True)
@@ -266,7 +269,7 @@ async def _explained(apis: KafkaApis, name: str, error: "coordination.MultiError
     if isinstance(error, KafkaError):
         return error
     if isinstance(error.error, coordination.NodeExistsError):
-        return KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"topic {name} exists")
+        return rejections.topic_exists(name)
     if not isinstance(error.error, coordination.BadVersionError):
         return KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, str(error))
     with suppress(KafkaError, *OUTCOME_UNKNOWN):
@@ -470,10 +473,8 @@ def _grown(apis: KafkaApis, asked: CreatePartitionsTopic, topic: Topic) -> Topic
     present = len(topic.partitions)
     added = asked.count - present
     if added <= 0:
-        raise KafkaError(
-            ErrorCode.INVALID_PARTITIONS,
-            f"topic {asked.name} has {plural(present, 'partition')}: ask for more than that, not for {asked.count}",
-        )
+        reason = f"topic {asked.name} has {plural(present, 'partition')}: ask for more than that, not for {asked.count}"
+        raise rejections.no_more_partitions(asked.name, present, asked.count, reason)
     if not present:
         raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"topic {asked.name} is still being created")
     replication_factor = len(topic.partitions[0].target)
@@ -490,10 +491,8 @@ def _grown(apis: KafkaApis, asked: CreatePartitionsTopic, topic: Topic) -> Topic
             )
         _check_assignment(apis, placed, present)
         if len(placed[present]) != replication_factor:
-            raise KafkaError(
-                ErrorCode.INVALID_REPLICA_ASSIGNMENT,
-                f"partition {present} needs {plural(replication_factor, 'replica')}, as the others have",
-            )
+            reason = f"partition {present} needs {plural(replication_factor, 'replica')}, as the others have"
+            raise rejections.uneven_assignment(len(placed[present]), replication_factor, reason)
     new = {number: ReplicaAssignment(replicas) for number, replicas in placed.items()}
     hashed_partitions = topic.hashed_partitions or (present if asked.name in INTERNAL_TOPICS else 0)
     return replace(topic, partitions={**topic.partitions, **new}, hashed_partitions=hashed_partitions)
