@@ -331,6 +331,8 @@ class Broker:
 
     async def _session(self, zk: "coordination.Client") -> None:
         self._channel.certificate(zk.session_id, zk.session_password.reveal())
+        if self._start.like_kafka:
+            zk.ping_often()  # otherwise a failover could take only 6 s, which is less than any of Kafka's
         self._watchdog = Watchdog(self._fence, zk, self._channel, self._has_successor)
         try:
             self.metadata.cluster_id = await self._directory.join(zk)
