@@ -1,6 +1,5 @@
 """What differs when a scenario runs on an external cluster: its thresholds, its setup and the report of its cleanup."""
 
-import inspect
 import json
 import os
 from collections.abc import Iterator, Mapping
@@ -17,7 +16,6 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import requirements
 from brokerdemo.external.commands import ExternalOptions, only_here
 from brokerdemo.external.supervisor import InterruptedUnrestored, Needs, NotRestored, supervised
-from brokerdemo.scenario import declare
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.report import Result, Run
 from brokerdemo.scenario.thresholds import Threshold
@@ -95,14 +93,15 @@ def _create_topics(scenario: Scenario, client: ControlClient) -> None:
 
 def _not_applied(scenario: Scenario, status: ExternalStatus) -> Iterator[str]:
     """Yield the arguments of `@scenario` that describe another cluster than this one."""
-    defaults = {name: one.default for name, one in inspect.signature(declare.scenario).parameters.items()}
     if scenario.brokers != len(status["brokers"]):
         yield f"brokers={scenario.brokers} (it has {len(status['brokers'])})"
-    if scenario.session_timeout_ms not in (UpOptions().session_timeout_ms, status["session_timeout_ms"]):
+    usual = UpOptions(like_kafka=scenario.like_kafka)
+    if scenario.session_timeout_ms not in (usual.session_timeout_ms, status["session_timeout_ms"]):
         yield f"session_timeout={scenario.session_timeout_ms}ms"
-    for name in ("coordination", "kafka_version"):
-        if getattr(scenario, name) != defaults[name]:
-            yield f"{name}={getattr(scenario, name)}"
+    if scenario.coordination != usual.coordination:
+        yield f"coordination={scenario.coordination}"
+    if "kafka_version" in scenario.declared_behaviour:
+        yield f"kafka_version={scenario.kafka_version}"
     existing = {topic["name"]: topic["partitions"] for topic in (*status["topics"], *status["internal_topics"])}
     for topic in scenario.topics:
         partitions, rf = len(existing[topic.name]), len(existing[topic.name][0]["replicas"])
