@@ -14,7 +14,7 @@ function typeCommand(event) {
   const before = typed;
   typed = VERBS[event.key] ? { verb: VERBS[event.key], digits: "" } : null;
   if (!before || (before.prompt && notice !== before.prompt)) return;
-  if (before.prompt) announce(null, 0);
+  if (before.prompt) announce(null);
   const isEnter = event.key === "Enter" && before.digits;
   if (!isEnter && !/^\d$/.test(event.key)) return;
   event.preventDefault();
@@ -23,7 +23,7 @@ function typeCommand(event) {
   if (isEnter || !isPrefix) return act(before.verb(digits), Number(digits));
   const prompt = { title: `Press Enter to ${before.verb(digits)} broker ${digits}, or type another digit.` };
   typed = { ...before, digits, prompt };
-  interrupt();
+  scheduler.interrupt();
   announce(prompt, PROMPT_MS);
 }
 
@@ -35,9 +35,9 @@ document.addEventListener("keydown", (event) => {
   if (event.key === "?") at("help").showModal();
   else if (event.key === "f") at("projector").click();
   else if (event.key === "q") at("predict-first").click();
-  else if (event.key === "s" && lastFault()) watch(lastFault());
+  else if (event.key === "s" && lastFault()) scheduler.watch(lastFault());
   else if (event.key === "Escape" && selected) select(null);
-  else if (event.key === "Escape" && live) interrupt();
+  else if (event.key === "Escape" && live) scheduler.interrupt();
   else if (event.key === " " && player.open && !isControl) player.toggle();
   else if (event.key === "ArrowLeft" && player.open) player.step(-1);
   else if (event.key === "ArrowRight" && player.open) player.step(1);

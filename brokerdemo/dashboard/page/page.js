@@ -6,19 +6,10 @@
 const at = (id) => document.getElementById(id);
 const recording = JSON.parse(at("recording")?.textContent ?? null);
 
-const VERDICT_MS = 2400; // how long the result of a fault is shown before its replay
-const LAST_STEP_MS = 2000; // how long a finished replay stays before the page returns to the live view
-const OUTCOME_MS = 1000; // how much of the time after the failover an automatic replay includes
-
 // The keys of the values that are polled. They change all the time, but never the roles in the table.
 const SAMPLED = /^(log|truncated|stable|group|producer|demo|headline|recent|has_writers|remote)\b/;
 
-const present = { values: {}, acks: { partitions: [], since_ms: 0 }, clockMs: 0 };
-let connected = false;
-let opened = null; // by fault: true once its replay must no longer start by itself
-let upcoming = null; // the timer of the replay that is about to start
-let awaited = null; // {id, complete} of the fault whose replay starts as soon as it is complete and loaded
-let automatic = null; // {id, truncated} of the fault whose replay starts, or has started, by itself
+const present = { values: {}, acks: { partitions: [], since_ms: 0 }, clockMs: 0, isConnected: false };
 let notice = null; // a {title, detail} that replaces the headline for a few seconds
 let selected = null; // the name of the partition whose offsets are shown
 let undrawn = null; // what has changed since the last redraw of the live view
@@ -31,14 +22,19 @@ const partition = new PartitionDetail(at("partition"), () => select(null));
 const clients = new Clients(at("clients"), command, redraw);
 const znodes = new Znodes(at("znodes"), command);
 const writes = new Writes(at("writes"));
-const waterfall = new Waterfall(at("faults"), watch);
+const waterfall = new Waterfall(at("faults"), (id) => scheduler.watch(id));
 const player = new Player(at("track"), at("controls"), {
   show: drawMoment,
-  leave: live && leave,
+  leave: live && (() => scheduler.leave()),
   save: live && "report.html",
-  ended: (id) => predict.compare(id, faultOf(id).questions, leaveSoon),
+  ended: (id) => predict.compare(id, faultOf(id).questions, () => live && scheduler.leaveSoon()),
 });
 const predict = new Predict();
+const scheduler = new ReplayScheduler(player, predict, {
+  load: (id) => (recording ? recording.replays[id] : live.replay(id)),
+  announce,
+  showLive,
+});
 
 /** Return the current time on the clock that events use. */
 const nowMs = () => performance.now() + present.clockMs;
@@ -74,14 +70,14 @@ function heard(message) {
   brokers.topics.noteTraffic(present.values, message.changes ?? {});
   apply(present.values, message.changes ?? {});
   if (message.acks) present.acks = message.acks;
-  opened ??= new Map(keysOf(present.values, "fault ").map((id) => [id, faultOf(id).complete]));
+  scheduler.noteEarlierFaults(keysOf(present.values, "fault "));
   const now = present.values.cluster;
-  if (before && now?.started_ms !== before.started_ms) {
-    opened.clear(); // a new cluster numbers its faults from the start
-    predict.answers.clear();
-    interrupt();
-  } else if (before && now.state !== before.state) interrupt();
-  for (const id of keysOf({ ...message.values, ...message.changes }, "fault ")) if (faultOf(id)) heardOf(id);
+  if (before && now?.started_ms !== before.started_ms) scheduler.forgetFaults();
+  else if (before && now.state !== before.state) scheduler.interrupt();
+  for (const id of keysOf({ ...message.values, ...message.changes }, "fault ").filter(faultOf)) {
+    if (notice?.fault === id) Object.assign(notice, faultOf(id).verdict); // it has changed since the announcement
+    scheduler.heardOf(id);
+  }
   drawSoon(message);
 }
 
@@ -102,35 +98,12 @@ function drawUndrawn() {
   if (acks) drawWrites(); // first, because it measures the layout, which the other parts would invalidate
   if (state) return drawPresent(causes);
   if (sampled) drawCluster(present.values, nowMs(), { onlySampled: true });
-  if (connected) drawNow();
+  if (present.isConnected) drawNow();
 }
 
-/** Return to the live view and cancel what was about to be shown, because something newer has happened. */
-function interrupt() {
-  clearTimeout(upcoming);
-  [upcoming, awaited, automatic, notice] = [null, null, null, null];
-  predict.dismiss();
-  if (player.open) leave();
-}
-
-/** Handle an update of a fault. Once its failover is over, play that, and only once. Later changes are shown live. */
-function heardOf(id) {
-  const { complete, failover_ms, truncated, verdict } = faultOf(id);
-  if (!opened.has(id)) {
-    opened.set(id, false);
-    interrupt();
-    if (predict.isOn) watch(id);
-  }
-  if (notice?.fault === id) Object.assign(notice, verdict); // the cluster has moved on since the announcement
-  if (awaited?.id === id && !awaited.complete && complete) watch(id);
-  // A loss of records matters more than the rest of the replay, unless the user has stopped that to look at it.
-  if (automatic?.id === id && truncated > automatic.truncated && (player.playing || !player.open)) interrupt();
-  if (opened.get(id) || !failover_ms) return;
-  opened.set(id, true);
-  if (still.matches || player.open || id !== faultsInOrder().at(-1)) return;
-  announce({ ...verdict, fault: id }, VERDICT_MS);
-  automatic = present.values.cluster?.unsafe ? null : { id, truncated }; // only the replay tells of two leaders
-  upcoming = setTimeout(() => watch(id, faultOf(id).failover_ms + OUTCOME_MS), VERDICT_MS);
+function showLive() {
+  drawPresent();
+  drawWrites();
 }
 
 function drawPresent(causes) {
@@ -150,7 +123,7 @@ function drawPresent(causes) {
   drawHarm();
   drawNow();
   at("watch").hidden = !lastFault();
-  if (live) drawConnection(connected);
+  if (live) drawConnection(present.isConnected);
 }
 
 /** Draw the live headline, and the latest changes beside it. */
@@ -222,11 +195,11 @@ const faultsInOrder = () => keysOf(present.values, "fault ").sort((a, b) => faul
 const lastFault = () => faultsInOrder().findLast((id) => faultOf(id).complete);
 
 function drawConnection(isConnected) {
-  connected = isConnected;
-  document.body.classList.toggle("lost", !connected && !player.open);
+  present.isConnected = isConnected;
+  document.body.classList.toggle("lost", !isConnected && !player.open);
   if (player.open) return;
-  setText(at("connection"), !connected ? "no answer" : present.values.cluster ? "live" : "waiting");
-  if (connected || performance.now() < 1000) return; // give a newly opened page time for its first message
+  setText(at("connection"), !isConnected ? "no answer" : present.values.cluster ? "live" : "waiting");
+  if (isConnected || performance.now() < 1000) return; // give a newly opened page time for its first message
   const state = present.values.cluster?.state;
   const isStopped = state && state !== "up"; // with `up --dashboard`, the server exits with the cluster
   drawHeadline({
@@ -236,58 +209,22 @@ function drawConnection(isConnected) {
 }
 
 async function act(verb, target) {
-  interrupt();
+  scheduler.interrupt();
   const error = await live.command(verb, target, nowMs());
   if (!error) return;
-  interrupt();
+  scheduler.interrupt();
   announce({ title: `${error.what}.`, detail: error.do && `Try: ${error.do}` }, 8000);
 }
 
-/** Replace the headline with `text` for `forMs` milliseconds. */
+/** Replace the headline with `text` for `forMs` milliseconds. Null ends an announcement early. */
 function announce(text, forMs) {
+  if (text === notice) return;
   notice = text;
   if (!player.open) drawPresent();
-  setTimeout(() => {
-    if (notice !== text) return;
-    notice = null;
-    if (!player.open) drawPresent();
-  }, forMs);
+  if (text) setTimeout(() => notice === text && announce(null), forMs);
 }
 
 // ---- replays --------------------------------------------------------------------------------------------------------
-
-/** Play the replay of a fault, or only its first `untilMs`. */
-async function watch(id, untilMs = Infinity) {
-  opened?.set(id, true);
-  if (untilMs === Infinity) automatic = null;
-  clearTimeout(upcoming);
-  const { happened, questions, complete } = faultOf(id);
-  if (predict.isOn && !predict.answers.has(id)) {
-    predict.ask(id, happened, questions, () => watch(id));
-    return;
-  }
-  const request = (awaited = { id, complete });
-  if (!complete) return;
-  const replay = recording ? recording.replays[id] : await live.replay(id);
-  if (awaited !== request) return; // the user or a newer fault has interrupted
-  awaited = null;
-  if (!replay) return;
-  // A stock producer may need a second or two to find the new leader, and its gap belongs to the failover.
-  const endMs = Math.max(untilMs, replay.steps.find((step) => step.title && step.event === "brokers_sampled")?.ms ?? 0);
-  player.load({ ...replay, steps: replay.steps.filter((step) => step.ms <= endMs) });
-}
-
-/** Return to the live view in a few seconds, if the replay has played to its end and the user leaves it there. */
-function leaveSoon() {
-  const { run } = player;
-  if (live) setTimeout(() => player.open && player.isFinished && player.run === run && leave(), LAST_STEP_MS);
-}
-
-function leave() {
-  player.close();
-  drawPresent();
-  drawWrites();
-}
 
 function drawReplayed(causes) {
   const { values, replay, moved, index } = player;
@@ -355,7 +292,7 @@ at("projector").onclick = () => {
   redraw();
 };
 at("help-button").onclick = () => at("help").showModal();
-at("watch").onclick = () => watch(lastFault());
+at("watch").onclick = () => scheduler.watch(lastFault());
 
 // ---- start-up -------------------------------------------------------------------------------------------------------
 
@@ -366,8 +303,8 @@ if (recording) {
   at("read-only").hidden = Boolean(command);
   drawConnection(false);
   const tick = () => {
-    if (!player.open && connected) brokers.tick(nowMs());
-    if (!connected) drawConnection(false);
+    if (!player.open && present.isConnected) brokers.tick(nowMs());
+    if (!present.isConnected) drawConnection(false);
     setTimeout(tick, still.matches ? 1000 : 50);
   };
   tick();
@@ -389,11 +326,8 @@ function drawReport({ title, status, message, thresholds, fault, comparison, ext
     );
   }
   const first = replayWith(fault) ?? lastFault();
-  if (first && recording.replays[first]) watch(first);
-  else {
-    drawPresent();
-    drawWrites();
-  }
+  if (first && recording.replays[first]) scheduler.watch(first);
+  else showLive();
 }
 
 /** Return the id of the replay that shows a fault. The faults of one command share a replay. */
@@ -405,7 +339,7 @@ function replayWith(fault, run) {
 function thresholdButton({ metric, expr, value, passed, skipped, worst }) {
   const id = replayWith(worst?.fault, worst?.run);
   return button(
-    { class: skipped ? "skipped" : passed ? "passed" : "failed", disabled: !id, onclick: () => watch(id) },
+    { class: skipped ? "skipped" : passed ? "passed" : "failed", disabled: !id, onclick: () => scheduler.watch(id) },
     element("b", {}, skipped ? "skipped" : passed ? "✓" : "✗"),
     ` ${metric} ${expr}`,
     element("span", {}, value === null ? "no value" : `${Number(value.toFixed(1))}`),

@@ -232,7 +232,7 @@ def test_a_projector_shows_a_whole_replay_on_one_screen_and_nothing_jumps(page: 
     page.goto(report.as_uri())
     page.keyboard.press("f")
     page.keyboard.press("q")
-    page.evaluate("watch('f1')")
+    page.evaluate("scheduler.watch('f1')")
     expect(page.locator("#predict-title")).to_have_text("Broker 1 is killed. What will happen?")
     page.get_by_role("button", name="nobody").click()
     page.get_by_role("button", name="Show it").click()

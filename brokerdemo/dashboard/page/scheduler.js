@@ -1,0 +1,112 @@
+// Decides when a replay begins and ends. The page plays each failover once by itself, and any fault on request.
+//
+//   LIVE        No replay is open or due. `interrupt` leads here from every state.
+//   ANNOUNCED   A failover is over, and the headline shows its verdict. After VERDICT_MS, `watch` follows.
+//   ASKING      "Predict first" shows its questions. When they are closed, `watch` follows.
+//   INCOMPLETE  The fault is still under way. When its replay is complete, `watch` follows.
+//   LOADING     The replay has been requested from the server. SHOWN follows.
+//   SHOWN       The player has the replay, and plays it or is stopped. `leave` leads to LIVE.
+//
+// `watch` can be called in every state, and enters the first of ASKING, INCOMPLETE and LOADING that applies.
+// An open replay stays on the screen until the next one is SHOWN.
+"use strict";
+
+const VERDICT_MS = 2400; // how long the result of a fault is shown before its replay
+const LAST_STEP_MS = 2000; // how long a finished replay stays before the page returns to the live view
+const OUTCOME_MS = 1000; // how much of the time after the failover an automatic replay includes
+
+const [LIVE, ANNOUNCED, ASKING] = ["live", "announced", "asking"];
+const [INCOMPLETE, LOADING, SHOWN] = ["incomplete", "loading", "shown"];
+
+class ReplayScheduler {
+  /** `load(id)` returns a replay, or null. `announce(notice, forMs)` replaces the headline, and `showLive()` draws the
+   * live view. */
+  constructor(player, predict, { load, announce, showLive }) {
+    Object.assign(this, { player, predict, load, announce, showLive });
+    // Each transition creates a new object, so a timer or a request can tell whether its state still holds.
+    // `id` is the fault. `truncated` is only set for an automatic replay: the count when it was announced.
+    this.state = { name: LIVE };
+    this.wasPlayed = null; // by known fault: true once its replay must no longer start by itself
+  }
+
+  /** Note the faults that the page finds when it opens. Those that are complete are not played by themselves. */
+  noteEarlierFaults(ids) {
+    this.wasPlayed ??= new Map(ids.map((id) => [id, faultOf(id).complete]));
+  }
+
+  /** Forget all faults, because a new cluster numbers its own from the start. */
+  forgetFaults() {
+    this.wasPlayed.clear();
+    this.predict.answers.clear();
+    this.interrupt();
+  }
+
+  /** Handle an update of a fault. Once its failover is over, play that, and only once. Later changes are shown live. */
+  heardOf(id) {
+    const { complete, failover_ms, truncated } = faultOf(id);
+    if (!this.wasPlayed.has(id)) {
+      this.wasPlayed.set(id, false);
+      this.interrupt();
+      if (this.predict.isOn) this.watch(id);
+    }
+    if (this.state.id === id && this.state.name === INCOMPLETE && complete) this.watch(id);
+    // A loss of records matters more than the rest of the replay, unless the user has stopped that to look at it.
+    const isStopped = this.player.open && !this.player.playing;
+    if (this.state.id === id && truncated > this.state.truncated && !isStopped) this.interrupt();
+    if (failover_ms && !this.wasPlayed.get(id)) this.playFailover(id);
+  }
+
+  /** Show a fault's verdict and then its failover, unless the user is busy with another replay. */
+  playFailover(id) {
+    this.wasPlayed.set(id, true);
+    if (still.matches || this.player.open || id !== faultsInOrder().at(-1)) return;
+    const { verdict, truncated } = faultOf(id);
+    this.announce({ ...verdict, fault: id }, VERDICT_MS);
+    // Without fencing, a loss does not end the replay, because only the replay shows the two leaders.
+    const automatic = present.values.cluster?.unsafe ? {} : { truncated };
+    const state = (this.state = { name: ANNOUNCED, id, ...automatic });
+    const play = () => this.watch(id, faultOf(id).failover_ms + OUTCOME_MS, automatic);
+    setTimeout(() => this.state === state && play(), VERDICT_MS);
+  }
+
+  /** Play the replay of a fault, or only its first `untilMs`. */
+  async watch(id, untilMs = Infinity, automatic = {}) {
+    this.wasPlayed?.set(id, true);
+    const { happened, questions, complete } = faultOf(id);
+    const enter = (name) => (this.state = { name, id, ...automatic });
+    if (this.predict.isOn && !this.predict.answers.has(id)) {
+      enter(ASKING);
+      return this.predict.ask(id, happened, questions, () => this.watch(id));
+    }
+    if (!complete) return void enter(INCOMPLETE);
+    const state = enter(LOADING);
+    const replay = await this.load(id);
+    if (this.state !== state) return; // the user or a newer fault has interrupted
+    if (!replay) return void (this.state = { name: this.player.open ? SHOWN : LIVE });
+    enter(SHOWN);
+    // A stock producer may need a second or two to find the new leader, and its gap belongs to the failover.
+    const gapMs = replay.steps.find((step) => step.title && step.event === "brokers_sampled")?.ms ?? 0;
+    this.player.load({ ...replay, steps: replay.steps.filter((step) => step.ms <= Math.max(untilMs, gapMs)) });
+  }
+
+  /** Return to the live view in a few seconds, if the replay has played to its end and the user leaves it there. */
+  leaveSoon() {
+    const { player } = this;
+    const { run } = player;
+    setTimeout(() => player.open && player.isFinished && player.run === run && this.leave(), LAST_STEP_MS);
+  }
+
+  leave() {
+    if (this.state.name === SHOWN) this.state = { name: LIVE };
+    this.player.close();
+    this.showLive();
+  }
+
+  /** Return to the live view and cancel what was about to be shown, because something newer has happened. */
+  interrupt() {
+    this.state = { name: LIVE };
+    this.announce(null);
+    this.predict.dismiss();
+    if (this.player.open) this.leave();
+  }
+}
