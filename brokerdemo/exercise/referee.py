@@ -12,7 +12,7 @@ import signal
 import socket
 import sys
 import tempfile
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -20,6 +20,7 @@ from typing import Any, Literal, NamedTuple
 
 import trio
 
+from brokerdemo.exercise import causes
 from brokerdemo.exercise.judge import Trial
 from brokerdemo.exercise.texts import Failed
 from brokerdemo.harness.zookeeper.proxy import Proxy
@@ -70,6 +71,9 @@ class Programs:
         self._starting: set[str] = set()
         self._changed = trio.Event()
         self._clock_ahead_s = trial.rng.uniform(-CLOCKS_DIFFER_S, 0)
+        self._clocks_ahead_s: dict[str, float] = {}
+        self._unexpired: defaultdict[str, list[int]] = defaultdict(list)
+        """The sessions of killed and paused processes whose timeout is too long for the referee to expire them."""
         self._questions = Counter[str]()
         self._positions: dict[str, Position] = {}
         self._active_at_s: dict[str, tuple[int, float]] = {}
@@ -83,6 +87,7 @@ class Programs:
         folder = self._folder / name
         folder.mkdir(exist_ok=True)
         self._clock_ahead_s += CLOCKS_DIFFER_S
+        self._clocks_ahead_s[name] = self._clock_ahead_s
         process = Process(
             [
                 *(sys.executable, "-u", "-P", "-m", "brokerdemo.exercise.program"),
@@ -139,6 +144,7 @@ class Programs:
 
     def resume(self, name: str) -> None:
         self._paused.discard(name)
+        self._unexpired.pop(name, None)
         self._processes[name].resume()
         self.history.note(name, "resumes")
 
@@ -160,6 +166,8 @@ class Programs:
                 del self.history.sessions[session_id]
                 self.history.note(name, "its session expires")
                 await close_session(self.hosts, session_id, session.password, timeout_s=60)
+            else:
+                self._unexpired[name].append(session_id)
 
     def _record_fault(self, name: str, text: str) -> None:
         self.history.begin_excerpt(name)
@@ -175,7 +183,7 @@ class Programs:
     async def until(self, holds: Callable[[], object], verdict: str, **values: Any) -> None:
         """Wait until `holds()` is true. Raise `Failed` with the verdict if that takes longer than WITHIN_S."""
         if not await self.wait(holds, WITHIN_S):
-            raise Failed(verdict, **values, also=self.where_stuck())
+            raise Failed(verdict, **values, also=self._why_stuck() + self.where_stuck())
 
     async def wait(self, holds: Callable[[], object], seconds: float) -> bool:
         """Wait until `holds()` is true, for at most `seconds`, and return its final value.
@@ -235,6 +243,11 @@ class Programs:
         with trio.move_on_after(POSITION_WITHIN_S):
             await self._wait_for(lambda: (running & self._processes.keys()) - self._paused <= self._positions.keys())
 
+    def _why_stuck(self) -> str:
+        unexpired = [session for sessions in self._unexpired.values() for session in sessions]
+        history = self.history
+        return causes.znode_outlives_its_owner(history) or causes.session_outlasts_the_check(history, unexpired)
+
     def where_stuck(self) -> str:
         """Return a sentence that names the line at which the program is stuck, or "" if that line is not certain.
 
@@ -248,6 +261,12 @@ class Programs:
         return f" Your program is stuck at line {stuck[0].line}: {stuck[0].code}" if stuck and stuck[0].line else ""
 
     # --- requests from a process to the check
+
+    def token(self, name: str, number: int) -> causes.Token:
+        """Describe the fencing token in the request of a process that the `world` is handling, and `SHOWN` lists."""
+        ahead_s, sessions = self._clocks_ahead_s[name], self.history.sessions_of(name)
+        source = causes.source_of(number, clock_ahead_s=ahead_s, sessions=sessions, pid=self._processes[name].pid)
+        return causes.Token(name, source, ahead_s, self.history.steps[-1])
 
     async def _serve(self, name: str, process: Process, stream: trio.SocketStream) -> None:
         buffer = b""

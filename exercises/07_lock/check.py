@@ -4,6 +4,7 @@ from typing import Any, ClassVar
 
 import trio
 
+from brokerdemo.exercise.causes import Token, tokens_are_unordered
 from brokerdemo.exercise.texts import Failed
 
 FUNCTION = "exclusively"
@@ -44,6 +45,8 @@ class Shop:
         self._held: dict[str, set[Any]] = {}
         """The ephemeral znodes that each buyer owned during its last purchase. One of them is its lock."""
         self._newest_token = 0
+        self._newest: Token | None = None
+        """Where the newest token came from."""
         self._last_seller = ""
         self._programs = programs
 
@@ -87,13 +90,16 @@ class Shop:
         seen = self.selling.pop(buyer)
         if token is not None and token < self._newest_token:
             if self._has_session(buyer):
-                self._programs.history.begin_excerpt(buyer)
-                raise Failed("rejected", buyer=buyer, token=token, newest=self._newest_token)
+                history, rejected = self._programs.history, self._programs.token(buyer, token)
+                history.begin_excerpt(buyer)
+                cause = tokens_are_unordered(history, rejected, self._newest) if self._newest else ""
+                raise Failed("rejected", buyer=buyer, token=token, newest=self._newest_token, also=cause)
             return False
         if seen != self.stock:
             verdict = "sold_twice" if self._has_session(buyer) else "sold_twice_after_hang"
             raise Failed(verdict, buyer=buyer, seen=seen, left=self.stock, involved=(buyer, self._last_seller))
-        self._newest_token = max(self._newest_token, token or 0)
+        if token is not None:
+            self._newest_token, self._newest = token, self._programs.token(buyer, token)
         self.stock, self._last_seller = stock, buyer
         self.sold += 1
         return True

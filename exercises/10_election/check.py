@@ -6,6 +6,7 @@ from typing import Any, ClassVar
 import trio
 
 import coordination
+from brokerdemo.exercise.causes import Token, tokens_are_unordered
 from brokerdemo.exercise.texts import Failed
 from brokerdemo.plurals import plural
 
@@ -48,6 +49,8 @@ class Diary:
         """For each program, the consecutive rejected writes since its client noticed that the session had expired."""
         self.leader = ""
         self._epoch: int | None = None
+        self._newest: Token
+        """Where that epoch came from."""
         self._deposed: dict[str, int | None] = {}
         """The programs that were replaced as leader since the last fault, and their epochs."""
         self._programs = programs
@@ -67,7 +70,8 @@ class Diary:
         if epoch is not None and self._epoch is not None and epoch < self._epoch:
             if not is_stale and not self._ignored[program]:
                 about = {"program": program, "epoch": epoch, "old": self.leader, "newest": self._epoch}
-                raise Failed("low_epoch", **about, involved=involved)
+                cause = tokens_are_unordered(self._programs.history, self._programs.token(program, epoch), self._newest)
+                raise Failed("low_epoch", **about, involved=involved, also=cause)
             self.rejected += 1
             self._ignored[program] += knows_of_expiry
             if self._ignored[program] == REJECTED_MAX:
@@ -80,7 +84,9 @@ class Diary:
                 raise Failed("two_leaders", old=self.leader, new=program, involved=involved)
             self._deposed[self.leader] = self._epoch
             self.leaders += 1
-        self.leader, self._epoch = program, self._epoch if epoch is None else epoch
+        self.leader = program
+        if epoch is not None:
+            self._epoch, self._newest = epoch, self._programs.token(program, epoch)
         self._ignored[program] = 0
         self.lines += 1
         return True

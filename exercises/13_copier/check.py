@@ -19,6 +19,7 @@ from brokerdemo.exercise.judge import Trial, own_cluster
 from brokerdemo.exercise.program import OUTPUT_BYTES_MAX
 from brokerdemo.exercise.texts import Failed
 from brokerdemo.harness.control.selected_request import NotStruck
+from brokerdemo.kafka.api.transactions import LIST_TRANSACTIONS, ListTransactionsRequest
 from brokerdemo.plurals import plural
 from brokerdemo.scenario import Cluster
 from coordination.testing.process import Process
@@ -60,7 +61,10 @@ class Copier:
         self.deaths = 0
         self._trial = trial
         self._batches = iter(trial.rng.sample(range(BATCHES), BATCHES))
-        self._brokers = brokers
+        host, _, port = brokers.rpartition(":")
+        self._address = host, int(port)
+        self._left_open: set[str] = set()
+        """The transactional ids that had an open transaction when the program was last killed."""
         settings = {"bootstrap.servers": brokers, "log_level": 0}
         self._producer = Producer({**settings, "enable.idempotence": True})
         reading = {"group.id": "check", "isolation.level": "read_committed", "fetch.wait.max.ms": 20}
@@ -78,11 +82,30 @@ class Copier:
     async def restart(self) -> None:
         """Restart the program, and remove its dead member from any consumer group to avoid waiting for the timeout."""
         self.process.kill()
-        host, _, port = self._brokers.rpartition(":")
-        async with admin.connected([(host, int(port))]) as client:
+        self._left_open = await self._transactional_ids(ListTransactionsRequest(state_filters=["Ongoing"]))
+        async with admin.connected([self._address]) as client:
             for group in await client.groups():
                 await client.remove_members(group.group_id)
         self.process.start()
+
+    async def _transactional_ids(self, request: ListTransactionsRequest) -> set[str]:
+        async with admin.connected([self._address]) as client:
+            listed = await client.ask(LIST_TRANSACTIONS, request, lambda _response: ())
+        return {one.transactional_id for one in listed.transaction_states}
+
+    async def _why_stuck(self) -> str:
+        """Return a sentence about a transaction that stays open and hides the copies, or "" if there is none."""
+        open_for_long = ListTransactionsRequest(state_filters=["Ongoing"], duration_filter=STUCK_S * 1000 // 2)
+        if not (still_open := await self._transactional_ids(open_for_long)):
+            return ""
+        # With the same id, `init_transactions` would have aborted the transaction of the killed program.
+        has_new_id = await self._transactional_ids(ListTransactionsRequest()) - self._left_open
+        abandoned = still_open & self._left_open if has_new_id else set()
+        name = min(abandoned or still_open)
+        if not abandoned:
+            self._trial.history.add("copier", "broker", "begin a transaction")
+        self._trial.history.note("broker", f"the transaction of `{name}` stays open")
+        return " " + self._trial.exercise.verdict("other_id" if abandoned else "not_committed", id=name)
 
     async def write_batch(self) -> None:
         first = next(self._batches) * BATCH
@@ -110,7 +133,8 @@ class Copier:
                 return
             if not is_running:
                 raise Failed("ended", code=self.process.stop())
-        raise Failed("stuck", seconds=STUCK_S, left=plural(len({*self.written} - {*self.copies}), "record"))
+        left = plural(len({*self.written} - {*self.copies}), "record")
+        raise Failed("stuck", seconds=STUCK_S, left=left, also=await self._why_stuck())
 
     async def kill_at(self, cluster: Cluster, request: str, *, after: bool) -> bool:
         """Let the program copy a batch, and kill it at this request. Return False if it does not send one."""

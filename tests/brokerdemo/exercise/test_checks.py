@@ -78,6 +78,38 @@ def test_the_referee_forces_the_race_that_an_answer_has(answer: str, tmp_path: P
     file = Path(shutil.copy(exercise.directory.parent / answer, folder))
     verdict = judge.check(exercise, 1, file=file, output=folder / "output")
     assert file.read_text().startswith(f"# {verdict.name}: "), verdict.sentence
+    if answer.endswith("session_id.py"):
+        assert "Both numbers are session ids" in verdict.sentence
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("answer", "cause", "step"),
+    [
+        ("07_lock/wrong/clock_as_token.py", "the clocks differ", r"its clock is [12]0 minutes behind that of Buyer 3"),
+        ("07_lock/wrong/persistent.py", "created `/lock` without `ephemeral=True`", "create /lock"),
+        ("07_lock/wrong/longer_timeout.py", "a session with a timeout of 60 s", r"create /lock \(ephemeral\)"),
+        ("08_orders/wrong/note_that_stays.py", "without `ephemeral=True`", r"create /\S+"),
+        ("10_election/wrong/first_come_forever.py", "without `ephemeral=True`", r"create /\S+"),
+        ("13_copier/wrong/new_id_at_each_start.py", "has another `transactional.id`", "Produce: write the copies"),
+    ],
+)
+def test_a_verdict_names_the_cause_and_its_diagram_shows_it(
+    answer: str, cause: str, step: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
+    exercise = find(answer.partition("/")[0])
+    verdict = judge.check(exercise, 1, file=exercise.directory.parent / answer, output=tmp_path / "output")
+    assert cause in verdict.sentence
+    assert any(re.fullmatch(step, one.text) for one in verdict.steps), verdict.steps
+
+
+@pytest.mark.long
+def test_a_copier_that_never_commits_is_told_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
+    (file := tmp_path / "copier.py").write_text(find("13").solution.read_text().replace("commit_transaction", "flush"))
+    verdict = judge.check(find("13"), 1, file=file, output=tmp_path / "output")
+    assert "Its transaction `copier` stays open" in verdict.sentence
 
 
 @pytest.mark.long
