@@ -4,8 +4,7 @@ A replay is complete, and can be played, once the failover is over and the probe
 growing until the fault has ended and all replicas are in sync again, or until the next fault begins.
 """
 
-from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from brokerdemo.dashboard.captions import opening, title_of
@@ -15,19 +14,21 @@ from brokerdemo.dashboard.replay import Frame, frames_of, steps
 from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.dashboard.traffic import has_writers, longest_gap
 from brokerdemo.durations import NS_PER_S, readable_ms
-from brokerdemo.internal_topics import OWN_TOPICS, PROBER_TOPIC
+from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.event_types import Event
-from brokerdemo.observe.events import partition_of, some
+from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import GRACEFUL, kind_of, processes_name
 from brokerdemo.observe.fault_report import STAGES, FaultReport
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.moments import REPLICATED, SERVING, WRITABLE
-from brokerdemo.observe.statements import measurements
+from brokerdemo.observe.samples import ProducerSample
+from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.types import Verdict
 from brokerdemo.observe.statements.wording import say, sentence
+from brokerdemo.observe.timeline import role_of
 
 EVENTS_PER_FAULT_MAX: Final = 5_000
 NAMED_FAULTS_MAX: Final = 100
@@ -60,15 +61,12 @@ class FaultRecord:
         self._awaits_check = faults[0].has_moments
         self._is_followed = False
         self._client: t.RecordsChecked | None = None
-        self._gap: t.ProducerGap | None = None
-        self.truncations: dict[int, t.Truncated] = {}
-        """What each broker has truncated of users' partitions during the replay."""
-        self._truncated = Counter[tuple[str, int]]()
-        """The number of those records by partition and first offset, because several replicas may have had them."""
+        self.is_ongoing = False
+        """True if the last summary had an outage or a gap that has not ended."""
 
     def feed(self, event: Event) -> bool:
         """Add an event that the model has applied. Return True if it may have changed the summary."""
-        is_own, before = event.get("fault") in self._ids, (self._complete_ns, self._over_ns, self._gap)
+        is_own, before = event.get("fault") in self._ids, (self._complete_ns, self._over_ns)
         if event["event"] in ("fault_injected", "cluster_stopping") and not is_own and not self._is_followed:
             self._is_followed = True
             if event["event"] == "fault_injected" and self._model.latest[0].incident is self._faults[0].incident:
@@ -80,20 +78,11 @@ class FaultRecord:
             self._events.append(event)
         if is_open:
             self._follow(event, is_own=is_own)
-        match event["event"]:
-            case "client_checked" if is_own:
-                at_ms = self._faults[0].ms(event["t_ns"])
-                self._client = t.RecordsChecked(at_ms, event["acked"], event["lost"], acks=event["acks"])
-                return True
-            case "log_truncated" if event["topic"] not in OWN_TOPICS and is_open:
-                names, broker, records, _ = self.truncations.get(event["broker"], t.Truncated((), event["broker"], 0))
-                name, count = partition_of(event), event["to_offset"] - event["from_offset"]
-                self._truncated |= Counter({(name, event["from_offset"]): count})
-                self.truncations[broker] = t.Truncated(tuple(sorted({*names, name})), broker, records + count)
-                return True
-            case "brokers_sampled" if not self._is_followed:
-                self._gap = longest_gap(event["producers"], self.id)
-        return before != (self._complete_ns, self._over_ns, self._gap)
+        if event["event"] == "client_checked" and is_own:
+            at_ms = self._faults[0].ms(event["t_ns"])
+            self._client = t.RecordsChecked(at_ms, event["acked"], event["lost"], acks=event["acks"])
+            return True
+        return before != (self._complete_ns, self._over_ns)
 
     def _follow(self, event: Event, *, is_own: bool) -> None:
         # A cut of several brokers may cost only some of them their session.
@@ -113,32 +102,37 @@ class FaultRecord:
         is_over = has_ended and self._model.outages.is_replicated
         self._over_ns = (self._over_ns or self._model.now_ns) if is_over else None
 
-    def _reports(self) -> list[FaultReport]:
-        return [self._model.report(fault) for fault in self._faults]
+    def _reports(self, now_ns: int | None = None) -> list[FaultReport]:
+        return [self._model.report(fault, now_ns) for fault in self._faults]
 
-    def summary(self) -> Values:
-        """Return the entry in the page's list of faults."""
-        reports = self._reports()
+    def summary(self, now_ns: int | None = None, producers: Mapping[str, ProducerSample] | None = None) -> Values:
+        """Return the entry in the page's list of faults, as of the latest event, or of a live sample at `now_ns`."""
+        reports = self._reports(now_ns)
         first, incident = reports[0], self._faults[0].incident
         recovery = measurements.recovery(reports, [fault.id for fault in incident[-NAMED_FAULTS_MAX:]])
-        checks = [check for check in (measurements.records(reports), self._client) if check]
-        harms = [measurements.given_up(reports), *(c for c in checks if c.lost or c.duplicates or c.unreadable)]
+        loss, outages = answers.loss(reports), answers.partitions_out(reports)
+        gap = next(iter(answers.gaps(reports)), None)
+        if gap and gap.is_ongoing and producers:
+            gap = longest_gap(producers, self.id) or gap
+        self.is_ongoing = any(one.is_ongoing for one in (*outages, gap) if one)
+        # The prober is the subject only while nobody else writes.
+        answered: list[t.Statement | None] = [loss, *outages, gap or answers.prober(reports)]
+        losses = self._losses(reports, loss)
         stages = _stages(reports, recovery)
         outcome = _OUTCOMES.get(recovery.verdict) or readable_ms(recovery.ms or 0)
         obstacle = next(measurements.pending(reports), None) if recovery.ms is None else None
-        related = obstacle or self._gap or measurements.longest_wait(reports)
-        truncated = self._truncated.total()
-        clients = Clients(self._gap, truncated if truncated or self._over_ns else None)
+        related = obstacle or gap or measurements.longest_wait(reports)
+        clients = Clients(gap, loss) if has_writers(self._sampled.values) else None
         serving_ms = measurements.stage_ms(reports, "serving") or measurements.stage_ms(reports, "detected")
         complete_ms = self._complete_ns and self._faults[0].ms(self._complete_ns)
         return {
             "kind": first["kind"],
             "name": _name(reports),
             "outcome": outcome,
-            "lost": max((check.lost for check in checks if not check.unreadable), default=None),
-            "harm": "; ".join(say(harm) for harm in harms if harm),
-            "truncated": truncated,
-            "truncations": "; ".join(map(say, self.truncations.values())),
+            "lost": next((count for count in map(_count_of, losses) if count), None),
+            "is_loss_exact": not isinstance(loss, t.RecordsLost) or loss.is_exact,
+            "harm": "; ".join(map(say, losses)),
+            "answers": [(sentence(say(one)), role_of(one)) for one in answered if one is not None],
             "happened": title_of(opening(reports)),
             "target": first["target"],
             "faults": [fault.id for fault in self._faults],
@@ -149,9 +143,17 @@ class FaultRecord:
             "verdict": {"title": title_of(recovery), "detail": sentence(say(related)) if related else ""},
             "complete": self._complete_ns is not None or self._is_followed,
             "failover_ms": serving_ms and complete_ms and max(serving_ms, complete_ms),
-            "questions": questions(reports, self._before, clients if has_writers(self._sampled.values) else None),
+            "questions": questions(reports, self._before, clients),
             "stages": stages,
         }
+
+    def _losses(self, reports: Sequence[FaultReport], loss: t.Statement | None) -> list[t.Statement]:
+        """Return the statements about lost acknowledged records, the users' first. Nothing else raises an alarm."""
+        of_users: list[t.Statement | None] = [measurements.given_up(reports), self._client]
+        if isinstance(loss, t.RecordsLost):
+            of_users = [loss]  # it includes what those two say about users' partitions
+        statements = (one for one in (*of_users, measurements.records(reports)) if one is not None)
+        return [one for one in statements if not isinstance(one, t.RecordsChecked) or _count_of(one)]
 
     def frames(self) -> list[Frame]:
         return list(frames_of(self._faults, self._reports(), self._before, self._sampled, self._events))
@@ -159,7 +161,8 @@ class FaultRecord:
     def replay(self) -> dict[str, Any]:
         """Return the replay as JSON for the page."""
         checks = [one for one in self._events if one["event"] == "records_checked" and one.get("fault") in self._ids]
-        played, wait = steps(self._faults, self.frames()), measurements.longest_wait(self._reports())
+        frames, wait = self.frames(), measurements.longest_wait(self._reports())
+        gaps = (one for one in frames if one.caption and isinstance(one.caption.statement, t.ProducerGap))
         return {
             "fault": self.id,
             "t0_ms": round(self._faults[0].t0_ns / 1e6, 3),
@@ -167,8 +170,17 @@ class FaultRecord:
             "topic": checks[0].get("topic") if checks else PROBER_TOPIC,
             "waited_ms": wait.ms if wait else None,
             "before": PageState(self._before).values | self._sampled.values,
-            "steps": played,
+            "gap_ms": next((round(self._faults[0].ms(frame.t_ns), 1) for frame in gaps), 0.0),
+            "steps": steps(self._faults, frames),
         }
+
+
+def _count_of(loss: t.Statement) -> int:
+    """Return the number of lost records, if the statement has one. Records that were not read back are not lost."""
+    match loss:
+        case t.RecordsLost(records=count) | t.RecordsChecked(lost=count, unreadable=0):
+            return count
+    return 0
 
 
 def _name(reports: Sequence[FaultReport]) -> str:

@@ -16,8 +16,8 @@ from brokerdemo.plurals import plural
 DETAIL_MAX: Final = 150
 """The number of characters that fit into two lines of the projector view."""
 _PRECEDENCE: Final = (
-    t.MemberSilent, t.Copying, t.MemberExpired, t.OwnerChanged, t.Truncated, t.ReplicaChanged,
-    t.PartitionState.WATERMARK_WAITS, t.PartitionState.TRANSACTION_OPEN,
+    t.Truncated, t.MemberSilent, t.Copying, t.MemberExpired, t.OwnerChanged, t.ReplicaChanged,
+    t.PartitionState.WATERMARK_WAITS, t.AckedOnlyOn, t.PartitionState.TRANSACTION_OPEN,
 )  # fmt: skip
 """What can be the title while all partitions take writes."""
 _NOT_UP: Final = {
@@ -74,7 +74,7 @@ def select(
     troubles.sort(key=lambda one: not (isinstance(one, t.Unwritable) and one.effect != "offline"))
     prober = [] if has_writers(values) else stalled
     titles: list[t.Statement] = [
-        *_outages(status, troubles, total),
+        *_outages(status, troubles, current, total),
         *(one for kind in _PRECEDENCE for one in current if kind in (type(one), t.variant_of(one))),
         *prober,
         t.Availability("led" if troubles or stalled or status.get("stalls") else "served", total, total),
@@ -82,7 +82,9 @@ def select(
     return titles[0], [one for one in (*troubles, *prober, *health.planned(status, model)) if one is not titles[0]]
 
 
-def _outages(status: Status, troubles: Sequence[t.Condition], total: int) -> Iterator[t.Statement]:
+def _outages(
+    status: Status, troubles: Sequence[t.Condition], current: Sequence[t.Statement], total: int
+) -> Iterator[t.Statement]:
     if status["coordination"]["state"] != "connected":
         yield t.Missing.COORDINATION
     if offline := health.degraded(health.partitions_of(status["topics"]).values())[1]:
@@ -92,6 +94,8 @@ def _outages(status: Status, troubles: Sequence[t.Condition], total: int) -> Ite
         state = "fenced" if all(one.get("fenced") for one in silent) else "silent"
         yield t.ProcessesAre(tuple(one["id"] for one in silent), state)
     if blocked := sum(len(one.subjects) for one in troubles if isinstance(one, t.Unwritable)):
+        # Such an outage stops no write with acks=1, so the records that are at risk matter more.
+        yield from (one for one in current if isinstance(one, t.AckedOnlyOn))
         yield t.Availability("not writable", blocked, total)
 
 

@@ -23,7 +23,7 @@ from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.wording import say
 
 TITLE_FOR_NS: Final = 6 * NS_PER_S
-"""For how long a change can be the title. A truncation can be for as long as the logs show it."""
+"""For how long a change can be the title."""
 EXPIRY_TITLE_FOR_NS: Final = 3 * NS_PER_S
 """The expiry of a session leaves the rest of that time to the rebalance."""
 RECENT_MAX: Final = 5
@@ -33,7 +33,7 @@ class LiveView:
     """What the live page shows. The methods that take an input return the changed values."""
 
     def __init__(self, events: Iterable[JSON] = ()) -> None:
-        self._letters: Letters = {}
+        self._letters = Letters()
         self.recording = Recording(events, self._letters)
         self.forget_polled()
 
@@ -51,6 +51,7 @@ class LiveView:
     def add_sample(self, sample: SampleReply, requested_ns: int, now_ns: int) -> Values:
         changes = self._sampled.replace(sample, requested_ns, sample["demo_clients"])
         self._traffic.observe(self.values, now_ns)
+        changes |= self.recording.advance(now_ns, sample["producers"])
         return changes | self.summary(now_ns) if self._traffic.conditions else changes  # they quote the sample
 
     @property
@@ -62,19 +63,17 @@ class LiveView:
         values, since_ns = self.values, now_ns - TRUNCATION_SHOWN_NS
         of_groups = (change for change in self._traffic.changes if change[0] >= since_ns)
         recent = sorted([*self._changes(since_ns), *of_groups], key=lambda change: change[0])
-        current, truncations = list(self._traffic.conditions), []
+        current = list(self._traffic.conditions)
         for t_ns, change in reversed(recent):
             if isinstance(change, t.FaultBegan):
                 break
-            if isinstance(change, t.Truncated):
-                total = self.recording.truncations.get(change.broker, change)
-                truncations.append(total if set(change.subjects) <= set(total.subjects) else change)
-            elif now_ns - t_ns < (EXPIRY_TITLE_FOR_NS if isinstance(change, t.MemberExpired) else TITLE_FOR_NS):
+            is_harmless = isinstance(change, t.Truncated) and change.acknowledged == 0
+            lasts_ns = EXPIRY_TITLE_FOR_NS if isinstance(change, t.MemberExpired) else TITLE_FOR_NS
+            if now_ns - t_ns < lasts_ns and not is_harmless:
                 current.append(change)
-        truncations.sort(key=lambda one: -one.records)
         brokers = self.status["brokers"] if self.status else []
         return {
-            "headline": headline(values, self.status, [*current, *truncations]),
+            "headline": headline(values, self.status, current),
             "recent": [(t_ns // NS_PER_MS, say(change, 2)) for t_ns, change in recent[-RECENT_MAX:]],
             "has_writers": has_writers(values),
             "remote": [broker["id"] for broker in brokers if not broker.get("local", True)],

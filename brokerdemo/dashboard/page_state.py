@@ -12,6 +12,7 @@ deleted.
     partition TOPIC/P   {leader, epoch, serving, isr, replicas}  user topics only; leader is -1 if it is offline
     problems TOPIC/P    {outage, why, counts}                    absent for a healthy partition
     move TOPIC/P        {adding, removing}                       the replicas of a reassignment in progress
+    lost TOPIC/P        [{from, to, is_exact, at_ms}, ...]       the offsets of acknowledged records that are lost
     link A B            {delay_ms, one_way}                      between two processes; delay_ms is None for a cut
     znode PATH          a description of its value
 
@@ -24,6 +25,7 @@ service. A partition's `serving` is false while its new leader is elected but ha
 """
 
 import math
+from collections import defaultdict
 from collections.abc import Iterable
 from typing import Any, Final
 
@@ -61,8 +63,10 @@ class PageState:
         self.values: Values = {}
         self._state = state
         self._changed: Values = {}
+        self._latest_loss: object = None
         self._show_conditions()
         self._show_controller()
+        self._show_losses()
         for name in state.servers:
             self._show_server(name)
         for key in state.partitions:
@@ -85,6 +89,7 @@ class PageState:
                 case ConditionChange():
                     self._show_conditions()
                     self._show_problems(self._state.affected_by(change))
+        self._show_losses()  # a loss is not among the changes
         return self._changed
 
     def stopped(self) -> bool:
@@ -117,6 +122,18 @@ class PageState:
         for broker in state.brokers:
             self._show_broker(broker)
         self._show_links()
+
+    def _show_losses(self) -> None:
+        losses = self._state.losses
+        if not losses or losses[-1] is self._latest_loss:
+            return
+        self._latest_loss = losses[-1]
+        ranges: defaultdict[str, list[Values]] = defaultdict(list)
+        for t_ns, lost in losses:
+            offsets = {"from": lost["first"], "to": lost["last"] + 1}
+            ranges[lost["partition"]].append({**offsets, "is_exact": lost["is_exact"], "at_ms": _ms(t_ns)})
+        for name, own in ranges.items():
+            self._set(f"lost {name}", own)
 
     def _show_links(self) -> None:
         """Show the worst fault of each link."""

@@ -9,7 +9,7 @@ from brokerdemo.observe.fault_kinds import POWER_CUT
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements import measurements
-from brokerdemo.observe.statements.types import ProducerGap, RecordsChecked
+from brokerdemo.observe.statements.types import NoLoss, ProducerGap, RecordsChecked, RecordsLost
 
 _DETECTED: Final = {
     "certificate": "the operating system",
@@ -25,7 +25,7 @@ class Clients(NamedTuple):
     """What a fault has meant for the users' producers. A field is None while it is not known."""
 
     gap: ProducerGap | None
-    truncated: int | None
+    loss: RecordsLost | NoLoss | None
 
 
 def questions(reports: Sequence[FaultReport], before: State, clients: Clients | None) -> list[dict[str, Any]]:
@@ -43,8 +43,8 @@ def questions(reports: Sequence[FaultReport], before: State, clients: Clients | 
         wait = measurements.longest_wait(reports)
         wait_ms = wait.ms if wait and not wait.is_waiting else None
         quiz.append(_how_long("How long does the prober wait, at most?", report, wait_ms))
-    if clients and "damage" not in report:  # a damaged disk loses records without a truncation
-        quiz.append(_how_many("How many of the producers' records are truncated?", clients.truncated))
+    if clients:
+        quiz.append(_how_many_acknowledged(clients.loss))
     elif report["conditions"] and report["conditions"].get("writes_per_s"):
         quiz.append(_how_many_lost(measurements.records(reports)))
     return quiz
@@ -83,16 +83,23 @@ def _how_long(ask: str, report: FaultReport, ms: float | None) -> dict[str, Any]
     return _question(ask, answers, sum(ms / 1000 >= limit for limit in limits), readable_ms(ms))
 
 
+def _how_many_acknowledged(loss: RecordsLost | NoLoss | None) -> dict[str, Any]:
+    ask = "How many of the producers' acknowledged records are lost?"
+    if isinstance(loss, RecordsLost):
+        return _how_many(ask, loss.records, "" if loss.is_exact else " at most")
+    return _how_many(ask, 0 if loss is NoLoss.FINAL else None)
+
+
 def _how_many_lost(check: RecordsChecked | None) -> dict[str, Any]:
     ask = "How many of the prober's acknowledged records are lost?"
     return _how_many(ask, check.lost, f" of {check.acked}") if check and not check.unreadable else _how_many(ask, None)
 
 
-def _how_many(ask: str, count: int | None, of_total: str = "") -> dict[str, Any]:
+def _how_many(ask: str, count: int | None, suffix: str = "") -> dict[str, Any]:
     answers = ["none", f"up to {_FEW}", "more"]
     if count is None:
         return _question(ask, answers, None)
-    return _question(ask, answers, int(count > 0) + int(count > _FEW), f"{count}{of_total}")
+    return _question(ask, answers, int(count > 0) + int(count > _FEW), f"{count}{suffix}")
 
 
 def _question(ask: str, answers: list[str], truth: int | None, was: str = "") -> dict[str, Any]:

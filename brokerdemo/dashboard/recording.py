@@ -14,10 +14,11 @@ from brokerdemo.dashboard.fault_record import FaultRecord
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.replay import Frame
 from brokerdemo.dashboard.sample_values import Letters, SampleValues
+from brokerdemo.durations import NS_PER_S
 from brokerdemo.observe.event_types import Event
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
-from brokerdemo.observe.statements.types import Truncated
+from brokerdemo.observe.samples import ProducerSample
 from brokerdemo.observe.visible_text import visible_line
 
 FAULTS_MAX: Final = 200
@@ -35,7 +36,7 @@ class Recording:
         self._sampled = SampleValues(letters)
         self._records: dict[str, FaultRecord] = {}
         self._latest: FaultRecord | None = None
-        self.last_seq = 0
+        self.last_seq = self._advanced_ns = 0
         for event in events:
             self._apply(cast("Event", event))
         self._page = PageState(self.model.state)
@@ -81,10 +82,15 @@ class Recording:
         fault = self.model.faults.get(name)
         return None if fault is None else self._records.get(fault.injected.get("injected_with", [name])[0])
 
-    @property
-    def truncations(self) -> Mapping[int, Truncated]:
-        """What each broker has truncated of users' partitions in the replay of the latest fault."""
-        return self._latest.truncations if self._latest else {}
+    def advance(self, now_ns: int, producers: Mapping[str, ProducerSample]) -> Values:
+        """Update the latest fault's times "so far" once a second, because they grow without an event."""
+        record = self._latest
+        if record is None or not record.is_ongoing or now_ns - self._advanced_ns < NS_PER_S:
+            return {}
+        self._advanced_ns = now_ns
+        key = f"fault {record.id}"
+        self._summaries[key] = record.summary(now_ns, producers)
+        return {key: self._summaries[key]}
 
     def stopped(self) -> bool:
         """Mark the cluster as stopped, which may happen without an event. Return False if that changes nothing."""

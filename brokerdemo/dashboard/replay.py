@@ -7,12 +7,13 @@ A new leader may take over before the controller learns that its write was commi
 effects. An event without a caption only updates the displayed state.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from brokerdemo.dashboard.captions import Caption, captions_of
+from brokerdemo.dashboard.captions import READING_S, Caption, captions_of, title_of
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.sample_values import SampleValues
+from brokerdemo.dashboard.traffic import Traffic
 from brokerdemo.observe.event_types import Event
 from brokerdemo.observe.events import partition_of
 from brokerdemo.observe.fault_report import FaultReport
@@ -20,6 +21,8 @@ from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.history import Entry, entries_of
 from brokerdemo.observe.model.outages import Outages
 from brokerdemo.observe.model.state import State, is_evidence
+from brokerdemo.observe.statements import types as t
+from brokerdemo.observe.statements.wording import explain
 
 SLOWER: Final = 100
 WAIT_MAX_S, LATER_WAIT_MAX_S = 1.2, 0.2
@@ -30,6 +33,12 @@ SKIP_S: Final = 0.7
 """The playback time of a long wait in which nothing happens. The page says that it skips it."""
 FAST_FORWARD_S: Final = 0.2
 """The playback time of a long wait between two samples."""
+_KEY_MOMENTS: Final[Mapping[object, str]] = {
+    t.AckedOnlyOn: "acked",
+    t.AwaitingAck: "waiting",
+    t.PartitionState.WATERMARK_WAITS: "watermark",
+}
+"""The conditions of the logs that get a caption, the most important first, and their labels on the time axis."""
 
 
 class Frame(NamedTuple):
@@ -54,6 +63,7 @@ def frames_of(
     page, outages = PageState(state), Outages(state)
     history: list[Entry] = []
     frames: list[Frame] = []
+    traffic, sampled_conditions = Traffic(), list[tuple[Event, t.Statement]]()
     for t_ns, event in ordered:
         is_expiring = any(broker.silence for broker in state.brokers.values())
         changed = state.apply(event)
@@ -62,12 +72,29 @@ def frames_of(
         if frames and event["event"] == "fault_injected" and t_ns == faults[0].t0_ns:
             frames[0].changes.update(changes)  # the opening caption is about all processes
         frames.append(Frame(t_ns, event, changes, is_expiring))
+        if event["event"] == "brokers_sampled":
+            traffic.observe(page.values | sampled.values, t_ns)
+            sampled_conditions += [(event, condition) for condition in traffic.conditions]
     captions = captions_of(reports, [event for _, event in ordered], history, state)
+    for event_id, caption in _key_moments(sampled_conditions).items():
+        captions.setdefault(event_id, []).insert(0, caption)
     for frame in frames:
         if id(frame.event) in captions:
             yield from (frame._replace(caption=caption) for caption in captions[id(frame.event)])
         elif frame.changes:
             yield frame
+
+
+def _key_moments(conditions: Sequence[tuple[Event, t.Statement]]) -> dict[int, Caption]:
+    """Return a caption for each kind of key moment, by the `id` of the sample that shows it best. A sample gets one."""
+    captions: dict[int, Caption] = {}
+    for kind, label in _KEY_MOMENTS.items():
+        if candidates := [pair for pair in conditions if t.variant_of(pair[1]) == kind]:
+            # That is the last sample with the most records, such as the one before a slow follower leaves the ISR.
+            event, condition = max(reversed(candidates), key=lambda pair: getattr(pair[1], "records", 0))
+            caption = Caption(condition, title_of(condition), explain(condition), label, READING_S)
+            captions.setdefault(id(event), caption)
+    return captions
 
 
 def steps(faults: Sequence[Fault], frames: Iterable[Frame]) -> list[dict[str, Any]]:

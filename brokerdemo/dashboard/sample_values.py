@@ -3,6 +3,9 @@
     log TOPIC/P N         [start, end, high watermark, epochs]   the replica on broker N; `start` may be None
     truncated TOPIC/P N   [from, to]                             the offsets that it has just removed
     stable TOPIC/P N      an offset                              its last stable offset, while a transaction is open
+    writes TOPIC/P N      {waiting, acked, only_here}            of its records above the high watermark: how many wait
+                                                                 for their acknowledgement, how many have it, and how
+                                                                 many of the latter no other replica has
     group ID              a `GroupSample`                        each member has a `letter`, which it keeps
     producer ID           a `ProducerSample`
     demo ID               a `DemoClient`
@@ -10,7 +13,8 @@
 An offset that was not observed has no value.
 """
 
-from collections.abc import Mapping
+import math
+from collections.abc import Iterator, Mapping, Sequence
 from copy import copy
 from itertools import count, product
 from string import ascii_uppercase
@@ -19,18 +23,34 @@ from typing import Final, Self
 from brokerdemo.dashboard.page_state import Values
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.observe.event_types import Event, FollowerStarted, LeaderStarted, LogTruncated
+from brokerdemo.observe.event_types import Event, FollowerStarted, IsrChanged, LeaderStarted, LogTruncated
 from brokerdemo.observe.events import partition_of
 from brokerdemo.observe.model.state import is_evidence
-from brokerdemo.observe.samples import DemoClient, GroupSample, Sample
+from brokerdemo.observe.samples import BrokerLogs, DemoClient, GroupSample, LogSample, Sample
 
 CURRENT_NS: Final = NS_PER_S
 """A replay starts from the latest sample only if that was taken at most this long before the fault."""
 TRUNCATION_SHOWN_NS: Final = 45 * NS_PER_S
 LETTERS_MAX: Final = 10_000
 
-Letters = dict[tuple[str, str], str]
-"""The letter of each consumer, by group and member id. The live view and all replays share them."""
+
+class Letters:
+    """Labels the consumers A, B and so on. The live view and all replays share the labels.
+
+    No label is given twice, so "consumer A" never means a dead consumer and its successor, or members of two groups.
+    """
+
+    def __init__(self) -> None:
+        self._unused = ("".join(word) for length in count(1) for word in product(ascii_uppercase, repeat=length))
+        self._known: dict[tuple[str, str], str] = {}
+        """The labels by group and member id. The least recently seen comes first."""
+
+    def of(self, group: str, member_id: str) -> str:
+        """Return a member's label."""
+        letter = self._known[group, member_id] = self._known.pop((group, member_id), "") or next(self._unused)
+        if len(self._known) > LETTERS_MAX:
+            del self._known[next(iter(self._known))]
+        return letter
 
 
 class SampleValues:
@@ -38,7 +58,7 @@ class SampleValues:
 
     def __init__(self, letters: Letters | None = None) -> None:
         self.values: Values = {}
-        self._letters = {} if letters is None else letters
+        self._letters = letters or Letters()
         self._sampled_ns = 0
         self._exact_ns: dict[str, int] = {}
         """The times of the values that events have set. An earlier sample does not replace them."""
@@ -71,6 +91,8 @@ class SampleValues:
                 return self._set_log(event, event["log_end_offset"])
             case "log_truncated":
                 return self._set_log(event, event["from_offset"])
+            case "isr_changed" if "high_watermark" in event:
+                return self._move_high_watermark(event)
         return {}
 
     def replace(self, sample: Sample, t_ns: int, demo_clients: Mapping[str, DemoClient] | None = None) -> Values:
@@ -80,6 +102,7 @@ class SampleValues:
         for logs in sample["logs"]:
             new |= {f"log {name} {logs['broker']}": log for name, log in logs["partitions"].items()}
             new |= {f"stable {name} {logs['broker']}": offset for name, offset in logs.get("stable", {}).items()}
+        new |= _writes_of(sample["logs"])
         for key, exact_ns in list(self._exact_ns.items()):
             if key.startswith("truncated "):
                 is_kept = t_ns - exact_ns < TRUNCATION_SHOWN_NS
@@ -87,9 +110,11 @@ class SampleValues:
                 is_kept = exact_ns > read_ns.get(key.rpartition(" ")[2], t_ns)
             if is_kept:
                 new[key] = self.values[key]
+                if key.startswith("log "):
+                    new.pop(f"writes {key.removeprefix('log ')}", None)  # they were counted in an outdated log
             else:
                 del self._exact_ns[key]
-        new |= {f"group {name}": self._with_letters(name, group) for name, group in sample["groups"].items()}
+        new |= {f"group {name}": self._with_letters(name, group) for name, group in sorted(sample["groups"].items())}
         new |= {f"producer {name}": producer for name, producer in sample["producers"].items()}
         new |= {f"demo {name}": client for name, client in (demo_clients or {}).items()}
         old, self.values, self._sampled_ns = self.values, new, t_ns
@@ -106,21 +131,48 @@ class SampleValues:
         changes: Values = {f"log {replica}": [start and min(start, end), end, event["high_watermark"], epochs]}
         if event["event"] == "log_truncated":
             changes[f"truncated {replica}"] = [end, event["to_offset"]]
+        return self._set_exactly(changes, replica, event["t_ns"])
+
+    def _move_high_watermark(self, event: IsrChanged) -> Values:
+        """Apply the leader's offsets after a change of the ISR. Each member has the log up to the high watermark."""
+        name, leader, high_watermark = partition_of(event), event["leader"], event["high_watermark"]
+        if (log := self.values.get(f"log {name} {leader}")) is None:
+            return {}
+        start, _end, _high_watermark, epochs = log
+        changes: Values = {f"log {name} {leader}": [start, event["log_end_offset"], high_watermark, epochs]}
+        for key in (f"log {name} {broker}" for broker in event["isr"] if broker != leader):
+            if key in self.values and self.values[key][1] < high_watermark:
+                follower_start, _end, follower_high_watermark, _epochs = self.values[key]
+                changes[key] = [follower_start, high_watermark, follower_high_watermark, epochs]
+        return self._set_exactly(changes, f"{name} {leader}", event["t_ns"])
+
+    def _set_exactly(self, changes: Values, replica: str, t_ns: int) -> Values:
+        """Store the offsets of an event. They outdate the sampled counts of the `replica` that has reported them."""
         self.values |= changes
-        self._exact_ns |= dict.fromkeys(changes, event["t_ns"])
-        return changes
+        self._exact_ns |= dict.fromkeys(changes, t_ns)
+        had_writes = self.values.pop(f"writes {replica}", None) is not None
+        return changes | {f"writes {replica}": None} if had_writes else changes
 
     def _with_letters(self, name: str, group: GroupSample) -> Values:
-        """Return a group whose members are labelled A, B and so on. A new member gets a letter that was not in use."""
-        known = self.values[f"group {name}"]["members"] if f"group {name}" in self.values else []
-        taken = {self._letters.get((name, member["member_id"])) for member in (*known, *group["members"])}
-        names = ("".join(word) for length in count(1) for word in product(ascii_uppercase, repeat=length))
-        free = (letter for letter in names if letter not in taken)
-        members = []
-        for member in sorted(group["members"], key=lambda member: member["client_id"]):
-            key = name, member["member_id"]
-            self._letters[key] = self._letters.pop(key, "") or next(free)  # the least recently seen comes first
-            members.append({**member, "letter": self._letters[key]})
-        while len(self._letters) > LETTERS_MAX:
-            del self._letters[next(iter(self._letters))]
-        return {**group, "members": members}
+        members = sorted(group["members"], key=lambda member: member["client_id"])
+        return {**group, "members": [{**one, "letter": self._letters.of(name, one["member_id"])} for one in members]}
+
+
+def _writes_of(brokers: Sequence[BrokerLogs]) -> Iterator[tuple[str, Values]]:
+    """Yield the key and the value `writes` of each replica that has producers' records above its high watermark."""
+    for logs in brokers:
+        waiting, acked_ends = logs.get("waiting", {}), logs.get("acked", {})
+        for name in logs["partitions"].keys() & {*waiting, *acked_ends}:
+            log = _start, _end, high_watermark, _epochs = logs["partitions"][name]
+            acked_end = max(acked_ends.get(name, 0), high_watermark)
+            others = (one["partitions"][name] for one in brokers if one is not logs and name in one["partitions"])
+            copied_end = max([high_watermark, *(_common_end(log, other) for other in others)])
+            counts = {"acked": acked_end - high_watermark, "only_here": max(0, acked_end - copied_end)}
+            yield f"writes {name} {logs['broker']}", {"waiting": waiting.get(name, 0), **counts}
+
+
+def _common_end(log: LogSample, other: LogSample) -> int:
+    """Return the offset up to which `other` has the records of `log`. A later leader epoch has other records."""
+    (*_, epochs), (_, other_end, _, other_epochs) = log, other
+    last_epoch = epochs[-1][0] if epochs else math.inf
+    return min([other_end, *(start for epoch, start in other_epochs if epoch > last_epoch)])

@@ -1,6 +1,6 @@
 """Derives statements about the users' logs and clients from successive samples of the page's values."""
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
@@ -63,10 +63,12 @@ class Traffic:
             and values.get(f"broker {one['leader']}", {}).get("state") == "live"
         }
         groups = named(values, "group")
+        watermarks = self._waiting_watermarks(leaders, values, now_ns)
         self.conditions = [
             *_silent_members(groups, leaders, values),
             *_copies(leaders, values),
-            *self._waiting_watermarks(leaders, values, now_ns),
+            *watermarks,
+            *_unreplicated_writes(values, {name for one in watermarks for name in one.subjects}),
             *self._open_transactions(leaders, values, now_ns),
         ]
         for name, group in groups.items():
@@ -120,6 +122,29 @@ def _silent_members(groups: Values, leaders: Values, values: Values) -> Iterator
             is_known = all(one in leaders and one in offsets for one in owned)
             lag = sum(max(0, leaders[one][HIGH_WATERMARK] - offsets[one]) for one in owned) if is_known else None
             yield t.MemberSilent(member["letter"], name, "silent" if state == "live" else state, lag)
+
+
+def _unreplicated_writes(values: Values, waiting: set[str]) -> Iterator[t.AckedOnlyOn | t.AwaitingAck]:
+    """Yield what has become of the writes to partitions that are out, or whose high watermark is `waiting`.
+
+    A healthy partition also has such records, for a millisecond. A dead or paused leader has no current sample.
+    """
+    only_on: defaultdict[int, dict[str, int]] = defaultdict(dict)
+    unanswered: dict[str, int] = {}
+    for name, partition in named(values, "partition").items():
+        leader = partition["leader"]
+        writes = values.get(f"writes {name} {leader}")
+        is_held_up = name in waiting or values.get(f"problems {name}", {}).get("outage")
+        if not writes or not is_held_up or values[f"broker {leader}"]["state"] in ("dead", "paused"):
+            continue
+        if writes["only_here"]:
+            only_on[leader][name] = writes["only_here"]
+        if writes["waiting"]:
+            unanswered[name] = writes["waiting"]
+    for broker, counts in only_on.items():
+        yield t.AckedOnlyOn(tuple(counts), broker, sum(counts.values()))
+    if unanswered:
+        yield t.AwaitingAck(tuple(unanswered), sum(unanswered.values()))
 
 
 def _copies(leaders: Values, values: Values) -> Iterator[t.Copying]:

@@ -145,6 +145,8 @@ class IsrWriter:
                     "isr": list(state.isr),
                     "leader": state.leader,
                     "leader_epoch": state.leader_epoch,
+                    "high_watermark": replica.partition.high_watermark,
+                    "log_end_offset": replica.log.log_end_offset,
                 }
             )
 

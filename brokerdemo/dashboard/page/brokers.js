@@ -1,7 +1,7 @@
 // Draws the cluster as a table with a column for each broker and a row for each partition (`rows.js`).
 //
 // The ring around a broker's id shows its session: full while heartbeats arrive, and draining when they stop.
-// A crown marks the controller. The last column belongs to the selected consumer group.
+// A crown marks the controller. Each topic's producers have a column before the brokers, and its group one after them.
 "use strict";
 
 const CROWN = "M20 8L18 -6l8 6l6 -9l6 9l8 -6l-2 14z";
@@ -40,6 +40,7 @@ class Brokers {
     };
     this.heads = new Map();
     this.counts = element("p", { class: "counts" });
+    this.answers = element("p", { id: "answers" });
     this.legend = Object.entries(LEGEND).map(([kind, text]) =>
       element("span", {}, element("i", { class: kind }), text),
     );
@@ -53,26 +54,41 @@ class Brokers {
       ),
       element("div", { class: "scroll", tabindex: 0, role: "group", "aria-label": "Partitions by broker" }, this.table),
       this.counts,
+      this.answers,
     );
     this.table.parentNode.addEventListener("scroll", () => this.isWindowStale() && this.drawRows(), { passive: true });
   }
 
-  /** Draw the state at `nowMs` on the events' clock, with the consumer `group` and the `selected` partition, by name.
-   * A replay passes the partitions that it `moves`. If `onlySampled`, nothing but logs and clients has changed. */
-  draw(values, nowMs, { group, selected, moves, onlySampled }) {
+  /** Draw the state at `nowMs` on the events' clock. `groupOf(topic)` names the consumer group of a topic's rows, and
+   * `selected` a partition. The rows count the records that were lost since `lostSinceMs`. A replay passes the
+   * partitions that it `moves`. If `onlySampled`, nothing but logs and clients has changed. */
+  draw(values, nowMs, { groupOf, selected, lostSinceMs, moves, onlySampled }) {
     const brokers = keysOf(values, "broker ").map(Number);
-    const columns = `${brokers} ${group !== undefined}`;
-    if (columns !== this.columns) this.build(brokers, group !== undefined);
-    Object.assign(this, { columns, values, group, selected, moves });
+    const writers = writersByTopic(values);
+    const has = { producer: writers.size > 0, group: keysOf(values, "group ").length > 0 };
+    const columns = `${brokers} ${has.producer} ${has.group}`;
+    if (columns !== this.columns) this.build(brokers, has);
+    Object.assign(this, { columns, has, values, writers, groupOf, selected, lostSinceMs, moves });
     const names = this.rowNames();
     if (`${names}` !== `${this.names}`) [this.names, this.start] = [names, null];
     if (onlySampled && this.start !== null) return this.drawLogs();
     this.table.parentNode.classList.toggle("long", names.length > ROWS_MAX);
     for (const id of brokers) this.drawBroker(id, values);
-    this.links.replaceChildren(...linksOf(values, brokers));
+    this.drawNetwork(brokers, values);
     this.drawCounts(keysOf(values, "problems "), values);
     this.drawRows();
     this.tick(nowMs);
+  }
+
+  /** Draw the faulty links. A line divides the sides of a split, and those that are cut off are tinted. */
+  drawNetwork(brokers, values) {
+    const sides = sidesOf(values, brokers);
+    this.links.replaceChildren(...linksOf(values, brokers, sides));
+    brokers.forEach((id, place) => {
+      const { classList } = this.heads.get(id).column;
+      classList.toggle("cut-off", sideOf(id, sides) > 0);
+      classList.toggle("divided", place > 0 && sideOf(id, sides) !== sideOf(brokers[place - 1], sides));
+    });
   }
 
   /** Return the name of each row's topic or partition. */
@@ -103,9 +119,8 @@ class Brokers {
   }
 
   createRow(name) {
-    const hasGroup = this.group !== undefined;
-    if (!this.byName.has(name)) return new PartitionRow(name, [...this.heads.keys()], hasGroup, this.select);
-    return new TopicRow(name, 1 + this.heads.size + hasGroup, () => {
+    if (!this.byName.has(name)) return new PartitionRow(name, [...this.heads.keys()], this.has, this.select);
+    return new TopicRow(name, 1 + this.has.producer + this.heads.size, this.has.group, () => {
       this.topics.isOpen.set(name, !this.byName.get(name).isOpen);
       this.redraw();
     });
@@ -153,21 +168,42 @@ class Brokers {
     this.drawLogs();
   }
 
-  /** Draw what changes with each record: the logs and the consumer group. */
+  /** Draw what changes with each record: the logs and the clients. */
   drawLogs() {
-    const { values, group: name } = this;
-    const group = values[`group ${name}`];
-    const groups = keysOf(values, "group ");
+    const { values, writers } = this;
+    const topics = [...new Set(this.names.filter((name) => !this.byName.has(name)).map(topicOf))];
+    const groups = new Map(topics.map((topic) => [topic, this.groupOf(topic)]));
+    const shown = [...new Set(groups.values())].filter((name) => name !== undefined);
+    const allGroups = keysOf(values, "group ");
+    const producers = keysOf(values, "producer ").map((name) => values[`producer ${name}`]);
+    const written = new Set(producers.flatMap((one) => (one.records_per_s !== 0 && one.partitions) || []));
     for (const row of this.rows) {
-      if (row instanceof TopicRow) row.draw(this.byName.get(row.name), values, groups);
-      else row.drawLogs(values, group);
+      if (row instanceof TopicRow) {
+        const readers = allGroups.filter((group) => values[`group ${group}`].topics.includes(row.name));
+        row.draw(this.byName.get(row.name), values, writers.get(row.name) ?? [], readers);
+        row.group.draw(shown.length > 1 ? groups.get(row.name) : undefined, values);
+      } else {
+        row.drawLogs(values, values[`group ${groups.get(topicOf(row.name))}`]);
+        row.drawProducer(values, written.has(row.name), this.lostSinceMs);
+      }
     }
-    this.legend.at(-2).hidden = !group;
+    this.legend.at(-2).hidden = !shown.length;
     this.hadTransaction ||= this.rows.some((row) => row.hasTransaction); // short transactions must not make it flicker
     this.legend.at(-1).hidden = !this.hadTransaction;
-    setText(this.groupName, name ?? "");
-    setText(this.groupState, group ? stateOfGroup(group, values) : "");
-    this.groupState.classList.toggle("unstable", this.groupState.textContent !== "Stable");
+    // If the topics have different groups, each is named in its topic's heading instead.
+    this.group.draw(shown.length === 1 ? shown[0] : undefined, values);
+    this.drawProducers([...new Set(topics.flatMap((topic) => writers.get(topic) ?? []))]);
+  }
+
+  /** Draw the head of the producers' column. */
+  drawProducers(names) {
+    const producers = names.map((name) => this.values[`producer ${name}`]);
+    const acks = [...new Set(producers.map((producer) => producer.acks))].filter(Boolean).sort();
+    const rates = producers.map((producer) => producer.records_per_s);
+    const rate = rates.length > 0 && !rates.includes(null) && Math.round(rates.reduce((sum, one) => sum + one));
+    setText(this.producer.name, names.length > 1 ? `${names.length} producers` : (names[0] ?? ""));
+    setText(this.producer.acks, acks.length ? `acks=${acks.join(", ")}` : "");
+    setText(this.producer.rate, rate === false ? "" : `${compact.format(rate)} records/s`);
   }
 
   /** Count the partitions that have each problem, under the name of Kafka's metric. */
@@ -180,24 +216,28 @@ class Brokers {
     this.counts.replaceChildren(...counts.filter(Boolean));
   }
 
-  build(brokers, hasGroup) {
+  /** Build the table's head. `has` says whether there is a column for the `producer` and for the `group`. */
+  build(brokers, has) {
     this.heads = new Map(brokers.map((id) => [id, this.buildHead(id)]));
     [this.start, this.rows] = [null, []];
-    [this.groupName, this.groupState] = [element("b", { class: "name" }), element("span", { class: "state" })];
+    this.group = new GroupLabel();
+    this.producer = { name: element("b", { class: "name" }), acks: element("b"), rate: element("small") };
     this.links = element("div", { class: "links" });
     const heads = [...this.heads.values()];
     this.corner = element("span");
     const columns = element("small", {}, element("span", {}, "owner"), element("span", {}, "lag"));
-    const group =
-      hasGroup && element("th", { scope: "col", class: "consumer" }, this.groupName, this.groupState, columns);
+    const group = has.group && element("th", { scope: "col", class: "consumer" }, this.group.parts, columns);
+    const producer = has.producer && element("th", { scope: "col", class: "producer" }, Object.values(this.producer));
     const { classList, style } = this.table.parentNode;
     classList.toggle("many", brokers.length > 5);
-    classList.toggle("with-group", hasGroup);
+    classList.toggle("with-producer", has.producer);
+    classList.toggle("with-group", has.group);
     classList.toggle("crowded", brokers.length > 8);
     style.setProperty("--brokers", brokers.length);
     const names = element("td", {}, this.corner, this.links);
     this.table.replaceChildren(
-      element("thead", {}, element("tr", {}, names, ...heads.map((part) => part.head), group)),
+      element("colgroup", {}, element("col", { span: 1 + has.producer }), ...heads.map((part) => part.column)),
+      element("thead", {}, element("tr", {}, names, producer, ...heads.map((part) => part.head), group)),
       element("tbody"),
     );
   }
@@ -211,7 +251,7 @@ class Brokers {
     const number = element("b", {}, element("small", {}, "broker "), `${id}`);
     const epoch = element("span", { class: "epoch" });
     const head = element("th", { scope: "col" }, element("span", { class: "broker" }, ring, number), state, epoch);
-    return { left, state, epoch, head };
+    return { left, state, epoch, head, column: element("col") };
   }
 
   drawBroker(id, values) {

@@ -10,6 +10,8 @@ class Clients {
     this.section = section;
     this.act = act;
     this.redraw = redraw;
+    this.choices = []; // the groups that the user has selected, the latest last
+    this.shown = new Map(); // the group that the grid has last shown for each topic
     this.producers = element("ul", { class: "producers" });
     this.groups = element("ul", { class: "groups" });
     this.empty = element("p", { class: "empty" }, "No client writes or reads.");
@@ -35,19 +37,33 @@ class Clients {
     return element("span", { class: "traffic" }, acks, this.start, this.add, this.stop);
   }
 
-  /** Return the group that the grid shows: the user's choice, or else one with members, preferably on `topic`. */
-  chosen(values, topic, isOnlyTopic) {
-    const choice = values[`group ${this.choice}`];
-    if (choice && (!isOnlyTopic || choice.topics.includes(topic))) return this.choice;
-    const rank = (name) => {
-      const { members, topics } = values[`group ${name}`];
-      return members.length ? 1 + 2 * topics.includes(topic) + (name === this.shown) : 0;
+  /** Return a function that names the group for a topic's rows, or returns undefined if no group reads the topic.
+   *
+   * That is the user's latest choice. Otherwise a group with a silent member comes first, because the headline is
+   * about it, and then one with members. Among equals, the rows keep their group. */
+  groupChooser(values) {
+    const readers = new Map();
+    for (const name of keysOf(values, "group ")) {
+      const { topics, offsets } = values[`group ${name}`];
+      for (const topic of new Set([...topics, ...Object.keys(offsets).map(topicOf)]))
+        readers.set(topic, [...(readers.get(topic) ?? []), name]);
+    }
+    return (topic) => {
+      const names = readers.get(topic) ?? [];
+      const withMembers = names.filter((name) => values[`group ${name}`].members.length);
+      const withSilent = withMembers.filter((name) =>
+        ownedBySilent(values[`group ${name}`], values).some((partition) => topicOf(partition) === topic),
+      );
+      const best = [withSilent, withMembers].find((candidates) => candidates.length) ?? names;
+      const kept = best.find((name) => name === this.shown.get(topic));
+      this.shown.set(topic, this.choices.findLast((name) => names.includes(name)) ?? kept ?? best[0]);
+      return this.shown.get(topic);
     };
-    return (this.shown = keysOf(values, "group ").sort((a, b) => rank(b) - rank(a))[0]);
   }
 
   /** Draw the clients. The buttons act on the `present` values. `faultName(id)` names the fault before a gap. */
-  draw(values, present, chosen, faultName) {
+  draw(values, present, faultName) {
+    const shown = new Set(this.shown.values());
     this.present = present;
     const [groups, demos] = [keysOf(values, "group "), keysOf(values, "demo ")];
     const isProducer = (name) => values[`demo ${name}`].acks !== null;
@@ -60,7 +76,7 @@ class Clients {
     const [rows, outsiders] = [new Map(), new Set(demos.filter((name) => !isProducer(name)))];
     for (const name of groups) {
       const { members } = values[`group ${name}`];
-      rows.set(`group ${name}`, (row) => this.drawGroup(row, name, values, name === chosen));
+      rows.set(`group ${name}`, (row) => this.drawGroup(row, name, values, shown.has(name)));
       for (const member of members.toSorted((a, b) => naturally(a.letter, b.letter))) {
         rows.set(`member ${name} ${member.member_id}`, (row) => this.drawMember(row, member, members, values));
         outsiders.delete(member.client_id);
@@ -79,7 +95,7 @@ class Clients {
 
   drawProducer(row, name, values, faultName) {
     const { records_per_s: rate = null, errors = {}, longest_gap: gap } = values[`producer ${name}`] ?? {};
-    const acks = values[`demo ${name}`]?.acks;
+    const acks = values[`demo ${name}`]?.acks ?? values[`producer ${name}`].acks;
     const facts = [acks && `acks=${acks}`, rate !== null && `${Math.round(rate)} records/s`];
     this.drawClient(row, name, facts.filter(Boolean).join(", "), values);
     if (!row.gap)
@@ -97,7 +113,7 @@ class Clients {
   drawGroup(row, name, values, isChosen) {
     const group = values[`group ${name}`];
     const choose = () => {
-      this.choice = name;
+      this.choices = [...this.choices.filter((other) => other !== name), name];
       this.redraw();
     };
     if (!row.facts) row.append(button({ class: "name", onclick: choose }, name), (row.facts = element("span")));
@@ -110,8 +126,8 @@ class Clients {
   drawMember(row, member, members, values) {
     const isAmbiguous = members.filter((other) => other.client_id === member.client_id).length > 1;
     const id = isAmbiguous && `…${member.member_id.slice(-6)}`;
-    const isSilent = member.session && (values[`demo ${member.client_id}`]?.state ?? "live") === "live";
-    const facts = [id, isSilent && "silent", plural(member.partitions.length, "partition")].filter(Boolean).join(", ");
+    const isOverdue = member.session && (values[`demo ${member.client_id}`]?.state ?? "live") === "live";
+    const facts = [id, isOverdue && "silent", plural(member.partitions.length, "partition")].filter(Boolean).join(", ");
     if (!row.firstChild) row.append(element("span"));
     drawLetter(row.firstChild, member, values);
     this.drawClient(row, member.client_id, facts, values);
@@ -152,15 +168,47 @@ function lagOf(group, name, values) {
   return highWatermark === undefined || offset === undefined ? undefined : Math.max(0, highWatermark - offset);
 }
 
+/** Return the client ids of the producers of each topic. */
+function writersByTopic(values) {
+  const writers = new Map();
+  for (const name of keysOf(values, "producer "))
+    for (const topic of new Set(values[`producer ${name}`].partitions?.map(topicOf)))
+      writers.set(topic, [...(writers.get(topic) ?? []), name]);
+  return writers;
+}
+
+/** The name and the state of a group, above its column in the grid. */
+class GroupLabel {
+  constructor() {
+    this.parts = [element("b", { class: "name" }), element("span", { class: "state" })];
+  }
+
+  /** Draw the group `name`, or nothing if that is undefined. */
+  draw(name, values) {
+    const [label, state] = this.parts;
+    setText(label, name ?? "");
+    label.title = name ?? "";
+    setText(state, name === undefined ? "" : stateOfGroup(values[`group ${name}`], values));
+    state.classList.toggle("unstable", state.textContent !== "Stable");
+  }
+}
+
+const isSilent = ({ session, client_id }, values) =>
+  session || ["dead", "paused"].includes(values[`demo ${client_id}`]?.state);
+
+/** Return the partitions of a group's silent members. */
+const ownedBySilent = (group, values) =>
+  group.members.filter((member) => isSilent(member, values)).flatMap((member) => member.partitions);
+
 function stateOfGroup(group, values) {
   const coordinator = values[`broker ${group.coordinator}`];
   return coordinator?.state === "live" ? group.state : "no coordinator";
 }
 
 /** Draw a member's letter. Its place among the `MEMBER_COLOURS` gives it a colour, and a lane in the grid. */
-function drawLetter(node, { letter, session, client_id }, values) {
-  const isSilent = session || ["dead", "paused"].includes(values[`demo ${client_id}`]?.state);
+function drawLetter(node, member, values) {
+  const { letter } = member;
   const place = (letter.charCodeAt(letter.length - 1) - "A".charCodeAt(0)) % MEMBER_COLOURS;
-  node.className = `letter letter-${place}${isSilent ? " silent" : ""}`;
+  node.className = `letter letter-${place}${isSilent(member, values) ? " silent" : ""}`;
   setText(node, letter);
 }

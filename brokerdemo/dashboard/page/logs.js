@@ -7,18 +7,21 @@
 const COMMITTED_SHARE_MAX = 0.72; // the rest of the frame is for records above the high watermark
 const HALF_LENGTH_RECORDS = 50; // a log of this many records has half of that length
 
-/** Return what is known about a partition's logs: `replicas` by broker, the `highWatermark`, the `stable` offset. */
+/** Return what is known about a partition's logs: `replicas` by broker, the `highWatermark`, the `stable` offset,
+ * and the ranges of acknowledged records that are `lost`. */
 function logsOf(name, values) {
   const { leader, replicas: brokers } = values[`partition ${name}`];
   const replicas = new Map();
   for (const id of brokers) {
     if (!values[`log ${name} ${id}`]) continue;
     const [start, end, highWatermark, epochs] = values[`log ${name} ${id}`];
-    replicas.set(id, { start, end, highWatermark, epochs, truncated: values[`truncated ${name} ${id}`] });
+    const [truncated, writes] = [values[`truncated ${name} ${id}`], values[`writes ${name} ${id}`]];
+    replicas.set(id, { start, end, highWatermark, epochs, truncated, hasAcked: writes?.acked > 0 });
   }
   const known = [...replicas.values()].map((log) => log.highWatermark);
   const highWatermark = replicas.get(leader)?.highWatermark ?? (known.length ? Math.max(...known) : undefined);
-  return { replicas, highWatermark, stable: values[`stable ${name} ${leader}`], leader: replicas.get(leader) };
+  const [stable, lost = []] = [values[`stable ${name} ${leader}`], values[`lost ${name}`]];
+  return { replicas, highWatermark, stable, lost, leader: replicas.get(leader) };
 }
 
 /** Return a function that maps an offset to a share of the frame. */
@@ -34,12 +37,14 @@ function scaleOf({ replicas, highWatermark }) {
   };
 }
 
-/** Return the offset up to which a log has committed records. A deposed leader has others at the same offsets. */
-function committedEnd(log, { highWatermark, leader }) {
+/** Return the offset from which a deposed leader has other records than its successor, or Infinity. */
+function divergesAt(log, { leader }) {
   const lastEpoch = log.epochs.at(-1)?.[0] ?? Infinity;
-  const divergesAt = leader?.epochs.find(([epoch]) => epoch > lastEpoch)?.[1] ?? Infinity;
-  return Math.min(log.end, highWatermark, divergesAt);
+  return leader?.epochs.find(([epoch]) => epoch > lastEpoch)?.[1] ?? Infinity;
 }
+
+/** Return true if some of the offsets from `from` up to `to` were acknowledged, and are lost. */
+const hasLost = ({ lost }, from, to) => lost.some((range) => Math.max(from, range.from) < Math.min(to, range.to));
 
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 4 });
 const offsetText = (offset) => (offset < 1e6 ? `${offset}` : compact.format(offset));
@@ -54,7 +59,7 @@ class Log {
 
   /** Draw one of a partition's `logs`, and the offset up to which a group has `consumed`. Each may be undefined. */
   draw(log, logs, scale, consumed) {
-    const committed = log && committedEnd(log, logs);
+    const committed = log && Math.min(log.end, logs.highWatermark, divergesAt(log, logs));
     const place = (part, isShown, from, to) => {
       part.hidden = !isShown;
       if (!isShown) return;
@@ -64,12 +69,15 @@ class Log {
     place(this.committed, committed > (log?.start ?? 0), log?.start ?? -Infinity, committed);
     place(this.undecided, logs.stable < committed, logs.stable, committed);
     place(this.uncommitted, log?.end > committed, committed, log?.end);
+    const isLost = log && hasLost(logs, divergesAt(log, logs), log.end);
+    this.uncommitted.dataset.writes = isLost ? "lost" : log?.hasAcked ? "acked" : "";
     place(this.watermark, log, logs.highWatermark);
     place(this.unconsumed, log && consumed < logs.highWatermark, consumed, logs.highWatermark);
     place(this.consumed, log && consumed !== undefined, consumed);
     place(this.end, log, log?.end);
     this.end.style.translate = `-${this.end.style.left}`; // keeps the number within the frame
     this.removed.hidden = !log?.truncated;
+    this.removed.classList.toggle("was-acked", Boolean(log?.truncated) && hasLost(logs, ...log.truncated));
     setText(this.removed, log?.truncated ? `✂ ${log.truncated[1] - log.truncated[0]}` : "");
     setText(this.end, log ? offsetText(log.end) : "");
   }

@@ -7,7 +7,7 @@ const at = (id) => document.getElementById(id);
 const recording = JSON.parse(at("recording")?.textContent ?? null);
 
 // The keys of the values that are polled. They change all the time, but never the roles in the table.
-const SAMPLED = /^(log|truncated|stable|group|producer|demo|headline|recent|has_writers|remote)\b/;
+const SAMPLED = /^(log|truncated|stable|writes|group|producer|demo|headline|recent|has_writers|remote)\b/;
 
 const present = { values: {}, acks: { partitions: [], since_ms: 0 }, clockMs: 0, isConnected: false };
 let notice = null; // a {title, detail} that replaces the headline for a few seconds
@@ -20,6 +20,7 @@ const brokers = new Brokers(at("brokers"), (name) => select(name === selected ? 
 const controls = command && new BrokerControls(at("brokers"), command);
 const partition = new PartitionDetail(at("partition"), () => select(null));
 const clients = new Clients(at("clients"), command, redraw);
+const answers = new Answers(brokers.answers, at("harm"), redraw);
 const znodes = new Znodes(at("znodes"), command);
 const writes = new Writes(at("writes"));
 const waterfall = new Waterfall(at("faults"), (id) => scheduler.watch(id));
@@ -42,11 +43,12 @@ const faultOf = (id) => present.values[`fault ${id}`];
 
 /** Draw the brokers, the partitions and the clients. If `onlySampled`, nothing but logs and clients has changed. */
 function drawCluster(values, atMs, { moves, onlySampled } = {}) {
-  const group = clients.chosen(values, (selected ?? brokers.names?.[0])?.split("/")[0], brokers.isProjected);
-  brokers.draw(values, atMs, { group, selected, moves, onlySampled });
+  const groupOf = clients.groupChooser(values);
+  const lostSinceMs = player.open ? player.replay.t0_ms : answers.lostSinceMs;
+  brokers.draw(values, atMs, { groupOf, selected, lostSinceMs, moves, onlySampled });
   controls?.draw([...brokers.heads.keys()], present.values);
-  partition.draw(selected, values, values[`group ${group}`]);
-  clients.draw(values, present.values, group, (id) => faultOf(player.open ? player.replay.fault : id)?.name ?? id);
+  partition.draw(selected, values, selected && values[`group ${groupOf(topicOf(selected))}`]);
+  clients.draw(values, present.values, (id) => faultOf(player.open ? player.replay.fault : id)?.name ?? id);
   const isWriting = (name) => values[`producer ${name}`].records_per_s !== 0;
   document.body.classList.toggle("with-clients", values.has_writers ?? keysOf(values, "producer ").some(isWriting));
 }
@@ -116,11 +118,11 @@ function drawPresent(causes) {
   if (live) drawName(name);
   at("unsafe").hidden = !unsafe;
   setText(at("unsafe"), unsafe ?? "");
+  drawAnswers();
   drawCluster(values, nowMs());
   znodes.draw(values, values, causes);
   waterfall.draw(values, null);
   at("time").hidden = true;
-  drawHarm();
   drawNow();
   at("watch").hidden = !lastFault();
   if (live) drawConnection(present.isConnected);
@@ -162,7 +164,7 @@ function fitHeadline() {
   for (const row of list.children) row.hidden = false;
   list.style.fontSize = "";
   for (const row of [...list.children].slice(0, -2)) row.hidden = list.offsetHeight > at("recent").clientHeight + 1;
-  ["recent", "title", "detail", "harm"].map(at).forEach(fit);
+  [...["recent", "title", "detail", "answers"].map(at), answers.text].forEach(fit);
   for (const problem of at("more").children) {
     problem.style.fontSize = "";
     problem.style.fontSize = `${Math.min(100, (96 * at("more").clientWidth) / problem.offsetWidth)}%`;
@@ -170,17 +172,8 @@ function fitHeadline() {
 }
 addEventListener("resize", fitHeadline);
 
-/** Show the latest fault that lost records, or else the latest with truncated, duplicated or unreadable ones. */
-function drawHarm() {
-  const harmful = faultsInOrder()
-    .map(faultOf)
-    .filter((fault) => fault.harm || fault.truncated);
-  const fault = harmful.findLast(({ lost }) => lost) ?? harmful.at(-1);
-  at("harm").hidden = !fault || (player.open && (predict.isOn || !live)); // such a replay reveals the loss itself
-  if (at("harm").hidden) return;
-  const harms = [fault.harm, fault.truncated && `✂ ${fault.truncations}`].filter(Boolean);
-  at("harm").classList.toggle("warning", !fault.harm);
-  setFittedText(at("harm"), `${harms.join("; ")} (after ${fault.name})`);
+function drawAnswers() {
+  answers.draw(scheduler.keepsOutcomeSecret ? [] : faultsInOrder().map(faultOf));
 }
 
 function drawName(name = "default") {
@@ -228,10 +221,10 @@ function announce(text, forMs) {
 
 function drawReplayed(causes) {
   const { values, replay, moved, index } = player;
+  drawAnswers();
   drawCluster(values, replay.t0_ms + player.msAt(index), { moves: moved });
   znodes.draw(values, present.values, causes);
   waterfall.draw(present.values, replay.fault);
-  drawHarm();
 }
 
 function drawMoment({ causes, step, ms, pace }) {

@@ -40,7 +40,7 @@ class PartitionDetail {
     const rows = bounds.flatMap((from, index) => {
       const to = bounds[index + 1];
       if (to === undefined) return marksAt(from);
-      const cells = partition.replicas.map((id) => epochCell(logs.replicas.get(id), logs.leader, from));
+      const cells = partition.replicas.map((id) => epochCell(logs.replicas.get(id), logs, from));
       return [...marksAt(from), row("", to - from > 1 ? `${from}–${to - 1}` : `${from}`, cells)];
     });
     const heads = partition.replicas.map((id) => {
@@ -67,14 +67,18 @@ function boundsOf({ replicas, highWatermark, stable }, consumed) {
 }
 
 /** Return the cell for a log's records from `offset` on, and mark it if the leader has other records there. */
-function epochCell(log, leader, offset) {
+function epochCell(log, logs, offset) {
+  const { leader } = logs;
   const has = (one) => offset < one?.end && offset >= (one.start ?? Infinity);
   const epochOf = (one) => one.epochs.findLast(([, start]) => start <= offset)?.[0];
   const wasRemoved = offset >= log?.truncated?.[0] && offset < log.truncated[1];
-  if (!has(log)) return element("td", { class: wasRemoved && "was-removed" }, wasRemoved ? "✂ removed" : "");
+  const isLost = hasLost(logs, offset, offset + 1);
+  if (!has(log) && !wasRemoved) return element("td");
+  if (!has(log)) return element("td", { class: isLost && "was-acked" }, isLost ? "✂ lost" : "✂ removed");
   const epoch = epochOf(log);
   if (epoch === undefined) return element("td", {}, "older");
   const diverges = has(leader) && epoch < epochOf(leader);
   const text = `${wasRemoved ? "✂ " : ""}${diverges ? "≠ " : ""}epoch ${epoch}`;
-  return element("td", { class: `epoch-${epoch % EPOCH_COLOURS}${diverges ? " diverges" : ""}` }, text);
+  const marks = diverges ? (isLost ? " diverges was-acked" : " diverges") : "";
+  return element("td", { class: `epoch-${epoch % EPOCH_COLOURS}${marks}` }, text, diverges && isLost && ", lost");
 }

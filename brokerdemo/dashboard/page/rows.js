@@ -1,4 +1,4 @@
-// Draws the row of one partition: whether it takes writes, a log on each of its brokers, and its consumer.
+// Draws the row of one partition: whether it takes writes, its producer, a log on each broker, and its consumer.
 //
 // A disc marks the leader. A log has a solid frame while it is in the ISR, and is grey while its broker is away.
 "use strict";
@@ -17,8 +17,9 @@ const NOTE_MAX = 17; // the characters that fit under a partition's name
 const OUTAGES = { offline: "offline", rejecting: "rejects", waiting: "waits" };
 
 class PartitionRow {
-  /** `select(name)` is called when the user selects the partition. */
-  constructor(name, brokers, hasGroup, select) {
+  /** `has` says whether there are columns for the `producer` and the `group`.
+   * `select(name)` is called when the user selects the partition. */
+  constructor(name, brokers, has, select) {
     this.name = name;
     this.epoch = element("span", { class: "epoch" });
     this.note = element("small", { class: "note" });
@@ -33,8 +34,10 @@ class PartitionRow {
     this.cells = new Map(brokers.map((id) => [id, element("td")]));
     this.logs = new Map();
     [this.owner, this.lag] = [element("span"), element("b", { class: "lag" })];
-    const consumer = hasGroup && element("td", { class: "consumer" }, this.owner, this.lag);
-    this.line = element("tr", {}, element("th", { scope: "row" }, this.button), ...this.cells.values(), consumer);
+    const consumer = has.group && element("td", { class: "consumer" }, this.owner, this.lag);
+    this.producer = element("td", { class: "producer" }, element("b"), element("small"));
+    const cells = [has.producer && this.producer, ...this.cells.values(), consumer];
+    this.line = element("tr", {}, element("th", { scope: "row" }, this.button), cells);
   }
 
   /** Draw the roles of the replicas. */
@@ -83,17 +86,42 @@ class PartitionRow {
     const stable = this.hasTransaction && `LSO ${offsetText(logs.stable)}`;
     const notes = [OUTAGES[this.outage] ?? stable, watermark].filter(Boolean);
     setText(this.note, notes.join(", ").length > NOTE_MAX ? notes[0] : notes.join(", "));
-    if (!group) return;
-    const owner = group.members.find((member) => member.partitions.includes(this.name));
-    const isRead = this.name in group.offsets || group.topics.includes(this.name.split("/")[0]);
+    const owner = group?.members.find((member) => member.partitions.includes(this.name));
+    const isRead = group && (this.name in group.offsets || group.topics.includes(topicOf(this.name)));
     if (owner) drawLetter(this.owner, owner, values);
     else {
       this.owner.className = isRead ? "unowned" : "";
       setText(this.owner, isRead ? "nobody" : "");
     }
-    const lag = lagOf(group, this.name, values);
+    const lag = group && lagOf(group, this.name, values);
     setText(this.lag, lag === undefined ? "" : offsetText(lag));
   }
+
+  /** Draw what has become of the producers' latest records, or else an arrow if the partition `isWritten`. */
+  drawProducer(values, isWritten, lostSinceMs) {
+    if (!values[`partition ${this.name}`]) return;
+    const usual = [isWritten && !this.outage ? "flowing" : "", "", ""];
+    const [kind, text, note] = fateOfWrites(this.name, values, lostSinceMs) ?? usual;
+    this.producer.dataset.writes = kind;
+    setText(this.producer.firstChild, text);
+    setText(this.producer.lastChild, note);
+  }
+}
+
+/** Return the worst that has happened to a partition's latest records, as [kind, text, note], or null if nothing. */
+function fateOfWrites(name, values, lostSinceMs) {
+  const lost = (values[`lost ${name}`] ?? []).filter((range) => range.at_ms >= lostSinceMs);
+  const count = lost.reduce((sum, { from, to }) => sum + to - from, 0);
+  if (count) return ["lost", `${lost.every((range) => range.is_exact) ? "" : "≤ "}${count} lost`, "although acked"];
+  // The last sample of a dead or paused broker is older than the fault, so its counts prove nothing.
+  const isRunning = (id) => !["dead", "paused"].includes(values[`broker ${id}`]?.state);
+  const writesOn = (id) => (isRunning(id) && values[`writes ${name} ${id}`]) || {};
+  const { leader, replicas } = values[`partition ${name}`];
+  const alone = replicas.find((id) => writesOn(id).only_here);
+  if (alone !== undefined) return ["acked", `${writesOn(alone).only_here} acked`, `only on broker ${alone}`];
+  const { waiting, acked } = writesOn(leader);
+  if (waiting) return ["waiting", `${waiting} waiting`, "for an ack"];
+  return acked ? ["acked", `${acked} acked`, "above the HW"] : null;
 }
 
 /** Return a broker's role in a partition as a key of ROLES, if it has one. */

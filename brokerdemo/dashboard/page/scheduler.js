@@ -24,9 +24,14 @@ class ReplayScheduler {
   constructor(player, predict, { load, announce, showLive }) {
     Object.assign(this, { player, predict, load, announce, showLive });
     // Each transition creates a new object, so a timer or a request can tell whether its state still holds.
-    // `id` is the fault. `truncated` is only set for an automatic replay: the count when it was announced.
+    // `id` is the fault. `endsAtLoss` is true for an automatic replay that was announced before any loss.
     this.state = { name: LIVE };
     this.wasPlayed = null; // by known fault: true once its replay must no longer start by itself
+  }
+
+  /** True while a replay is open or about to begin. The page then does not tell how the fault ends. */
+  get keepsOutcomeSecret() {
+    return this.player.open || [ANNOUNCED, ASKING, LOADING].includes(this.state.name);
   }
 
   /** Note the faults that the page finds when it opens. Those that are complete are not played by themselves. */
@@ -43,7 +48,7 @@ class ReplayScheduler {
 
   /** Handle an update of a fault. Once its failover is over, play that, and only once. Later changes are shown live. */
   heardOf(id) {
-    const { complete, failover_ms, truncated } = faultOf(id);
+    const { complete, failover_ms, lost } = faultOf(id);
     if (!this.wasPlayed.has(id)) {
       this.wasPlayed.set(id, false);
       this.interrupt();
@@ -52,7 +57,7 @@ class ReplayScheduler {
     if (this.state.id === id && this.state.name === INCOMPLETE && complete) this.watch(id);
     // A loss of records matters more than the rest of the replay, unless the user has stopped that to look at it.
     const isStopped = this.player.open && !this.player.playing;
-    if (this.state.id === id && truncated > this.state.truncated && !isStopped) this.interrupt();
+    if (this.state.id === id && lost && this.state.endsAtLoss && !isStopped) this.interrupt();
     if (failover_ms && !this.wasPlayed.get(id)) this.playFailover(id);
   }
 
@@ -60,11 +65,11 @@ class ReplayScheduler {
   playFailover(id) {
     this.wasPlayed.set(id, true);
     if (still.matches || this.player.open || id !== faultsInOrder().at(-1)) return;
-    const { verdict, truncated } = faultOf(id);
-    this.announce({ ...verdict, fault: id }, VERDICT_MS);
+    const { verdict, lost } = faultOf(id);
     // Without fencing, a loss does not end the replay, because only the replay shows the two leaders.
-    const automatic = present.values.cluster?.unsafe ? {} : { truncated };
+    const automatic = { endsAtLoss: !lost && !present.values.cluster?.unsafe };
     const state = (this.state = { name: ANNOUNCED, id, ...automatic });
+    this.announce({ ...verdict, fault: id }, VERDICT_MS);
     const play = () => this.watch(id, faultOf(id).failover_ms + OUTCOME_MS, automatic);
     setTimeout(() => this.state === state && play(), VERDICT_MS);
   }
@@ -85,7 +90,7 @@ class ReplayScheduler {
     if (!replay) return void (this.state = { name: this.player.open ? SHOWN : LIVE });
     enter(SHOWN);
     // A stock producer may need a second or two to find the new leader, and its gap belongs to the failover.
-    const gapMs = replay.steps.find((step) => step.title && step.event === "brokers_sampled")?.ms ?? 0;
+    const gapMs = replay.gap_ms;
     this.player.load({ ...replay, steps: replay.steps.filter((step) => step.ms <= Math.max(untilMs, gapMs)) });
   }
 

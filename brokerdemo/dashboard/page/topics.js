@@ -4,7 +4,7 @@
 const ROWS_MAX = 6; // the projector shows this many partitions, and a longer table folds its idle topics
 const SHORT_NAME = 7; // a topic name with more characters does not fit into a row
 const TRAFFIC_FOR_MS = 60_000;
-const WEIGHTS = { down: 8, traffic: 4, problem: 2, records: 1 };
+const WEIGHTS = { down: 16, silent: 8, traffic: 4, problem: 2, records: 1 };
 
 const topicOf = (partition) => partition.slice(0, partition.lastIndexOf("/"));
 
@@ -32,6 +32,8 @@ class Topics {
       topics.get(topicOf(partition)).push(partition);
     }
     if (!this.isHeld) {
+      const owned = keysOf(values, "group ").flatMap((name) => ownedBySilent(values[`group ${name}`], values));
+      this.silent = new Set(owned.map(topicOf)); // the topics that have a silent consumer
       this.weights = new Map([...topics].map(([name, own]) => [name, this.weigh(name, own, values, moves)]));
       this.openFrom = all.length > ROWS_MAX ? Math.min(WEIGHTS.problem, Math.max(...this.weights.values())) : 0;
     }
@@ -48,6 +50,7 @@ class Topics {
       down: !moves && partitions.some(isDown),
       traffic: performance.now() - this.writtenMs.get(topic) < TRAFFIC_FOR_MS,
       problem: partitions.some((name) => (moves ? moves.has(name) : `problems ${name}` in values)),
+      silent: this.silent.has(topic),
       records: partitions.some((name) => logsOf(name, values).highWatermark > 0),
     };
     return Object.keys(has).reduce((sum, key) => sum + has[key] * WEIGHTS[key], 0);
@@ -55,7 +58,7 @@ class Topics {
 
   /** Return the projector's topic, and its partitions. If not all fit, those that move or have problems are shown. */
   projected(topics, values, moves) {
-    const activity = ({ name }) => this.weights.get(name) & (WEIGHTS.traffic | WEIGHTS.records);
+    const activity = ({ name }) => this.weights.get(name) & (WEIGHTS.silent | WEIGHTS.traffic | WEIGHTS.records);
     const topic =
       topics.find(({ name }) => name === this.choice) ?? topics.toSorted((a, b) => activity(b) - activity(a))[0];
     const matters = (name) => (moves ? moves.has(name) : `problems ${name}` in values);
@@ -66,19 +69,24 @@ class Topics {
 
 /** The heading above a topic's partitions, which folds them. */
 class TopicRow {
-  constructor(name, columns, toggle) {
+  constructor(name, columns, hasGroup, toggle) {
     this.name = name;
     this.facts = element("small");
     this.button = button({ onclick: toggle, title: name }, element("b", {}, name), this.facts);
-    this.line = element("tr", { class: "topic" }, element("td", { colspan: columns }, this.button));
+    this.group = new GroupLabel();
+    const group = hasGroup && element("td", { class: "consumer" }, this.group.parts);
+    this.line = element("tr", { class: "topic" }, element("td", { colspan: columns }, this.button), group);
   }
 
-  draw({ partitions, isOpen }, values, groups) {
+  draw({ partitions, isOpen }, values, writers, readers) {
     const problems = partitions.filter((name) => `problems ${name}` in values).length;
     this.button.setAttribute("aria-expanded", isOpen);
     this.facts.classList.toggle("unstable", problems > 0);
-    const readers = groups.filter((group) => values[`group ${group}`].topics.includes(this.name));
-    const facts = [problems && `${problems} with a problem`, readers.length && `read by ${readers.join(", ")}`];
+    const facts = [
+      problems && `${problems} with a problem`,
+      writers.length && `written by ${writers.join(", ")}`,
+      readers.length && `read by ${readers.join(", ")}`,
+    ];
     setText(this.facts, [plural(partitions.length, "partition"), ...facts.filter(Boolean)].join(", "));
   }
 }

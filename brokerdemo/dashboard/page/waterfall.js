@@ -37,8 +37,9 @@ class Waterfall {
     this.list.replaceChildren(...faults.map((fault) => this.row(fault, fault.id === chosen, longestMs)));
   }
 
+  /** Create a fault's row. That of the open replay does not give its loss away. */
   row(fault, isChosen, longestMs) {
-    const lost = fault.lost ? `${fault.lost} lost` : fault.truncated ? `${fault.truncated} truncated` : "";
+    const lost = fault.lost && !isChosen ? `${fault.is_loss_exact ? "" : "up to "}${fault.lost} lost` : "";
     const name = `${fault.run ? `run ${fault.run}: ` : ""}${fault.name}`;
     const bar = fault.stages.map((stage) => {
       const part = element("i", { class: `stage ${stage.name === "detected" ? "detected" : "recovered"}` });

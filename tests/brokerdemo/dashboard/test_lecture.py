@@ -104,7 +104,8 @@ def test_the_projector_shows_what_the_plan_promises(lecture, page, tmp_path):
     page.get_by_role("button", name="Start traffic").click()
     lecture.type("restart")
     lecture.type("cut")
-    lecture.sees(r"Broker \d truncates \d+ records of demo/0", "that the leader lacks")
+    lecture.sees(r"records of demo/0.* are acknowledged, but only on broker \d", "before its followers have it")
+    page.locator("#harm").get_by_text("acknowledged records of demo/0").wait_for(timeout=90_000)
 
     # Minute 45: the exercise runs in the terminal.
     lecture.type("exercise 7")
@@ -118,7 +119,7 @@ def test_the_projector_shows_what_the_plan_promises(lecture, page, tmp_path):
     assert re.search(r"acks=1: [1-9]\d* of", lecture.type("--acks 1"))
     lecture.sees("demo/0 has two leaders", "believes that it leads")
     assert page.locator("tbody .token.stale").count() > 0
-    assert re.match(r"[1-9]\d* of \d+ acknowledged records lost \(acks=1", page.locator("#harm").inner_text())
+    page.locator("#harm").get_by_text(re.compile(r"[1-9].* lost \(acks=1")).wait_for(timeout=90_000)
     assert re.search(r"acks=all: 0 of [1-9]", lecture.type("--acks all"))
     lecture.sees(r"Broker \d is")
     lecture.type("down")

@@ -3,6 +3,8 @@
 import pytest
 
 from brokerdemo.dashboard.live_view import LiveView
+from brokerdemo.dashboard.recording import Recording
+from brokerdemo.durations import readable_ms
 from tests.brokerdemo.dashboard.test_headline import status
 from tests.brokerdemo.dashboard.test_sample_values import truncation
 from tests.brokerdemo.observe.recorded import START_MS, Log, t_ns
@@ -11,11 +13,12 @@ SERVED = "Every partition is served."
 WRITING = {"shop": {"records_per_s": 5.0, "errors": {}, "longest_gap": None}}
 
 
-def sample(ms, ends=(5, 5, 5), watermark=5, *, members=(), stable=None, producers=WRITING):
+def sample(ms, ends=(5, 5, 5), watermark=5, *, members=(), stable=None, producers=WRITING, **of_leader):
     logs = [
         {"broker": broker, "t_ns": t_ns(ms), "partitions": {"t/0": [0, end, watermark, []]}, "stable": stable or {}}
         for broker, end in enumerate(ends, 1)
     ]
+    logs[0] |= {name: {"t/0": value} for name, value in of_leader.items()}
     return {"logs": logs, "groups": {"g": {"members": members, "offsets": {"t/0": 2}}}, "producers": producers}
 
 
@@ -67,16 +70,82 @@ def test_only_a_transaction_that_stays_open_is_the_title():
     assert (page.title(9_000), "stable t/0 1" in page.view.values) == (SERVED, False)
 
 
-def test_truncations_add_up_in_the_title_the_summary_and_the_quiz():
+def cut_leader(**of_leader):
+    """Return a page on which broker 1 was cut off with 4 records that its followers lack, and was replaced."""
     page = Page()
     page.add(-5, "brokers_sampled", **sample(-5))
-    page.inject(0, "cut", 1, peers=[2, 3])
-    for ms, broker, first in ((4_000, 1, 5), (5_000, 1, 20), (5_001, 3, 20)):  # two replicas had the same records
-        offsets = {"broker": broker, "from_offset": first, "to_offset": first + 4}
-        page.events.append({**truncation(ms), **offsets, "seq": len(page.events) + 1})
-    assert [page.title(ms) for ms in (30_000, 90_000)] == ["Broker 1 truncates 8 records of t/0.", SERVED]
+    page.inject(0, "cut", 1, peers=[2, 3, 4, "coordination"], counts_acks=True)
+    for ms, end in ((100, 6), (700, 9)):
+        page.add(ms, "brokers_sampled", **sample(ms, (end, 5, 5), **{k: v - 9 + end for k, v in of_leader.items()}))
+    page.held_up = page.title(800, (9, 5, 5), **of_leader)
+    page.lose(1_500, 1, "session_timeout")
+    page.elect(1_510, 2, [2, 3])
+    page.check(1_600)
+    return page
+
+
+def heal_and_truncate(page):
+    page.heal(4_000, "f1")
+    page.register(4_010, 1)
+    page.events.append({**truncation(4_100), "seq": len(page.events) + 1})
+
+
+def test_acknowledged_records_are_followed_until_they_are_lost():
+    page = cut_leader(acked=9)
+    assert page.held_up == "4 records of t/0 are acknowledged, but only on broker 1."
+    assert page.captions().count("only on broker 1") == 1
+    assert page.held_up in page.captions()
+    page.add(
+        1_700, "records_lost", records=[{"partition": "t/0", "first": 5, "last": 8, "is_exact": True, "acks": ["1"]}]
+    )
+    page.title(1_800)
+    assert page.view.values["lost t/0"] == [{"from": 5, "to": 9, "is_exact": True, "at_ms": START_MS + 1_700}]
+    heal_and_truncate(page)
+    assert page.title(4_200).startswith("Broker 1 truncates 4 ")
     summary = page.view.values["fault f1"]
-    assert (summary["truncated"], summary["questions"][-1]["was"], summary["failover_ms"]) == (8, "8", None)
+    assert summary["harm"] == "4 acknowledged records of t/0 are lost (acks=1)"
+    assert summary["answers"][0] == (f"{summary['harm']}.", "bad")
+    assert summary["lost"] == 4
+    assert summary["questions"][-1]["was"] == "4"
+
+
+def test_a_truncation_of_unacknowledged_records_raises_no_alarm():
+    page = cut_leader(waiting=4)
+    assert "4 records of t/0 wait for an acknowledgement." in page.captions()
+    heal_and_truncate(page)
+    assert "truncates" not in page.title(4_200)
+    summary = page.view.values["fault f1"]
+    assert summary["harm"] == ""
+    assert summary["lost"] is None
+    assert [role for _, role in summary["answers"]] == ["good", ""]
+    assert summary["answers"][1][0].startswith("t/0 took no writes")
+    assert summary["questions"][-1]["was"] == "0"
+
+
+def test_records_of_the_prober_that_were_not_read_back_raise_no_alarm():
+    page = Page()
+    page.fail_over(0, 1, 2, [2, 3])
+    check = {"event": "records_checked", "t_ns": t_ns(90), "fault": "f1", "acked": 5, "lost": 0, "unreadable": 2}
+    page.events.append({**check, "unavailable_ms": 40})
+    assert page.summary()["harm"] == ""
+    assert "not read back" in page.summary()["answers"][-1][0]
+
+
+def test_an_outage_that_lasts_keeps_growing_without_events():
+    page = Page()
+    page.inject(0, "cut", 1, peers=["clients"], counts_acks=True)
+    for seconds in (2, 300):
+        page.title(seconds * 1_000)
+        assert f"{readable_ms(seconds * 1_000)} so far" in page.view.values["fault f1"]["answers"][1][0]
+
+
+def test_a_replay_shows_the_high_watermark_that_waits_for_a_slow_follower():
+    log = Log()
+    log.inject(0, "slow", 1, peers=[2], delay_ms=3_000)
+    for ms in (100, 1_500, 2_900):
+        log.add(ms, "brokers_sampled", **sample(ms, (ms, 5, ms)))
+    steps = Recording(log.events).replay("f1")["steps"]
+    assert [step["ms"] for step in steps if step["title"] == "The high watermark of t/0 waits for broker 2."] == [2_900]
 
 
 def test_the_prober_is_the_subject_only_while_no_client_writes():

@@ -16,6 +16,7 @@ from brokerdemo.dashboard.recording import Recording, page_with
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from tests.brokerdemo.dashboard.conftest import CUT, Dashboard
 from tests.brokerdemo.dashboard.test_replay import golden
+from tests.brokerdemo.observe.recorded import Log
 
 SHARED_HOST = "" if sys.platform == "darwin" else "127.0.0.2"  # macOS has only one loopback address
 
@@ -171,6 +172,63 @@ def test_a_report_lists_skipped_thresholds_last(page: Any, tmp_path: Path) -> No
     page.goto((tmp_path / "report.html").as_uri())
     assert page.locator("#verdict button b").all_inner_texts() == ["✗", "✓", "skipped"]
     assert page.locator("#verdict .skipped span").inner_text() == "7.3"
+
+
+def draw(page: Any, log: Log, folder: Path) -> None:
+    """Open a report of an invented cluster at the last step of its first replay."""
+    (folder / "report.html").write_text(page_with("", [Recording(log.events)], fault="f1"))
+    page.emulate_media(reduced_motion="reduce")
+    page.goto((folder / "report.html").as_uri())
+    page.locator("#clock").wait_for()
+    page.evaluate("player.seek(player.endS)")
+
+
+@pytest.mark.parametrize(
+    ("targets", "peers", "lines_before", "labels", "arcs"),
+    [
+        ([1, 2], [3, 4, "coordination"], [3], ["cut off, also from coordination"], 0),
+        ([2], [1, 3, 4], [2, 3], ["cut off"], 0),
+        ([1], [2, 3, "coordination"], [], [], 3),  # broker 4 reaches all others, so this is no split
+    ],
+)
+def test_a_split_is_a_dividing_line(
+    targets: list[int],
+    peers: list[Any],
+    lines_before: list[int],
+    labels: list[str],
+    arcs: int,
+    page: Any,
+    tmp_path: Path,
+) -> None:
+    log = Log()
+    log.inject(0, "cut", *targets, peers=peers)
+    log.inject(100, "slow", 4, peers=["clients"], delay_ms=5)  # it ends the first replay
+    draw(page, log, tmp_path)
+    divided = "[...brokers.heads].filter(([, head]) => head.column.matches('.divided')).map(([id]) => id)"
+    assert page.evaluate(divided) == lines_before
+    assert page.locator(".side").all_inner_texts() == labels
+    assert page.locator(".link.cut").count() == arcs
+
+
+def test_each_topic_shows_its_own_group_and_prefers_one_with_a_silent_member(page: Any, tmp_path: Path) -> None:
+    def group(topic: str, session: list[int] | None = None) -> dict[str, Any]:
+        member = {"member_id": "m", "client_id": "c", "partitions": [f"{topic}/0"], "session": session}
+        state = {"coordinator": 4, "protocol": "classic", "state": "Stable", "offsets": {}}
+        return {**state, "topics": [topic], "members": [member]}
+
+    log = Log()
+    written = {"partitions": ["u/0"], "replicas": [["u", 0, [4]]], "changes": [["u", 0, 4, 0]]}
+    log.add(-100, "assignment_written", 4, controller_epoch=1, **written)
+    groups = {"audit": group("u"), "billing": group("u", [1, 1]), "mailer": group("t")}
+    log.add(-5, "brokers_sampled", logs=[], groups=groups, producers={})
+    log.inject(0, "pause", 1)
+    log.inject(100, "pause", 2)
+    draw(page, log, tmp_path)
+    assert page.locator(".topic .consumer .name").all_inner_texts() == ["billing", "mailer"]
+    assert page.locator("#brokers .letter").all_inner_texts() == ["B", "C"]
+    assert page.locator("#brokers .silent").all_inner_texts() == ["B"]
+    page.get_by_role("button", name="audit", exact=True).click()
+    assert page.locator("#brokers .letter").all_inner_texts() == ["A", "C"]
 
 
 def test_kill_a_broker_and_see_it_in_slow_motion(page: Any, dashboard: Dashboard, tmp_path: Path) -> None:

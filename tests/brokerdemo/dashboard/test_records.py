@@ -36,6 +36,7 @@ ROWS = """() => Object.fromEntries([...document.querySelectorAll("#brokers tbody
     ends: replicas.map(([, cell]) => cell.querySelector(".end").innerText),
     owner: text(".consumer span"),
     lag: text(".lag"),
+    producer: text(".producer").replace(/\\s+/g, " "),
     moves: cells.map(([, cell]) => cell.dataset.move),
     counts: document.querySelector(".counts").innerText,
   }];
@@ -171,20 +172,28 @@ def lesson(page, tmp_path, monkeypatch):
 
 
 @pytest.mark.long
-def test_the_headlines_tell_of_a_loss(lesson, page, tmp_path):
-    lesson.start_traffic("1")
+@pytest.mark.parametrize("acks", ["1", "all"])
+def test_the_page_tells_a_loss_from_a_harmless_truncation(acks, lesson, page):
+    lesson.start_traffic(acks)
     with lesson.start("A loss with acks=1"):
-        lesson.until(lambda: page.locator(".link.cut").count())
-        page.screenshot(path=tmp_path / "loss-1.png")
-    count = lesson.says(r"Broker 1 truncates (\d+) records of demo/0", "loss-3")[1]
-    lesson.until(lambda: page.locator("#connection").inner_text() == "live")
-    assert f"broker 1 truncates {count} records" in page.locator("#harm").inner_text()
-    # A follower that was ahead of the new leader truncates too.
-    answer, banner = page.evaluate("[faultOf('f1').questions.at(-1).was, faultOf('f1').truncations]")
-    assert int(count) <= int(answer) <= sum(map(int, re.findall(r"truncates (\d+)", banner)))
-    page.keyboard.press("s")
-    lesson.says(r"demo/0.*: leader 1 -> \d", "loss-2")
-    assert "prober" not in lesson.headlines()
+        lesson.until(lambda: page.locator("col.divided").count())
+    # The replay starts by itself, and nothing gives its end away.
+    lesson.until(lambda: page.locator("#connection").inner_text() == "slow motion")
+    assert page.locator("#harm").is_hidden()
+    assert page.locator("#answers").inner_text() == ""
+    fate = {"1": "are acknowledged, but only on broker 1", "all": "wait for an acknowledgement"}[acks]
+    page.keyboard.press(" ")
+    page.evaluate("(text) => player.seek(player.captioned.find((step) => step.title.includes(text)).at_s)", fate)
+    row = lesson.row(re.search(r"demo/(\d)", page.locator("#title").inner_text())[1])
+    assert re.fullmatch(r"\d+ acked only on broker 1" if acks == "1" else r"\d+ waiting for an ack", row["producer"])
+    lesson.screenshots("held-up")
+    page.keyboard.press("Escape")
+    lesson.until(lambda: "all replicas are in sync again: after" in page.locator(".moments").inner_text())
+    lesson.screenshots("healed")
+    assert page.locator("#harm").is_visible() == (acks == "1")
+    assert page.locator(".removed.was-acked").first.is_visible() == (acks == "1")
+    assert ("lost no acknowledged record" in page.locator("#answers").inner_text()) == (acks == "all")
+    assert "prober" not in lesson.headlines() + page.locator("#answers").inner_text()
 
 
 @pytest.mark.long
@@ -228,17 +237,21 @@ def test_a_loss_with_acks_1(lesson, page, tmp_path):
     with lesson.producing("1"):
         old_leader = next(broker for broker, role in lesson.row()["roles"].items() if role == "leader")
         with lesson.start("A loss with acks=1") as shell:  # on a busy machine, the cut may heal before this exits
-            lesson.until(lambda: page.locator(".link.cut").count() == 5)  # to four brokers and the coordination server
+            lesson.until(lambda: page.locator("col.divided").count())
         assert shell.returncode == 0
-        lesson.until(lambda: page.locator("tbody .removed:visible").count())
+        lesson.until(lambda: page.evaluate("keysOf(present.values, 'truncated ').length"))
+        page.keyboard.press("Escape")  # the replay that starts by itself hides the outcome
     lesson.until(lesson.agrees_with_the_admin_api)
     lost = lesson.acked - lesson.high_watermarks()[0]
-    chip = page.locator("#brokers tbody tr").first.locator("td").nth(int(old_leader) - 1).locator(".removed")
+    cell = f"td:nth-child({old_leader} of [data-role])"
+    chip = page.locator("#brokers tbody tr").first.locator(f"{cell} .removed.was-acked")
     assert lost > 0
     assert chip.inner_text() == f"✂ {lost}"
-    chips = page.locator(f"tbody td:nth-of-type({old_leader}) .removed:visible")
+    chips = page.locator(f"tbody {cell} .removed:visible")
     total = sum(int(text[2:]) for text in chips.all_inner_texts())
-    lesson.says(f"Broker {old_leader} truncates {total} records of demo/0")
+    assert page.locator("#harm").inner_text().startswith(f"{total} acknowledged records of demo/0")
+    assert f"{total} acknowledged records of demo/0" in page.locator("#answers").inner_text()
+    assert lesson.row()["producer"].startswith(f"{lost} lost")
     producers = page.locator(".producers").inner_text()
     assert "<u>orders</u>" in producers
     assert re.search(rf"longest gap after cut broker {old_leader}: .* on demo/", producers)
@@ -246,6 +259,9 @@ def test_a_loss_with_acks_1(lesson, page, tmp_path):
     assert {"epoch 0", "epoch 1"} <= set(page.locator(".offsets td").all_inner_texts())
     page.keyboard.press("f")
     assert page.locator(".offsets").is_visible()  # the projector shows it instead of the grid
+    page.get_by_role("button", name="Close the banner").click()
+    assert page.locator("#harm").is_hidden()
+    assert page.locator("body.projector").count() == 1
     page.keyboard.press("f")
     assert "secret value" not in page.content()
 

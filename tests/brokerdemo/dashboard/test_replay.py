@@ -154,7 +154,9 @@ def page_of(log: Log) -> dict[str, Any]:
     live, values = Recording(), {}
     for event in log.events:
         values |= live.apply(event)
-    shown = Recording(log.events).values
+    new, now_ns = Recording(log.events), log.events[-1]["t_ns"]
+    values |= live.advance(now_ns, {})  # as with each sample of an open page
+    shown = new.values
     assert {key: value for key, value in values.items() if value is not None} == shown
     return shown
 

@@ -1,5 +1,7 @@
 """The page shows only offsets that were observed, and says which partitions and links have problems."""
 
+import pytest
+
 from brokerdemo.dashboard.recording import Recording
 from brokerdemo.dashboard.sample_values import SampleValues
 from tests.brokerdemo.observe.recorded import Log, t_ns
@@ -47,9 +49,44 @@ def test_a_replay_does_not_start_with_the_gap_and_the_truncation_of_an_earlier_f
 
 def test_a_member_keeps_its_letter_and_a_new_member_does_not_inherit_one():
     values = SampleValues()
-    for members, letters in ((["x", "y"], "AB"), (["y", "z"], "BC"), (["w", "y", "z"], "ABC")):
+    for members, letters in ((["x", "y"], "AB"), (["y", "z"], "BC"), (["w", "y", "z"], "DBC")):
         values.replace(sample(0, {}, members), 0)
         assert "".join(member["letter"] for member in values.values["group g"]["members"]) == letters
+
+
+def test_members_of_two_groups_have_different_letters():
+    values, one = SampleValues(), sample(0, {}, ["x"])
+    values.replace({**one, "groups": dict.fromkeys(["billing", "mailer"], one["groups"]["g"])}, 0)
+    assert [values.values[f"group {name}"]["members"][0]["letter"] for name in ("billing", "mailer")] == ["A", "B"]
+
+
+@pytest.mark.parametrize(
+    ("other_log", "only_here"),
+    [
+        ([0, 5, 5, [[0, 0]]], 4),
+        ([0, 8, 5, [[0, 0]]], 1),
+        ([0, 9, 5, [[0, 0]]], 0),
+        ([0, 20, 20, [[0, 0], [1, 6]]], 3),  # a new leader has other records at the same offsets
+    ],
+)
+def test_acknowledged_records_are_compared_with_the_other_replicas(other_log, only_here):
+    values, one = SampleValues(), sample(0, {1: 9, 2: 5})
+    one["logs"][0]["acked"] = {"t/0": 9}
+    one["logs"][1]["partitions"]["t/0"] = other_log
+    assert values.replace(one, t_ns(0))["writes t/0 1"] == {"waiting": 0, "acked": 4, "only_here": only_here}
+
+
+def test_the_high_watermark_jumps_when_the_leader_shrinks_the_isr():
+    values, one = SampleValues(), sample(0, {1: 9, 2: 5, 3: 9})
+    one["logs"][0]["waiting"] = {"t/0": 4}
+    values.replace(one, t_ns(0))
+    offsets = {"topic": "t", "partition": 0, "log_end_offset": 12, "high_watermark": 11}
+    assert values.apply({"event": "isr_changed", "t_ns": t_ns(9), "leader": 1, "isr": [1, 3], **offsets}) == {
+        "log t/0 1": [0, 12, 11, [[0, 0]]],
+        "log t/0 3": [0, 11, 5, [[0, 0]]],
+        "writes t/0 1": None,
+    }
+    assert values.replace(one, t_ns(0)) == {}  # a sample that was read before does not undo it
 
 
 def test_problems_have_the_names_of_kafkas_metrics():
@@ -84,7 +121,7 @@ def test_a_replay_skips_a_wait_in_which_nothing_happens_but_not_an_expiring_sess
     assert steps[-1]["at_s"] - sum(step["stands_s"] for step in steps[:-1]) < 5
 
 
-def test_a_truncation_after_a_brokers_return_reaches_the_summary_and_the_replay():
+def test_a_truncation_after_a_brokers_return_reaches_the_replay():
     log = Log()
     log.inject(0, "pause", 1)
     log.lose(1_500, 1, "session_timeout")
@@ -93,5 +130,5 @@ def test_a_truncation_after_a_brokers_return_reaches_the_summary_and_the_replay(
     log.heal(3_000, "f1")
     log.register(3_010, 1)
     recording = Recording(log.events)
-    assert recording.apply(truncation(3_100))["fault f1"]["truncations"] == "broker 1 truncates 4 records of t/0"
-    assert recording.replay("f1")["steps"][-1]["title"] == "Broker 1 truncates 4 records of t/0."
+    recording.apply(truncation(3_100))
+    assert "Broker 1 truncates 4 records of t/0." in [step["title"] for step in recording.replay("f1")["steps"]]

@@ -1,0 +1,35 @@
+// Shows what the latest fault has meant for the user's clients, below the grid, and a banner if records are lost.
+"use strict";
+
+class Answers {
+  /** `redraw()` follows the closing of the banner. */
+  constructor(line, banner, redraw) {
+    Object.assign(this, { line, banner });
+    this.closed = new Set(); // the banners that the user has closed. A further loss opens a new one.
+    const close = () => {
+      for (const fault of this.harmful) this.closed.add(harmKey(fault));
+      redraw();
+    };
+    this.text = element("p");
+    banner.append(this.text, button({ "aria-label": "Close the banner", onclick: close }, "✕"));
+  }
+
+  /** Draw the answers for these `faults`, oldest first. Pass none to keep the outcome of a replay secret. */
+  draw(faults) {
+    this.harmful = faults.filter((fault) => fault.harm && !this.closed.has(harmKey(fault)));
+    const alarm = this.harmful.findLast(({ lost }) => lost) ?? this.harmful.at(-1);
+    const after = (fault) => `${fault.name} (${fault.faults[0]})`;
+    this.banner.hidden = !alarm;
+    if (alarm) setFittedText(this.text, `${alarm.harm}, after ${after(alarm)}`);
+    const latest = faults.at(-1);
+    // The grid counts the lost records of the latest fault, for as long as the banner reports them.
+    this.lostSinceMs = this.harmful.includes(latest) ? latest.t_ms : Infinity;
+    const parts = (latest?.answers ?? []).map(([text, role]) => element("span", { class: role }, `${text} `));
+    const content = element("span", {}, parts.length > 0 && element("i", {}, `After ${after(latest)}: `), parts);
+    if (this.line.textContent === content.textContent) return;
+    this.line.replaceChildren(content);
+    fit(this.line);
+  }
+}
+
+const harmKey = (fault) => `${fault.t_ms} ${fault.harm}`;
