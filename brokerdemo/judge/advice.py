@@ -16,6 +16,7 @@ from brokerdemo.judge.expectations import Comparison, Violation
 from brokerdemo.judge.findings import Findings, records_were
 from brokerdemo.judge.history import ProgramHistory, Wait
 from brokerdemo.judge.libraries import Library
+from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reads import Group
 from brokerdemo.judge.records import SentBatch
 from brokerdemo.kafka.api.produce import ACKS_ALL
@@ -75,7 +76,7 @@ def advise(findings: Findings, history: ProgramHistory, events: Iterable[Event])
             *_dead_member(wait, history),
             *_late_failover(wait, history, list(events)),
         ][:1]
-    return _for_their_libraries(advice, history)
+    return for_their_libraries(advice, history)
 
 
 def advise_on_symptoms(findings: Findings, history: ProgramHistory, symptoms: Sequence[str]) -> list[Advice]:
@@ -87,7 +88,7 @@ def advise_on_symptoms(findings: Findings, history: ProgramHistory, symptoms: Se
         advice += _on_wrong_results(findings, history)
     if "twice" in symptoms:
         advice += _on_retries(findings)
-    return _for_their_libraries(advice, history)
+    return for_their_libraries(advice, history)
 
 
 def _on_missing_records(findings: Findings, history: ProgramHistory) -> list[Advice]:
@@ -110,7 +111,7 @@ def _on_retries(findings: Findings) -> Iterator[Advice]:
         yield Advice("enable.idempotence=true", f"{records_were(twice)} sent again and stored twice")
 
 
-def _for_their_libraries(advice: Iterable[Advice], history: ProgramHistory) -> list[Advice]:
+def for_their_libraries(advice: Iterable[Advice], history: ProgramHistory) -> list[Advice]:
     """Name each setting as the program's library does, unless the program uses several libraries."""
     libraries = {client.library.name for client in history.clients.values()} - {""}
     library, adapted = Library(libraries.pop() if len(libraries) == 1 else ""), []
@@ -212,10 +213,13 @@ def _skipped(findings: Findings, history: ProgramHistory) -> Iterator[Advice]:
     for name, records in findings.skipped.items():
         partition = records[0].topic, records[0].partition
         where = "{}/{}".format(*partition)
-        if partition in latest and history.reads.groups[name].cursors[partition].had_no_offset:
+        cursor = history.reads.groups[name].cursors[partition]
+        if partition in history.reads.out_of_range or records[0] in findings.expired:
+            yield from _out_of_range(name, records, findings, history, has_asked_for_end=partition in latest)
+        elif partition in latest and cursor.had_no_offset:
             why = f"the group {name} had no committed offset for {where}, and asked for the end of the log"
             yield Advice("auto.offset.reset=earliest", why)
-        elif partition in latest:
+        elif partition in latest and cursor.had_offset:
             why = f"the group {name} had a committed offset for {where}, but asked for the end of the log"
             yield Advice("", f"{why}: do not seek to the end when partitions are assigned")
     for comparison in findings.comparisons:
@@ -225,6 +229,23 @@ def _skipped(findings: Findings, history: ProgramHistory) -> Iterator[Advice]:
         elif comparison.group and (records := [one for one in comparison.before_start if one[:2] in latest]):
             why = f"{records_were(len(records))} never read, beginning with {records[0]}: the group"
             yield Advice("auto.offset.reset=earliest", f"{why} {comparison.group.name} began at the end of the log")
+
+
+def _out_of_range(
+    group: str, records: list[TopicRecord], findings: Findings, history: ProgramHistory, *, has_asked_for_end: bool
+) -> Iterator[Advice]:
+    """Yield advice for a group that has skipped records because its position was no longer in the log.
+
+    Example: retention deletes offset 3 before the group has read it. Its fetch gets OFFSET_OUT_OF_RANGE, and with
+    `auto.offset.reset=latest` it also skips the offsets 4 to 9, which still exist. The program has not sought.
+    """
+    first = records[0]
+    why = f"{first.topic}/{first.partition} no longer had offset {first.offset} when the group {group} needed it"
+    yield Advice("retention.ms", f"{why}: let the topic keep its records for longer than the group can lag")
+    position = history.reads.out_of_range.get(first[:2], inf)
+    beyond = [one for one in records if one[:2] == first[:2] and one.offset > position and one not in findings.expired]
+    if has_asked_for_end and beyond:
+        yield Advice("auto.offset.reset=earliest", "after OFFSET_OUT_OF_RANGE, the group asked for the end of the log")
 
 
 def _commits(comparison: Comparison, history: ProgramHistory, *, is_explained: bool) -> Iterator[Advice]:

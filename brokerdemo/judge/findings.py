@@ -34,7 +34,9 @@ class Findings:
     redone: list[SentBatch] = field(default_factory=list)
     """Batches that the producer abandoned harmlessly, because the service processes their inputs again."""
     skipped: dict[str, list[TopicRecord]] = field(default_factory=dict)
-    """For each consumer group, the records that it moved past without fetching them."""
+    """For each consumer group, the records that it moved past without fetching them, or that have expired unread."""
+    expired: set[TopicRecord] = field(default_factory=set)
+    """The skipped records that retention has deleted."""
     comparisons: list[Comparison] = field(default_factory=list)
     outputs: dict[str, list[TopicRecord]] = field(default_factory=dict)
     """The committed records of each topic that the program wrote to. Set only in a comparison with clean runs."""
@@ -83,7 +85,10 @@ class Findings:
         for batches, what in ((self.lost, "acknowledged and then lost"), (self.given_up, "given up by the producer")):
             lines += _finding([record for batch in batches for record in batch.named_records()], what)
         for group, records in self.skipped.items():
-            lines += _finding(records, f"passed by the group {group} and never fetched")
+            passed = [one for one in records if one not in self.expired]
+            lines += _finding(passed, f"passed by the group {group} and never fetched")
+            expired = [one for one in records if one in self.expired]
+            lines += _finding(expired, f"deleted before the group {group} had fetched them")
         for comparison in self.comparisons:
             topic = comparison.expectation.outputs
             verb = "committed" if any(one.committed_ns for one in comparison.gone) else "left out"
@@ -160,7 +165,10 @@ class Judge:
         if reads.topics or writes.batches:
             for expectation in self.expectations:
                 comparison = self._compare(expectation, logs, until_ns)
-                gone = [one for one in comparison.gone if (expectation, one.record) not in self._reported]
+                # The deletion of an output topic has removed the outputs of the inputs that were committed before.
+                deleted_ns = max(self.history.deleted_ns.get(topic, -1) for topic in expectation.output_topics)
+                gone = [one for one in comparison.gone if one.committed_ns > deleted_ns]
+                gone = [one for one in gone if (expectation, one.record) not in self._reported]
                 at_risk = [one for one in comparison.at_risk if (expectation, one.record) not in self._reported]
                 findings.comparisons.append(replace(comparison, gone=gone, at_risk=at_risk))
         if self.references is not None:
@@ -178,20 +186,37 @@ class Judge:
             else:
                 findings.redone.append(batch)
         for group in reads.groups.values():
-            skipped = [
-                record
-                for partition in sorted(group.cursors.keys() & logs.keys())
-                for gap in reads.skipped(group, partition)
-                for record in logs[partition].between(*gap)
-                if (group.name, record) not in self._reported
-            ]
-            if skipped:
+            skipped = []
+            for partition in sorted(group.cursors.keys() & logs.keys()):
+                log = logs[partition]
+                for begin, end in reads.skipped(group, partition, log.start):
+                    expired = self._expired_records(partition, range(begin, min(end, log.start)))
+                    findings.expired.update(expired)
+                    skipped += [*expired, *log.between(begin, end)]
+            if skipped := [record for record in skipped if (group.name, record[:3]) not in self._reported]:
                 findings.skipped[group.name] = skipped
         twice = [pair for partition, log in logs.items() for pair in writes.stored_twice(partition, log)]
         findings.stored_twice = max(0, sum(count for _, count in twice) - self._stored_twice)
         by_retries = sum(count for batch, count in twice if batch.producer is None)
         findings.stored_twice_by_retries = max(0, by_retries - self._stored_twice_by_retries)
         return findings
+
+    def _expired_records(self, partition: PartitionKey, offsets: range) -> list[TopicRecord]:
+        """Return the records that had these offsets before retention deleted them.
+
+        Example: a service is down while retention deletes the offsets 3 to 7. It gets OFFSET_OUT_OF_RANGE, resets its
+        position and commits 10. An offset need not have been a record, so if transactions have written the partition,
+        only their committed batches count. A single offset from before the history may be a transaction's marker too.
+        """
+        if not offsets:
+            return []
+        batches = [batch for batch in self.history.writes.batches if batch.partition == partition]
+        if any(batch.fields.transactional for batch in batches):
+            delivered = (record for batch in batches if batch.is_delivered for record in batch.named_records())
+            return [record for record in delivered if record.offset in offsets]
+        if len(offsets) == 1 and not self.history.reads.written_ns(partition, offsets[0]):
+            return []
+        return [TopicRecord(*partition, offset) for offset in offsets]
 
     def _compare(self, expectation: Expectation, logs: Mapping[PartitionKey, Log], until_ns: int) -> Comparison:
         matchers = self._matchers.setdefault(expectation, defaultdict(partial(Matcher, expectation.id_field)))
@@ -240,7 +265,8 @@ class Judge:
 
     def mark_reported(self, findings: Findings) -> None:
         self._reported.update(map(_identity, [*findings.lost, *findings.given_up, *findings.redone]))
-        self._reported.update((group, record) for group, records in findings.skipped.items() for record in records)
+        for group, records in findings.skipped.items():
+            self._reported.update((group, record[:3]) for record in records)  # an expired record has lost its content
         for comparison in findings.comparisons:
             expectation = comparison.expectation
             self._reported.update((expectation, one.record) for one in [*comparison.gone, *comparison.at_risk])

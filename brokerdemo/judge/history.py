@@ -14,6 +14,7 @@ from brokerdemo.judge.libraries import Client, Library
 from brokerdemo.judge.reads import Cursor, Group, Member, Reads
 from brokerdemo.judge.records import SentBatch, Writes
 from brokerdemo.kafka.client_ids import is_internal_client
+from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.request_log_entry import LogEntry, PartitionResult
 from brokerdemo.topic_partition import PartitionKey
 
@@ -133,6 +134,8 @@ class ProgramHistory:
         self.reads = Reads()
         self.observed_until_ns = 0
         """When the test that these requests belong to has ended, or 0."""
+        self.deleted_ns: dict[str, int] = {}
+        """When each deleted topic was last deleted."""
         self._run_ns = start_ns
         self._claims_ns: defaultdict[str, dict[object, int]] = defaultdict(dict)
         """For each `transactional.id=...` or `group.instance.id=...` in use, when each client first used it."""
@@ -213,8 +216,28 @@ class ProgramHistory:
         for fetched in entry.fetched:
             if not fetched.error:
                 self._fetched(entry, fetched)
+            elif fetched.error == ErrorCode.OFFSET_OUT_OF_RANGE:
+                self.reads.fetched_out_of_range(entry, fetched)
         for position in entry.positions:
             self.reads.position(entry, position)
+
+    def topic_deleted(self, topic: str, t_ns: int) -> None:
+        """Record the deletion of a topic. The records that were consumed until then are not expected in its log.
+
+        Example: a test reads and commits ten orders, deletes the topic, and creates it again for its next step. The
+        new log lacks the ten orders, or has other records at their offsets, and yet none is lost.
+        """
+        consumed = {key: self.reads.consumed_until(key) for key in self.writes.partitions if key[0] == topic}
+
+        def is_consumed(batch: SentBatch) -> bool:
+            if batch.partition not in consumed:
+                return False
+            # A batch with acks=0 has no known offset.
+            return not batch.acks or 0 <= batch.offset <= consumed[batch.partition] - batch.records
+
+        self.writes.forget(is_consumed)
+        self.reads.forget_topic(topic)
+        self.deleted_ns[topic] = t_ns
 
     def sent(self, api: str, since_ns: int = 0) -> list[LogEntry]:
         """Return the first entry of each request of one type that arrived after `since_ns`."""
@@ -347,7 +370,7 @@ class ProgramHistory:
             self._note(Wait("write", batch.partition, self.wanted_ns(batch), end_ns, False, batch.client_id))
         if not runs:
             return
-        if self._expects_writes and now_ns > self._next_write_ns + self._writing.pause_ns:
+        if self._expects_writes and self.writes.batches and now_ns > self._next_write_ns + self._writing.pause_ns:
             self._note(Wait("write", self.writes.batches[-1].partition, self._next_write_ns, now_ns, is_over=False))
         for partition in self._expected_fetches:
             if since_ns := self.reads.unread_since_ns(partition):

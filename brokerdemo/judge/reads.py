@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import chain
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.kafka.request_log_entry import LogEntry, PartitionResult, ProducerEpoch
@@ -80,6 +80,8 @@ class Cursor:
     """The reader's longest rewind, as the time between the writes of the first and the last record that it repeats."""
     had_no_offset: bool = False
     """True if the reader started without a committed offset, so that `auto.offset.reset` applied."""
+    had_offset: bool = False
+    """True if an OffsetFetch has returned a committed offset."""
 
     @property
     def committed(self) -> int:
@@ -137,6 +139,8 @@ class Reads:
         """When a group last committed a higher offset."""
         self.assigned_ns = 0
         """When a member last received its assignment."""
+        self.out_of_range: dict[PartitionKey, int] = {}
+        """The first fetch offset in each partition that got OFFSET_OUT_OF_RANGE."""
         self._ungrouped: defaultdict[tuple[str, PartitionKey], Cursor] = defaultdict(Cursor)
         self._by_connection: dict[tuple[int, str, PartitionKey], Cursor] = {}
         self._about_to_fetch: defaultdict[tuple[str, PartitionKey], dict[str, int]] = defaultdict(dict)
@@ -159,6 +163,10 @@ class Reads:
         """Return when the batch with this offset was acknowledged; 0 if that was before the history began."""
         index = bisect_right(self._written[partition], offset, key=lambda batch: batch[0])
         return self._written[partition][index - 1][1] if index else 0
+
+    def first_written(self, partition: PartitionKey) -> int | None:
+        """Return the offset of the first batch that was acknowledged since the history began."""
+        return self.first_written_after(partition, 0)
 
     def first_written_after(self, partition: PartitionKey, t_ns: int) -> int | None:
         """Return the offset of the first batch that was acknowledged after this time."""
@@ -205,6 +213,7 @@ class Reads:
         self._about_to_fetch[entry.client_id, partition][group.name] = position.offset
         cursor = group.cursors[partition]
         cursor.had_no_offset |= position.offset < 0
+        cursor.had_offset |= position.offset >= 0
         # The committed offset is the start only if we have seen the group join. Otherwise the consumer may have been
         # running before the history began, and may already have fetched beyond that offset.
         if cursor.start is None and group.has_joined and position.offset >= 0:
@@ -240,6 +249,28 @@ class Reads:
             cursor.delivered_ns = t_ns
         cursor.asked, cursor.end, cursor.fetched_ns = max(offset, cursor.asked), max(end, cursor.end), t_ns
         return end - offset - len(markers), again, waited_since_ns
+
+    def fetched_out_of_range(self, entry: LogEntry, fetched: PartitionResult) -> None:
+        """Record that a consumer wanted to continue at an offset that the log does not have.
+
+        If this is its first fetch, it is responsible only for the records written since the history began. It may have
+        asked for offset 0 in order to read an old topic from its beginning.
+        """
+        self.out_of_range.setdefault(fetched.key, fetched.offset)
+        cursor, first = self._cursor(entry, fetched.key, fetched.offset), self.first_written(fetched.key)
+        if cursor.start is None and first is not None:
+            cursor.start = max(first, fetched.offset)
+
+    def forget_topic(self, topic: str) -> None:
+        """Forget the offsets of a deleted topic, because those of a new topic with its name begin at 0 again."""
+        by_partition: list[dict[Any, Any]] = [self._written, self.out_of_range]
+        for table in [*by_partition, *(group.cursors for group in self.groups.values())]:
+            for partition in [partition for partition in table if partition[0] == topic]:
+                del table[partition]
+        by_reader: list[dict[Any, Any]] = [self._ungrouped, self._by_connection, self._about_to_fetch, self._received]
+        for table in by_reader:
+            for key in [key for key in table if key[-1][0] == topic]:
+                del table[key]
 
     def _cursor(self, entry: LogEntry, partition: PartitionKey, offset: int) -> Cursor:
         """Return the cursor of the consumer group, or groupless client, that most likely sent a fetch."""
@@ -303,15 +334,25 @@ class Reads:
     def unread_since_ns(self, partition: PartitionKey) -> int | None:
         """Return since when a record has been waiting for the idle readers of a partition, or None if no record is."""
         cursors = [cursor for key, cursor in self._by_connection.items() if key[2] == partition]
-        written_ns = self.waiting_since_ns(partition, max(cursor.end for cursor in cursors))
+        written_ns = self.waiting_since_ns(partition, max((cursor.end for cursor in cursors), default=0))
         return written_ns and max([written_ns, *(cursor.delivered_ns for cursor in cursors)])
 
-    def skipped(self, group: Group, partition: PartitionKey) -> list[Range]:
-        """Return the offsets that a group has moved past although no fetch returned them."""
+    def consumed_until(self, partition: PartitionKey) -> int:
+        """Return the offset up to which a partition was committed or, if no group commits its topic, fetched."""
+        if partition[0] in self.committed_topics:
+            return max(group.cursors.get(partition, Cursor()).committed for group in self.groups.values())
+        return max((cursor.end for key, cursor in self._by_connection.items() if key[2] == partition), default=0)
+
+    def skipped(self, group: Group, partition: PartitionKey, log_start: int = 0) -> list[Range]:
+        """Return the offsets that a group has moved past, or will have to, although no fetch returned them.
+
+        A group that still has a member will have to skip the offsets before `log_start`, which retention has deleted.
+        """
         cursor = group.cursors[partition]
         if cursor.start is None or not (group.members or cursor.commits):
             return []
-        gaps = [(cursor.start, max(cursor.committed, cursor.asked))]
+        has_member = any(not member.has_left for member in group.members.values())
+        gaps = [(cursor.start, max(cursor.committed, cursor.asked, log_start if has_member else 0))]
         for client_id in group.client_ids:
             gaps = [smaller for gap in gaps for smaller in self._received[client_id, partition].missing(*gap)]
         return gaps

@@ -10,7 +10,7 @@ and the client stopped retrying. A record is *stored twice* if it was retried an
 
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
@@ -112,14 +112,24 @@ class StoredBatch:
 
 
 class Log:
-    """The batches of a partition, parsed from its segments. Retention has deleted the offsets before `start`.
+    """The batches of a partition, parsed from its segments.
+
+    `start` is the base offset of the first segment: retention has deleted the offsets before it. `active_start` is that
+    of the last segment, where the log ends if it has no batches.
 
     Segments usually only grow, so the batches of the `previous` snapshot are reused if its bytes are unchanged.
     """
 
     def __init__(
-        self, partition: PartitionKey, segments: Iterable[Buffer], start: int = 0, previous: "Log | None" = None
+        self,
+        partition: PartitionKey,
+        segments: Iterable[Buffer],
+        start: int = 0,
+        previous: "Log | None" = None,
+        *,
+        active_start: int = 0,
     ) -> None:
+        self.start = start
         self._segments: list[tuple[bytes, list[StoredBatch]]] = []
         parsed = iter(previous._segments if previous else ())
         for segment in map(bytes, segments):
@@ -132,7 +142,7 @@ class Log:
             ]
             self._segments.append((prefix + b"".join(batch.data for batch in new), batches + new))
         self._batches = [batch for _, batches in self._segments for batch in batches]
-        self.end = self._batches[-1].header.last_offset + 1 if self._batches else start
+        self.end = self._batches[-1].header.last_offset + 1 if self._batches else max(start, active_start)
 
     def header_at(self, offset: int) -> BatchHeader | None:
         """Return the header of the batch that contains this offset."""
@@ -258,6 +268,10 @@ class Writes:
         """Forget the batches that were in flight when the program was killed, so they do not count as given up."""
         for batch in self.unsettled(now_ns):
             del self._open[batch]
+
+    def forget(self, is_obsolete: Callable[[SentBatch], bool]) -> None:
+        """Stop expecting some batches in the logs."""
+        self.batches = [batch for batch in self.batches if not is_obsolete(batch)]
 
     def origin(self, partition: PartitionKey, header: BatchHeader) -> SentBatch | None:
         """Return the sent batch that was stored with this header, or None if no client under test sent it."""

@@ -1,6 +1,6 @@
 """Reads the brokers' request logs and partition logs from disk, and passes them to the judge."""
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -22,7 +22,10 @@ OUTPUT_WITHIN_S = 1.5
 
 
 class RequestLogs:
-    """Follows the request logs of all brokers and judges them. `positions` and `copy` go to `RequestLogTail`."""
+    """Follows the request logs of all brokers and judges them. `positions` and `copy` go to `RequestLogTail`.
+
+    `deletions` are the time and the name of each topic that was deleted since `start_ns`.
+    """
 
     def __init__(
         self,
@@ -32,17 +35,26 @@ class RequestLogs:
         start_ns: int,
         positions: Mapping[str, int] | None = None,
         copy: Path | None = None,
+        deletions: Iterable[tuple[int, str]] = (),
     ) -> None:
         self.history = ProgramHistory(time.time_ns() - time.monotonic_ns(), start_ns)
         self.judge = Judge(self.history, expectations)
         self._cluster = cluster
+        self._deletions = sorted(deletions)
         self._logs: dict[PartitionKey, Log] = {}
         self._tail = RequestLogTail(cluster.place, positions, copy)
 
     def read(self) -> None:
         """Add the new request log entries to the history."""
         for entry in self._tail.read():
+            self._apply_deletions(entry.t_ns)
             self.history.add(entry)
+        self._apply_deletions(time.monotonic_ns())
+
+    def _apply_deletions(self, until_ns: int) -> None:
+        while self._deletions and self._deletions[0][0] < until_ns:
+            t_ns, topic = self._deletions.pop(0)
+            self.history.topic_deleted(topic, t_ns)
 
     async def look(self) -> None:
         """Sleep for one polling interval, then read the new request log entries."""
@@ -100,4 +112,5 @@ def _log(partition: PartitionKey, data_dir: Path, previous: Log | None) -> Log:
     while True:
         paths = sorted((data_dir / "{}-{}".format(*partition)).glob("*.log"))
         with suppress(FileNotFoundError):  # retention or compaction has just replaced a segment
-            return Log(partition, [path.read_bytes() for path in paths], int(paths[-1].stem) if paths else 0, previous)
+            starts = [int(path.stem) for path in paths] or [0]
+            return Log(partition, [path.read_bytes() for path in paths], starts[0], previous, active_start=starts[-1])

@@ -5,7 +5,7 @@ with brokers.watch() as seen:
 assert seen.lost == 0
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import asdict, dataclass
 from functools import partial
@@ -19,7 +19,7 @@ from brokerdemo.external.commands import only_here
 from brokerdemo.harness.clients.request_log_reader import RequestLogs
 from brokerdemo.harness.clients.request_log_tail import request_log_sizes
 from brokerdemo.harness.observation.observer import ClusterObserver
-from brokerdemo.judge.advice import Advice, advise, portability_warnings
+from brokerdemo.judge.advice import Advice, Event, advise, portability_warnings
 from brokerdemo.judge.expectations import Expectation
 from brokerdemo.judge.findings import Findings
 from brokerdemo.judge.matching import TopicRecord
@@ -113,7 +113,8 @@ class Seen:
         """The number of records that are provably missing, or None if no client wrote or read a record.
 
         This counts records that were acknowledged but are not in the log, that a producer gave up on, that a consumer
-        group skipped, or that were committed without an expected output.
+        group skipped or could not read before retention deleted them, or that were committed without an expected
+        output.
         """
         return self._count(len(self._known.gone))
 
@@ -208,9 +209,12 @@ def parse_expect(text: str) -> tuple[str, str]:
     return outputs, inputs
 
 
-def follow(cluster: ClusterObserver, start: WatchStart, expected: list[Expectation]) -> RequestLogs:
-    """Return a reader of the request logs that has read all requests since `start`."""
-    logs = RequestLogs(cluster, expected, start_ns=start.t_ns, positions=start.request_logs)
+def follow(
+    cluster: ClusterObserver, start: WatchStart, expected: list[Expectation], events: Iterable[Event] = ()
+) -> RequestLogs:
+    """Return a reader of the request logs that has read all requests since `start`. `events` are those since then."""
+    deletions = [(event["t_ns"], event["topic"]) for event in events if event["event"] == "topic_deleted"]
+    logs = RequestLogs(cluster, expected, start_ns=start.t_ns, positions=start.request_logs, deletions=deletions)
     logs.history.begin(start.t_ns)
     logs.read()
     return logs
@@ -232,8 +236,11 @@ async def judge(
     """
     await cluster.led(within="30s")  # a partition without a leader shows no records
     end_ns = time.monotonic_ns()
-    logs = follow(cluster, start, expectations((expect or {}).items(), id_field, group))
+    expected = expectations((expect or {}).items(), id_field, group)
+    logs = follow(cluster, start, expected, await cluster.events(since=start.seq))
     history = logs.history
+    if not (status := cluster.view.status)["certificates"]:
+        settled_within_s += status["session_timeout_ms"] / 1000  # a write may be waiting for a failover
     with trio.move_on_after(settled_within_s):
         while any(batch.sent_ns[0] <= end_ns for batch in history.writes.unsettled(time.monotonic_ns())):
             await logs.look()

@@ -25,6 +25,7 @@ class Clients:
         self.judge = Judge(self.history)
         self.segments = defaultdict(list, orders=[], invoices=[])
         self.logs = {}
+        self.log_starts = defaultdict(int)
         self.events = []
         self.now_ms = 1
         self.software = ""
@@ -48,7 +49,7 @@ class Clients:
     def write(self, topic, *values, acks=-1, error=0, stored=None, made_ms=None, header=None, key=b"k", **how):
         """Send a batch. With `error` None there is no response."""
         records = [Record(str(value).encode(), key, made_ms or self.now_ms) for value in values]
-        offset = Log((topic, 0), self.segments[topic]).end
+        offset = Log((topic, 0), self.segments[topic], self.log_starts[topic]).end
         batch = record_batch.build(records, base_offset=offset, **header or {})
         where = {"topic": topic, "partition": 0}
         fields = request_log._batch(record_batch.read_header(batch), records)
@@ -72,6 +73,11 @@ class Clients:
 
     def feed(self, *values):
         self.write("orders", *values, client_id=OWN_CLIENT_ID)
+
+    def expire(self, topic="orders"):
+        """Delete all records of a topic, as retention does."""
+        self.log_starts[topic] = Log((topic, 0), self.segments[topic], self.log_starts[topic]).end
+        self.segments[topic] = []
 
     def step(self, step, group="billing", member="m1", **fields):
         settings = {"instance": None, "session_timeout_ms": 6000} if step == "join" else {}
@@ -104,7 +110,7 @@ class Clients:
 
     def read_logs(self):
         self.logs = {
-            (name, 0): Log((name, 0), [b"".join(batches)], previous=self.logs.get((name, 0)))
+            (name, 0): Log((name, 0), [b"".join(batches)], self.log_starts[name], previous=self.logs.get((name, 0)))
             for name, batches in self.segments.items()
         }
         return self.logs
