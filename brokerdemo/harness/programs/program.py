@@ -20,7 +20,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes import security_files
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.observation.observer import ClusterObserver
-from brokerdemo.harness.programs.program_output import error_lines
+from brokerdemo.harness.programs.program_output import error_lines, excerpt
 from coordination.tools.process_group import Guard
 
 BOOTSTRAP = "{bootstrap}"
@@ -123,9 +123,21 @@ class Program:
 
     def last_output(self, lines: int = OUTPUT_LINES_SHOWN) -> str:
         """Return the lines that best explain how the program ended, from the end of its output since its last start."""
+        return "\n".join(error_lines(self._tail(self._output_start), lines))
+
+    def excerpt(self, since: int | None = None) -> str:
+        """Return `last_output` with the last stack trace. `since` is an earlier `output_bytes`, or the last start."""
+        return "\n".join(excerpt(self._tail(self._output_start if since is None else since), OUTPUT_LINES_SHOWN))
+
+    @property
+    def output_bytes(self) -> int:
+        """How much the program has printed, over all its starts."""
+        return self._output.stat().st_size
+
+    def _tail(self, since: int) -> str:
         with suppress(OSError), self._output.open("rb") as file:
-            file.seek(max(self._output_start, file.seek(0, os.SEEK_END) - _TAIL_BYTES))
-            return "\n".join(error_lines(file.read().decode(errors="replace"), lines))
+            file.seek(max(since, file.seek(0, os.SEEK_END) - _TAIL_BYTES))
+            return file.read().decode(errors="replace")
         return ""
 
     def send_signal(self, number: signal.Signals) -> None:

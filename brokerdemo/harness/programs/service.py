@@ -104,7 +104,7 @@ class Service:
         """Return the lines for a failure report: the state of the service, and the end of its output."""
         exit_code = self.exit_code
         state = "was running" if exit_code is None else f"had ended with exit code {exit_code}"
-        return [f"{self.command} {state}", *(f"| {line}" for line in self._program.last_output().splitlines())]
+        return [f"{self.command} {state}", *(f"| {line}" for line in self._program.excerpt().splitlines())]
 
     def _call(self, work: Callable[[], Awaitable[_T]]) -> _T:
         with self._lock, ThreadPoolExecutor(1) as thread:  # the caller may be inside an event loop

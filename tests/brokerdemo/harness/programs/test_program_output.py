@@ -2,7 +2,7 @@
 
 import pytest
 
-from brokerdemo.harness.programs.program_output import error_lines
+from brokerdemo.harness.programs.program_output import error_lines, excerpt
 
 LOG = "".join(f"INFO processed order {number}\n" for number in range(20))
 GO = (
@@ -29,3 +29,27 @@ PYTHON = 'Traceback (most recent call last):\n  File "app.py", line 3\n    bill(
 def test_the_error_is_among_the_lines(output):
     lines = error_lines(LOG + output, 5)
     assert (len(lines), sum("order 7 has no price" in line for line in lines)) == (5, 1), lines
+
+
+@pytest.mark.parametrize(
+    ("output", "frame"),
+    [
+        (GO, "\t/src/main.go:31 +0x1d"),
+        (NODE, "    at bill (/src/app.js:3:11)"),
+        (JAVA, "\t... 9 more"),
+        (PYTHON, '  File "app.py", line 3'),
+        (PYTHON.replace("ValueError", "aiokafka.errors.ProducerClosed"), '  File "app.py", line 3'),
+    ],
+)
+def test_an_excerpt_has_the_last_stack_trace_and_the_last_lines(output, frame):
+    lines = excerpt(LOG + output + LOG, 5)
+    assert frame in lines
+    assert sum("order 7 has no price" in line for line in lines) == 1
+    assert lines[-1] == "INFO processed order 19"
+    assert "..." in lines
+
+
+def test_an_excerpt_of_a_deep_traceback_has_its_innermost_frames():
+    frames = [f'  File "app.py", line {number}' for number in range(100)]
+    lines = excerpt("\n".join(["Traceback (most recent call last):", *frames, "KeyError: 7"]), 5)
+    assert lines == ["Traceback (most recent call last):", "...", *frames[-10:], "KeyError: 7"]
