@@ -7,17 +7,20 @@ restarted for the next fault. At the end it receives SIGTERM.
 import json
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from math import inf
 from pathlib import Path
 
 import trio
 
+from brokerdemo.certify import faults
 from brokerdemo.certify.faults import (
     FAULTS,
     KILL_PROGRAM,
+    OUTAGES,
     REPAIRED_AFTER_S,
     SECOND_INSTANCE,
     STOP_PROGRAM,
@@ -28,6 +31,7 @@ from brokerdemo.certify.faults import (
 from brokerdemo.certify.faults import TITLES as TITLES
 from brokerdemo.certify.outcome import CHECK
 from brokerdemo.certify.outcome import Outcome as Outcome
+from brokerdemo.client.admin import connected
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
@@ -49,9 +53,10 @@ from brokerdemo.harness.programs.program import (
 )
 from brokerdemo.harness.programs.program import Program as Program
 from brokerdemo.harness.programs.program_output import PORT_IN_USE
-from brokerdemo.judge.advice import advise, portability_warnings
+from brokerdemo.judge.advice import Event, advise, portability_warnings
 from brokerdemo.judge.expectations import Expectation
 from brokerdemo.judge.known_bugs import stalled_transaction
+from brokerdemo.judge.outages import Outage, OutageWarning, Reaction, advise_on_outage
 from brokerdemo.judge.reads import Member
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from coordination.exception_groups import first_leaf
@@ -93,7 +98,7 @@ class CertifyOptions:
     is_script: bool = False
     """True if the program may exit with code 0 at any time."""
     listeners: UpOptions = field(default_factory=UpOptions)
-    """The addresses, TLS, SASL and Kafka version of the brokers."""
+    """The addresses, TLS, SASL and behaviour of the brokers, such as `like_kafka`."""
 
 
 def certify(options: CertifyOptions, directory: Path, notify: Callable[[Outcome], None]) -> list[Outcome]:
@@ -121,8 +126,13 @@ class _Certification:
         self._options = options
         self._within_s = WITHIN_S if options.within_ms is None else options.within_ms / 1000
         self._directory = directory
-        self._cluster = Cluster(AsyncControlClient(state_dir.layout(name).socket_path))
+        client = AsyncControlClient(state_dir.layout(name).socket_path)
+        self._cluster = Cluster(client, patience_ms=2 * options.listeners.session_timeout_ms)
         self._started_ns = 0
+        self._exited_ns: int | None = None
+        """When the program exited during the current fault of a broker, if it has."""
+        self._reported_bytes = 0
+        """How much the program had printed at the end of the previous fault."""
         self._needs_start = True
         self._feeding = trio.CancelScope()
         self._is_short = False
@@ -186,7 +196,7 @@ class _Certification:
                 lambda: time.monotonic_ns() - max(since_ns, history.advanced_ns) > DRAINED_NS, self._within_s
             )
         await program.stop(self._options.stop_within_ms / 1000)
-        return Outcome(CHECK, check_failure=await run_check(check))
+        return Outcome(CHECK, check_failure=await run_check(check), last_output=program.excerpt(since=0))
 
     async def _until(self, holds: Callable[[], object], within_s: float) -> bool:
         """Read the request logs until a condition holds. Return False on a timeout or if the program exits first."""
@@ -207,7 +217,8 @@ class _Certification:
             self._started_ns, self._needs_start = time.monotonic_ns(), False
             history.started(self._started_ns)
             await program.start()
-            await self._until(lambda: history.progress_ns > self._started_ns, self._within_s)
+            within_s = self._within_s + history.takeover_ns / NS_PER_S
+            await self._until(lambda: history.progress_ns > self._started_ns, within_s)
             if history.progress_ns < self._started_ns:
                 if is_first:
                     raise self._did_nothing()
@@ -242,7 +253,7 @@ class _Certification:
         return ClusterError(
             Code.SCENARIO_BROKEN,
             f"the program {what} and neither wrote nor read a record",
-            self._program.last_output() or "it printed nothing",
+            self._program.excerpt() or "it printed nothing",
             f"give it the address with {BOOTSTRAP} or ${BOOTSTRAP_VARIABLE}, and records with --topic t --feed 100/s",
         )
 
@@ -253,7 +264,8 @@ class _Certification:
             outcome.ended = f"it crashed{when}: it ended with exit code {code}"
         elif code == 0 and not self._may_end:
             outcome.ended = f"it ended with exit code 0{when}, but a service must keep running (for a script: --script)"
-        outcome.last_output = self._program.last_output()
+        if outcome.ended:
+            outcome.last_output = self._program.excerpt()
 
     # --- one fault
 
@@ -282,15 +294,37 @@ class _Certification:
                 outcome.missing, outcome.waited_s = await self._resumes(within_s), within_s
             if not outcome.ended:
                 self._note_exit(outcome)
+            if name in FAULTS and not self._program.runs():
+                self._exited_ns = self._exited_ns or time.monotonic_ns()
+                if name in OUTAGES:  # a write on whose failure the program has exited was not ignored, so it is no loss
+                    history.killed(self._exited_ns)
         await self._judge(outcome, used, since)
+        outcome.last_output = outcome.last_output or self._program.excerpt(since=self._reported_bytes)
+        self._reported_bytes = self._program.output_bytes
+        if name in OUTAGES and outcome.not_judged and not outcome.failed and not self._options.listeners.like_kafka:
+            outcome.skipped = outcome.not_judged  # as an exit there is only a warning, so is a lack of evidence
         if outcome.missing:
             await self._program.stop(1)  # restart it, or it would fail every later fault for the same reason
             history.killed(time.monotonic_ns())
         self._needs_start = not self._program.runs()
+        if name in OUTAGES and self._needs_start:
+            await self._empty_groups()
+
+    async def _empty_groups(self) -> None:
+        """Remove the members that the program has left in its groups, to save the wait for their session timeouts."""
+        async with connected(parse_bootstrap(self._cluster.bootstrap)) as admin:
+            for group in self._history.group_ids:
+                await admin.remove_members(group)
 
     def _reason_to_skip(self, fault: str, used: Used) -> str:
         if fault == "kill_coordinator" and used.coordinator < 0:
             return "it has no consumer group"
+        if fault == "output_outage" and used.weakest_write is None:
+            return "it writes no record"
+        if fault == "input_outage" and used.last_read is None:
+            return "it reads no record"
+        if fault == "coordinator_outage" and max(used.coordinator, used.transaction_coordinator) < 0:
+            return "it has neither a consumer group nor transactions"
         if fault == SECOND_INSTANCE and not any(group.members for group in self._history.groups):
             return "it is not a member of a consumer group"
         if fault == SECOND_INSTANCE and (setting := self._history.reused_id(self._started_ns)):
@@ -304,7 +338,9 @@ class _Certification:
         partition = batches[0].partition if batches else history.last_read
         assert partition is not None
         coordinator = max((group.coordinator for group in history.groups), default=-1)
-        return Used(partition, coordinator, weakest, tuple(one for one in history.positions if one[0] != partition[0]))
+        inputs = tuple(one for one in history.positions if one[0] != partition[0])
+        ends = (entry.broker for entry in reversed(history.requests) if entry.api == "EndTxn" and not entry.error)
+        return Used(partition, coordinator, weakest, inputs, history.last_read, next(ends, -1))
 
     async def _inject(self, outcome: Outcome, used: Used) -> None:
         if outcome.fault == KILL_PROGRAM:
@@ -320,16 +356,28 @@ class _Certification:
             finally:
                 await second.kill()
         else:
-            try:
-                if outcome.fault == "pause_leader" and await separate_output_leader(self._cluster, used):
-                    moved_ns, writes = time.monotonic_ns(), self._history.writes
-                    await self._until(lambda: writes.last_acked_ns.get(used.partition, 0) > moved_ns, NEW_LEADER_S)
-                async with FAULTS[outcome.fault](self._cluster, used):
-                    await self._resumes(REPAIRED_AFTER_S.get(outcome.fault, 0), commits=False)
-                await self._cluster.steady(within=WITHIN)
-            except NotInTime as late:
-                outcome.not_judged = f"the fault did not take effect: {str(late).splitlines()[0]}"
-                await self._cluster.heal()
+            self._exited_ns = None
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._note_time_of_exit)
+                await self._inject_into_brokers(outcome, used)
+                nursery.cancel_scope.cancel()
+
+    async def _note_time_of_exit(self) -> None:
+        await self._program.wait()
+        self._exited_ns = time.monotonic_ns()
+
+    async def _inject_into_brokers(self, outcome: Outcome, used: Used) -> None:
+        try:
+            is_at_output = outcome.fault in ("pause_leader", "output_outage")
+            if is_at_output and await separate_output_leader(self._cluster, used):
+                moved_ns, writes = time.monotonic_ns(), self._history.writes
+                await self._until(lambda: writes.last_acked_ns.get(used.partition, 0) > moved_ns, NEW_LEADER_S)
+            async with FAULTS[outcome.fault](self._cluster, used):
+                await self._resumes(REPAIRED_AFTER_S.get(outcome.fault, 0), commits=False)
+            await self._cluster.steady(within=WITHIN)
+        except NotInTime as late:
+            outcome.not_judged = f"the fault did not take effect: {str(late).splitlines()[0]}"
+            await self._cluster.heal()
 
     async def _resumes(self, within_s: float, *, commits: bool = True) -> list[str]:
         """Wait until the program resumes its work or exits. Return the activities that it has not resumed."""
@@ -350,7 +398,7 @@ class _Certification:
             outcome.ended = f"{who} ended with exit code {program.exit_code} after SIGTERM"
         else:
             return
-        outcome.last_output = program.last_output()
+        outcome.last_output = program.excerpt()
 
     async def _scale_out_and_in(self, second: Program, outcome: Outcome) -> None:
         history, groups, started_ns = self._history, self._history.groups, time.monotonic_ns()
@@ -390,7 +438,7 @@ class _Certification:
             await self._stop(second, outcome, "the second instance")
         elif second.exit_code or not self._may_end:
             outcome.ended = f"the second instance ended with exit code {second.exit_code} after it had joined the group"
-            outcome.last_output = second.last_output()
+            outcome.last_output = second.excerpt()
 
     async def _judge(self, outcome: Outcome, used: Used, since: int) -> None:
         history, runs = self._history, self._program.runs()
@@ -405,7 +453,9 @@ class _Certification:
         outcome.advice = advise(outcome.findings, history, events)
         outcome.client_bug = stalled_transaction(history) if outcome.missing else ""
         outcome.warnings = portability_warnings(history)
-        if outcome.not_judged or outcome.fault == STOP_PROGRAM:
+        if outcome.fault in FAULTS and (outcome.ended or outcome.missing):
+            self._explain_outage(outcome, events)
+        if outcome.not_judged or outcome.outage_warning or outcome.fault == STOP_PROGRAM:
             return
         injected_ns = next((event["t_ns"] for event in events if event["event"] == "fault_injected"), history.fault_ns)
         injected_ns = max(injected_ns, self._started_ns)
@@ -413,3 +463,21 @@ class _Certification:
             outcome.not_judged = "it did nothing regularly before the fault, and nothing after it"
         elif outcome.fault == "kill_leader_ahead" and used.weakest_write and used.weakest_write.acks != ACKS_ALL:
             outcome.not_judged = f"it writes with acks={used.weakest_write.acks}, but the fault hit no such write"
+
+    def _explain_outage(self, outcome: Outcome, events: Sequence[Event]) -> None:
+        """Add the setting that made the program exit or stall in an outage, and decide whether that is a failure."""
+        kill = next((one for one in events if one["event"] == "fault_injected" and one["kind"] == "kill"), None)
+        loss = next((one for one in events if one["event"] == "registration_ended"), None)
+        is_slow = outcome.fault in OUTAGES or not self._options.listeners.certificates
+        if kill is None or loss is None or not is_slow or (self._exited_ns or inf) < kill["t_ns"]:
+            return
+        outage = Outage(
+            history=self._history, broker=kill["broker"], began_ns=kill["t_ns"], ended_ns=loss["t_ns"],
+            exited_ns=self._exited_ns, output=self._program.excerpt(since=self._reported_bytes),
+        )  # fmt: skip
+        advice = None if outcome.client_bug else advise_on_outage(outage)
+        if advice and advice.setting not in (one.setting for one in outcome.advice):
+            outcome.advice.insert(0, advice)
+        if outcome.fault in OUTAGES and not outcome.lost and not self._options.listeners.like_kafka:
+            reaction = Reaction.EXITS if outcome.ended else Reaction.STALLS
+            outcome.outage_warning = OutageWarning(reaction, faults.OUTAGE_MS, advice.setting if advice else "")

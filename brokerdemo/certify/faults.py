@@ -12,14 +12,18 @@ from typing import TypeAlias
 import trio
 
 from brokerdemo.client.admin import AdminClient
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.control.cluster import Cluster
+from brokerdemo.harness.control.selected_request import RequestFault
 from brokerdemo.harness.observation.topic_reader import connected
 from brokerdemo.harness.observation.view import Fault as InjectedFault
 from brokerdemo.judge.records import SentBatch
+from brokerdemo.kafka.request_faults import KAFKA_OUTAGE_MS, Action, Point, Rule
 from brokerdemo.topic_partition import PartitionKey
 
 REJECTED_S = 3.0
+OUTAGE_MS = KAFKA_OUTAGE_MS
 WITHIN = "60s"
 """The timeout for each step of the cluster itself, such as a failover. It allows for an overloaded machine."""
 
@@ -36,6 +40,8 @@ class Used:
     """The program's last batch with `acks=0` or `acks=1`, or else its last batch; None if it has written nothing."""
     inputs: tuple[PartitionKey, ...] = ()
     """The partitions that the program reads, except those in the same topic as `partition`."""
+    last_read: PartitionKey | None = None
+    transaction_coordinator: int = -1
 
     @property
     def leader(self) -> str:
@@ -139,8 +145,44 @@ async def kill_coordinator(cluster: Cluster, used: Used) -> AsyncIterator[None]:
         yield
 
 
+@asynccontextmanager
+async def output_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
+    """Kill the leader of an output, and replace it only after 10 s, as Apache Kafka does."""
+    # The broker dies with a batch in hand, because no request would show a record that expires in the client's queue.
+    point = Point("Produce", Action.KILL_BROKER, ms=OUTAGE_MS, topic=used.partition[0])
+    async with RequestFault(Rule(point), None, cluster) as armed:
+        kill = await cluster.struck(armed, within="20s")
+    async with _dead(cluster, kill):
+        yield
+
+
+@asynccontextmanager
+async def input_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
+    """Kill the leader of an input, and replace it only after 10 s."""
+    assert used.last_read is not None
+    async with _dead(cluster, await _kill_for_outage(cluster, "leader:{}/{}".format(*used.last_read))):
+        yield
+
+
+@asynccontextmanager
+async def coordinator_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
+    """Kill the coordinator of the program's group, or else of its transactions, and replace it only after 10 s."""
+    coordinator = used.coordinator if used.coordinator >= 0 else used.transaction_coordinator
+    async with _dead(cluster, await _kill_for_outage(cluster, coordinator)):
+        yield
+
+
+async def _kill_for_outage(cluster: Cluster, target: int | str) -> InjectedFault:
+    (kill,) = await cluster._inject(verbs.kill(targets=[target], wait=False, outage_ms=OUTAGE_MS))
+    return kill
+
+
+_OUTAGES = (output_outage, input_outage, coordinator_outage)
+OUTAGES = tuple(fault.__name__ for fault in _OUTAGES)
+"""The faults at which an exit or a stall is only a warning, unless the user has chosen `--like-kafka`."""
 _FAULTS = (
     kill_leader, kill_leader_ahead, pause_leader, cut_leader, kill_two_brokers, rolling_restart, kill_coordinator,
+    *_OUTAGES,
 )  # fmt: skip
 FAULTS: Mapping[str, Fault] = {fault.__name__: fault for fault in _FAULTS}
 REPAIRED_AFTER_S = {
@@ -149,6 +191,7 @@ REPAIRED_AFTER_S = {
     "pause_leader": 9.0,
     "cut_leader": 1.0,
     "kill_coordinator": 10.0,
+    **dict.fromkeys(OUTAGES, 10.0),
 }
 """The longest time from the failover until each fault is healed. It is healed sooner if the program resumes its work.
 

@@ -6,6 +6,7 @@ from typing import Any, Literal
 
 from brokerdemo.judge.advice import Advice
 from brokerdemo.judge.findings import Findings
+from brokerdemo.judge.outages import OutageWarning, headline
 from brokerdemo.judge.verdict import Evidence, Verdict
 from brokerdemo.observe.junit import Case
 
@@ -30,7 +31,9 @@ class Outcome:
     check_failure: str = ""
     """The last output of `--check`, if that failed."""
     last_output: str = ""
-    """The last lines that the program printed before it exited."""
+    """The end of the program's output, with its last traceback."""
+    outage_warning: OutageWarning | None = None
+    """Set if `ended` or `missing` is no failure, because it took an outage of Apache Kafka's length to cause it."""
     not_judged: str = ""
     """The reason why there is no verdict for this fault, if any. A failure overrides it."""
     skipped: str = ""
@@ -45,9 +48,10 @@ class Outcome:
 
     @property
     def verdict(self) -> Verdict:
+        is_excused = self.outage_warning is not None
         return Evidence(
-            is_triggered=not self.skipped, is_finished=not self.missing, is_compared=not self.not_judged,
-            lost=self.lost, has_crashed=bool(self.ended), check_failed=bool(self.check_failure),
+            is_triggered=not self.skipped, is_finished=not self.missing or is_excused, is_compared=not self.not_judged,
+            lost=self.lost, has_crashed=bool(self.ended) and not is_excused, check_failed=bool(self.check_failure),
         ).verdict  # fmt: skip
 
     @property
@@ -66,20 +70,25 @@ class Outcome:
         """Return lines that describe the failures, or the reason why there is no verdict."""
         if not self.is_judged:
             return [self.skipped or self.not_judged]
-        notes = []
-        if self.ended:
-            notes += [self.ended, *(f"  | {line}" for line in self.last_output.splitlines())]
+        notes = [self.ended] if self.ended else []
         notes += [f"the check failed: {line}" for line in self.check_failure.splitlines()]
         notes += [f"it did not go on {what}" for what in self.missing]
         if self.missing and self.waited_s:
             notes.append(f"certify waited {self.waited_s:.0f} s for that; --within allows more time")
         if self.client_bug:
             notes.append(self.client_bug)
-        return [*notes, *self.findings.lines()]
+        notes += self.findings.lines()
+        if self.failed or self.outage_warning:
+            notes += [f"  | {line}" for line in self.last_output.splitlines()]
+        if self.outage_warning:
+            notes.append("nothing was lost; with --like-kafka this is a failure")
+        return notes
 
     def as_junit(self) -> Case:
         notes = [*self.notes(), *map(str, self.advice)]
-        result: Literal["", "failure", "skipped"] = "failure" if self.failed else "" if self.survived else "skipped"
+        result: Literal["", "failure", "skipped"] = "failure" if self.failed else "skipped"
+        if self.survived and not self.outage_warning:
+            result = ""
         return Case(self.fault, result, notes[0] if notes else "", "\n".join(notes))
 
     def as_json(self) -> dict[str, Any]:
@@ -88,6 +97,7 @@ class Outcome:
             "fault": self.fault,
             "survived": self.survived,
             "judged": self.is_judged,
+            "outage_warning": on_outages([self]) or None,
             **findings.as_json(),
             "lost": sum(batch.records for batch in findings.lost),
             "given_up": sum(batch.records for batch in findings.given_up),
@@ -98,6 +108,12 @@ class Outcome:
             "notes": self.notes(),
             "advice": [advice._asdict() for advice in self.advice],
         }
+
+
+def on_outages(outcomes: Sequence[Outcome]) -> str:
+    """Return what the verdict's line says about the warnings of outages, or an empty string."""
+    warnings = [outcome.outage_warning for outcome in outcomes if outcome.outage_warning]
+    return headline(warnings) if warnings else ""
 
 
 def verdict_on(outcomes: Sequence[Outcome]) -> tuple[Verdict, str]:

@@ -12,7 +12,7 @@ import typer
 from brokerdemo.cli import program_options, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import cleaning_up_first
-from brokerdemo.cli.up_settings import chosen_kafka_version
+from brokerdemo.cli.up_settings import chosen_behaviour
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import TopicSpec, parse_load
 from brokerdemo.judge.verdict import Verdict
@@ -68,6 +68,10 @@ def certify(
         str, typer.Option("--stop-within", metavar="DURATION", help="Time to exit after SIGTERM.")
     ] = "30s",
     script: Annotated[bool, typer.Option("--script", help="Allow the program to exit with code 0.")] = False,
+    like_kafka: program_options.LikeKafka = None,
+    session_timeout: program_options.SessionTimeout = "",
+    certificates: program_options.Certificates = None,
+    settings: program_options.Set = None,
     host: program_options.Host = "",
     advertise: program_options.Advertise = "",
     tls: program_options.Tls = False,
@@ -78,7 +82,8 @@ def certify(
 ) -> None:
     """Run your Kafka client under load through broker failures."""
     from brokerdemo.certify import certification
-    from brokerdemo.certify.outcome import verdict_on
+    from brokerdemo.certify.faults import OUTAGES
+    from brokerdemo.certify.outcome import on_outages, verdict_on
     from brokerdemo.harness.clients.watch import expectations, parse_expect
     from brokerdemo.observe.junit import junit_xml
 
@@ -93,6 +98,10 @@ def certify(
             "--feed needs a topic to write to", shlex.join(["brokerdemo", *sys.argv[1:], "--topic", "orders"])
         )
     stop_within_ms = opt.duration_ms(stop_within, "--stop-within")
+    behaviour = chosen_behaviour(
+        like_kafka=like_kafka, session_timeout=session_timeout, certificates=certificates, set=settings,
+        kafka_version=kafka_version,
+    )  # fmt: skip
     options = certification.CertifyOptions(
         command=command,
         brokers=opt.whole(brokers, "--brokers", 3),
@@ -105,7 +114,7 @@ def certify(
         stop_within_ms=30_000 if stop_within_ms is None else stop_within_ms,
         check=check,
         is_script=script,
-        listeners=program_options.cluster_options(host, advertise, tls, sasl, chosen_kafka_version(kafka_version)),
+        listeners=program_options.cluster_options(host, advertise, tls, sasl, behaviour),
     )
     directory = state_dir.home() / "runs" / f"certify-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}"
     print_line = screen.say if as_json else screen.out
@@ -133,13 +142,18 @@ def certify(
     warnings = list(dict.fromkeys(warning for outcome in outcomes for warning in outcome.warnings))
     for comparison in next((one.findings.comparisons for one in reversed(tried) if one.findings.comparisons), ()):
         print_line(f"expect   {comparison}")
-    for warning in warnings:
-        print_line(f"{screen.look().paint('warning', 'warn')}  {warning}")
+    for advice in warnings:
+        print_line(f"{screen.look().paint('warning', 'warn')}  {advice}")
+    if options.listeners.certificates and not any(outcome.fault in OUTAGES for outcome in tried):
+        print_line("note     no failover took as long as on Apache Kafka, about 10 s; see --like-kafka")
     print_line(f"output   {directory / certification.OUTPUT}")
     label, role = {Verdict.PASSED: ("passed", "good"), Verdict.FAILED: ("FAILED", "bad")}.get(
         verdict, (verdict, "warn")
     )
-    print_line(f"verdict  {screen.look().paint(label, role)}{': ' * bool(doubt)}{doubt}")
+    remark = f": {doubt}" if doubt else ""
+    if verdict is Verdict.PASSED and (warning := on_outages(outcomes)):
+        remark = f", with a warning: {warning}"
+    print_line(f"verdict  {screen.look().paint(label, role)}{remark}")
     if as_json:
         result = {
             "command": command,
@@ -148,6 +162,7 @@ def certify(
             "faults": [outcome.as_json() for outcome in tried],
             "skipped_faults": [{"fault": one.fault, "why": one.skipped} for one in outcomes if one.skipped],
             "warnings": [warning._asdict() for warning in warnings],
+            "outage_warning": on_outages(outcomes) or None,
             "directory": str(directory),
         }
         screen.emit(result, schema=certification.SCHEMA)
@@ -166,6 +181,8 @@ def _lines(outcome: "Outcome") -> list[str]:
     end = look.paint("survived", "good") if outcome.survived else look.paint("FAILED", "bad")
     if not outcome.is_judged:
         end = look.paint("not judged", "warn")
+    elif outcome.outage_warning:
+        end = look.paint("warning", "warn")
     row = f"{outcome.fault:<19}{activity.acked:>8}{activity.read:>8}{outcome.lost:>6}{twice:>7}{wait:>14}  {end}"
     advice = [f"{look.paint(one.setting, 'strong')}: {one.why}" if one.setting else one.why for one in outcome.advice]
     return [row, *(f"    {note}" for note in [*outcome.notes(), *advice])]

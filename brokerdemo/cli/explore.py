@@ -13,7 +13,7 @@ import typer
 from brokerdemo.cli import program_options, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import cleaning_up_first
-from brokerdemo.cli.up_settings import chosen_kafka_version
+from brokerdemo.cli.up_settings import chosen_behaviour
 
 if TYPE_CHECKING:
     from brokerdemo.cli.explore_options import Options
@@ -93,6 +93,10 @@ def explore(
     jobs: Annotated[
         str, typer.Option("-j", "--jobs", metavar="N", help="Parallel runs (by CPU use; 1 with only --check).")
     ] = "",
+    like_kafka: program_options.LikeKafka = None,
+    session_timeout: program_options.SessionTimeout = "",
+    certificates: program_options.Certificates = None,
+    settings: program_options.Set = None,
     host: program_options.Host = "",
     advertise: program_options.Advertise = "",
     tls: program_options.Tls = False,
@@ -108,18 +112,23 @@ def explore(
     """
     from brokerdemo.cli.explore_options import Options, new_exploration, resumed_exploration
 
+    behaviour = chosen_behaviour(
+        like_kafka=like_kafka, session_timeout=session_timeout, certificates=certificates, set=settings,
+        kafka_version=kafka_version,
+    )  # fmt: skip
     options = Options(
         command=command or "", topic=topic or [], feed=feed, feed_from=feed_from, key_delimiter=key_delimiter,
         feed_command=feed_command, id_field=id_field, once=once, ordered=ordered, odd_input=odd_input, setup=setup,
         check=check, destination=destination, instances=instances, at=at or [], accept=accept or [], strict=strict,
         within=within, jobs=jobs, host=host, advertise=advertise, tls=tls, sasl=sasl,
-        kafka_version=kafka_version if resume else chosen_kafka_version(kafka_version),
     )  # fmt: skip
     if resume:
-        exploration, options = resumed_exploration(options, resume)
+        typed = {name: setting for name, setting in behaviour.items() if f"--{name}" in setting.origin}
+        exploration, options = resumed_exploration(options.with_behaviour(typed), resume)
     elif command is None:
         raise opt.usage("the program to explore is missing", "brokerdemo explore 'python billing.py {bootstrap}'")
     else:
+        options = options.with_behaviour(behaviour)
         exploration = new_exploration(options)
     exploration.first, exploration.only_lists = first, only_lists
     _warn_about_variables(exploration)

@@ -4,13 +4,15 @@ import hashlib
 import os
 import re
 import shlex
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from pathlib import Path
+from typing import Any
 
 from brokerdemo.cli import program_options
 from brokerdemo.cli import shared_options as opt
-from brokerdemo.cli.up_settings import chosen_kafka_version
+from brokerdemo.cli.up_settings import Setting, chosen_behaviour
 from brokerdemo.client.connection import Address
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
@@ -28,12 +30,13 @@ from brokerdemo.kafka.request_faults import INPUT, Point
 
 BROKERS = 3
 SESSION_TIMEOUT_MS = 10_000
-"""The brokers' session timeout. No explored fault waits for it, so it is long enough for a busy machine."""
+"""The brokers' session timeout. By default no fault waits for it, so it is long enough for a busy machine."""
 JOBS_PER_CORE, JOBS_MAX = 4, 12
 """The usual limit of parallel runs. Only runs that mostly wait may exceed it; see `explore/exploration.py`."""
 RECORDS_DEFAULT, RECORDS_MAX = 12, 10_000
 INSTANCES_MAX = 16
 NOT_SAVED = "(not saved)"
+_BEHAVIOUR = ("kafka-version", "like-kafka", "session-timeout", "certificates", "set")
 _NAMES_IN_ERRORS = {"command": "the command", "kafka_version": "the Kafka version (--kafka-version)"}
 
 
@@ -65,19 +68,28 @@ class Options:
     tls: bool = False
     sasl: str = ""
     kafka_version: str = ""
+    like_kafka: str = ""
+    session_timeout: str = ""
+    certificates: str = ""
+    set: str = ""
+
+    @property
+    def behaviour(self) -> dict[str, Setting]:
+        """The options for the brokers' behaviour that are set, as `chosen_behaviour` returns them."""
+        texts = {name: getattr(self, name.replace("-", "_")) for name in _BEHAVIOUR}
+        return {name: Setting(text, f"--{name}") for name, text in texts.items() if text}
+
+    def with_behaviour(self, behaviour: Mapping[str, Setting]) -> "Options":
+        texts: dict[str, Any] = {name.replace("-", "_"): setting.value for name, setting in behaviour.items()}
+        return replace(self, **texts)
 
 
 def new_exploration(options: Options, origin: Path | None = None) -> Exploration:
     """Return an exploration that has not begun. Relative paths refer to `origin`. Raises ClusterError (usage)."""
-    subject = _subject(options, origin)
+    cluster = _cluster(options)
+    subject = _subject(options, origin, has_slow_failovers=not cluster.certificates)
     points = list(dict.fromkeys(map(_point, options.at)))
     _check_points(points, options, subject.plan)
-    cluster = replace(
-        program_options.cluster_options(
-            options.host, options.advertise, options.tls, options.sasl, options.kafka_version
-        ),
-        brokers=BROKERS, topics=(), base_port=0, certifies=True, session_timeout_ms=SESSION_TIMEOUT_MS,
-    )  # fmt: skip
     jobs_max = min(JOBS_MAX, JOBS_PER_CORE * _cores())
     takes_turns = options.check and not subject.needs_isolation
     return Exploration(
@@ -85,7 +97,7 @@ def new_exploration(options: Options, origin: Path | None = None) -> Exploration
         directory=state_dir.home() / "runs" / f"explore-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}",
         points=points, are_chosen=bool(points), needs_crash=not points,
         needs_destination=bool(options.destination) and not points,
-        accept=tuple(map(_pattern, options.accept)), strict=options.strict,
+        accept=tuple(map(_pattern, options.accept)), strict=options.strict, like_kafka=cluster.like_kafka,
         jobs=opt.whole_if_given(options.jobs, "--jobs", 1) or (1 if takes_turns else jobs_max),
         zookeeper_jobs=1 if options.jobs or re.search(r"\bcd ", options.command) else jobs_max,
         are_jobs_chosen=bool(options.jobs), cores=_cores(), odd_input=options.odd_input,
@@ -106,8 +118,10 @@ def resumed_exploration(given: Options, folder: str) -> tuple[Exploration, Optio
         if not given.sasl:
             raise ClusterError(Code.USAGE, "--resume: --sasl is missing", "passwords are not saved", f"{do} --sasl ...")
         options = replace(options, sasl=given.sasl)
-    if given.command and options.kafka_version and not given.kafka_version:
-        given = replace(given, kafka_version=chosen_kafka_version(""))  # it may have come from a file or a variable
+    if given.command:  # a saved value may have come from a file or a variable
+        chosen = chosen_behaviour(**{name.replace("-", "_"): one.value for name, one in given.behaviour.items()})
+        found = {name: one for name, one in chosen.items() if name in options.behaviour and name not in given.behaviour}
+        given = given.with_behaviour(found)
     for name, value in asdict(given).items():
         is_given = given.command or value != defaults[name]
         if is_given and name != "jobs" and value != getattr(options, name):
@@ -140,7 +154,16 @@ def _input_digest(exploration: Exploration) -> str:
     return digest.hexdigest()
 
 
-def _subject(options: Options, origin: Path | None) -> Subject:
+def _cluster(options: Options) -> UpOptions:
+    cluster = program_options.cluster_options(
+        options.host, options.advertise, options.tls, options.sasl, options.behaviour
+    )
+    if not options.session_timeout and not cluster.like_kafka:
+        cluster = replace(cluster, session_timeout_ms=SESSION_TIMEOUT_MS)
+    return replace(cluster, brokers=BROKERS, topics=(), base_port=0, certifies=True)
+
+
+def _subject(options: Options, origin: Path | None, *, has_slow_failovers: bool) -> Subject:
     program_options.check_commands(options.command, options.check, options.setup, options.feed_command)
     topics = tuple(TopicSpec.parse(text) for text in options.topic)
     if too_wide := [spec for spec in topics if spec.rf > BROKERS]:
@@ -157,7 +180,7 @@ def _subject(options: Options, origin: Path | None) -> Subject:
         topics=[spec.name for spec in topics], within_ns=within_ms * NS_PER_MS, once=options.once,
         ordered=options.ordered, strict=options.strict, instances=_instances(options.instances),
         has_check=bool(options.check), has_setup=bool(options.setup), has_feed_command=bool(options.feed_command),
-        has_destination=bool(options.destination),
+        has_destination=bool(options.destination), has_slow_failovers=has_slow_failovers,
     )  # fmt: skip
     if options.feed_command:
         plan = replace(plan, inputs=offered_records(feed.record(index) for index in range(records)))

@@ -1,16 +1,15 @@
 """Command-line options shared by `certify` and `explore`, which run a user's program on a temporary cluster."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
-from brokerdemo.cluster import up_options
+from brokerdemo.cli.up_settings import Setting, command_line_option, parse_fields
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.judge.verdict import Verdict
@@ -19,22 +18,24 @@ if TYPE_CHECKING:
     from brokerdemo.harness.programs.feed import Feed
 
 
-def _as_in_up(name: str) -> Any:
-    option = up_options.up_options()[name]
-    return typer.Option(f"--{option.name}", metavar=option.metavar or None, help=option.does)
-
-
 COMMAND = typer.Argument(
     metavar="'COMMAND ...'",
     help="Program to test. It gets the brokers' address as {bootstrap} and in $KAFKA_BOOTSTRAP_SERVERS.",
     show_default=False,
 )
 Command = Annotated[str, COMMAND]
-Host = Annotated[str, _as_in_up("host")]
-Advertise = Annotated[str, _as_in_up("advertise")]
-Tls = Annotated[bool, _as_in_up("tls")]
-Sasl = Annotated[str, _as_in_up("sasl")]
-KafkaVersion = Annotated[str, _as_in_up("kafka_version")]
+Host = Annotated[str, command_line_option("host")]
+Advertise = Annotated[str, command_line_option("advertise")]
+Tls = Annotated[bool, command_line_option("tls")]
+Sasl = Annotated[str, command_line_option("sasl")]
+KafkaVersion = Annotated[str, command_line_option("kafka-version")]
+LikeKafka = Annotated[bool | None, command_line_option("like-kafka")]
+SessionTimeout = Annotated[
+    str,
+    typer.Option("--session-timeout", metavar="DURATION", help="Time until a silent broker is declared dead."),
+]
+Certificates = Annotated[bool | None, command_line_option("certificates")]
+Set = Annotated[list[str] | None, command_line_option("set")]
 FeedFrom = Annotated[
     str,
     typer.Option("--feed-from", metavar="PATH", help="Feed the lines of a file ({n} counts), or a folder's files."),
@@ -85,11 +86,14 @@ def saving_junit(path: str, xml: Callable[[str], str]) -> Iterator[None]:
         save(error)
 
 
-def cluster_options(host: str, advertise: str, tls: bool, sasl: str, kafka_version: str) -> UpOptions:
-    """Return the default cluster options, changed by these command-line values. Raise ClusterError (usage)."""
-    version = opt.whole_if_given(kafka_version, "--kafka-version", 0)
-    options = UpOptions(host=host or UpOptions().host, advertise=advertise or None, tls=tls, sasl=sasl)
-    return options if version is None else replace(options, kafka_version=version)
+def cluster_options(host: str, advertise: str, tls: bool, sasl: str, behaviour: Mapping[str, Setting]) -> UpOptions:
+    """Return the default cluster options, changed by these command-line values. Raise ClusterError (usage).
+
+    `behaviour` is a result of `chosen_behaviour`.
+    """
+    return UpOptions(
+        host=host or UpOptions().host, advertise=advertise or None, tls=tls, sasl=sasl, **parse_fields(behaviour)
+    )
 
 
 def feed(path: str, key_delimiter: str) -> "Feed":

@@ -7,6 +7,7 @@ The modules share these terms:
     baseline    what the clean runs have shown about the program, such as its start-up time and its commit interval
     check       the user's `--check` command, which verifies effects outside Kafka, such as rows in a database
     instalment  a part of the input; a service gets its input in several parts, so that some of it follows the fault
+    outage      the time from the death of a broker until it is replaced, if that takes seconds, as on Apache Kafka
     linger      to let a program keep running after it seems to have finished, in case more output follows
     control     an additional run that tests one explanation of a result, such as "the run was ended too soon"
     void run    a run that shows nothing about its point, for example because its fault came at the wrong moment
@@ -22,6 +23,7 @@ These modules do no I/O:
     destination.py         the points at a destination, and what the requests to it show about a run
     offers.py              which records the feed command has delivered
     process_faults.py      the faults that take several steps, such as a second instance
+    timed_commit.py        when to feed records so that they are in progress at a periodic commit
     open_transactions.py   when to abort the transactions of a killed program
     evidence.py            what a finished run has shown, for the judge
     clean_runs.py          what the clean runs have shown: the baseline, and the expected records

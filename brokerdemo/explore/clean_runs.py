@@ -7,6 +7,7 @@ from functools import partial
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S, format_ms
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.explore import timed_commit
 from brokerdemo.explore.destination import DestinationObservations, DestinationPoint
 from brokerdemo.explore.kafka_observations import QUIET_NS, KafkaObservations
 from brokerdemo.explore.plan import Baseline, Kind, Linger, Plan, instalments, probe_index, with_margin
@@ -59,6 +60,7 @@ class CleanRuns:
         if destination.point or sample == PROBE_SAMPLE:
             destination.probe = probe_index(plan, self.baseline)
         sizes = instalments(plan, self.baseline, sample, destination.probe)
+        sizes = sorted({*sizes, *timed_commit.leads_ns(plan, self.baseline, point)})
         kafka = KafkaObservations(plan, self.baseline, point, sizes, linger)
         return Run(kafka, self.zookeeper.new_run(plan, point, sample), destination)
 
@@ -101,7 +103,7 @@ class CleanRuns:
             do = "correct the error that its last lines show; output.txt has all of them"
         elif run.kafka.is_offering:
             what = f"input {len(run.kafka.offers.accepted) + 1} was not accepted without any fault,{waited}"
-            output = run.kafka.offers.refusal or "the feed command had not ended"
+            output = _with_program_output(run.kafka.offers.refusal or "the feed command had not ended", run)
             do = "--feed-command gets a record on stdin and must exit with 0; let a service listen on $BROKERDEMO_PORT"
         elif not run.kafka.history.requests and not run.zookeeper.is_used:
             what = f"the program sent no request{waited}"
@@ -121,7 +123,7 @@ class CleanRuns:
             what = "the program sent nothing to the proxy of --destination"
             do = "let it connect to {destination} or $BROKERDEMO_DESTINATION, which is HOST:PORT"
         elif run.check_failure:
-            what, output = "the check failed without any fault", run.check_failure
+            what, output = "the check failed without any fault", _with_program_output(run.check_failure, run)
             do = "the check has to exit with 0 if all is well"
             if run.state is State.FINISHED and run.kafka.linger.always_ns:
                 idle_s = run.kafka.final_idle_ns // NS_PER_S
@@ -363,6 +365,10 @@ class CleanRuns:
                 "relative path (Kafka Streams: state.dir=state)"
             )
         return notes + self.zookeeper.notes
+
+
+def _with_program_output(text: str, run: Run) -> str:
+    return f"{text}\nthe program printed:\n{run.last_output}" if run.last_output else text
 
 
 def hint_for_missed_file(name: str) -> str:

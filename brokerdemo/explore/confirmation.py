@@ -4,10 +4,10 @@ A point is run until its result is established, or until it has used up the runs
 
 * A void run shows nothing about the point, so it is repeated, up to `VOID_RUNS_MAX` runs in all.
 * A failure is confirmed when a second run shows one of the same symptoms. The point gets up to `CHANCES` more runs for
-  that, or `RACING_RUNS` if records were lost or the check failed. A timeout is confirmed while no other run is active,
-  because the load of parallel runs may have caused it.
+  that, or `RACING_RUNS` if it lost records, failed the check or stalled. A timeout is confirmed while no other run is
+  active, because the load of parallel runs may have caused it.
 * If the program survives a point that the user has named with `--at`, a race may have hidden the bug. So the point gets
-  `RACING_RUNS` runs if its result depends on timing, and up to `SPARE_RUNS` if its runs are short.
+  `RACING_RUNS` runs if its result depends on timing, and as many of `SPARE_RUNS` as fit into `spare_seconds`.
 * Any other result is established by the first run.
 
 If an idle program has failed only because output is missing, we may have ended its run too soon, for example while it
@@ -25,6 +25,7 @@ All further runs then wait longer, and the point is tried again from the beginni
 from collections.abc import Sequence
 from dataclasses import replace
 
+from brokerdemo.explore.timed_commit import is_quick_kill_at_later_commit
 from brokerdemo.judge.verdict import Evidence, Verdict
 from brokerdemo.kafka.request_faults import KILL_CLIENT_AFTER_MS, SIGNALS_CLIENT, Point
 
@@ -51,6 +52,13 @@ real loss that strikes at random, however long we wait, produces this sequence w
 """
 SHORT_RUN_S = 10
 """A run that takes less than this is cheap to repeat: `RACING_RUNS` such runs take under a minute."""
+SPARE_S, SPARE_S_MIN = 60, 20
+"""How long a user who tries a fix can be expected to wait for more runs, and the least time for each named point."""
+
+
+def spare_seconds(named_points: int) -> float:
+    """Return how long each named point may be repeated. A user who tries a fix names one, and a CI job names many."""
+    return max(SPARE_S_MIN, SPARE_S / max(1, named_points))
 
 
 def runs_allowed(point: Point, evidence: Evidence, seconds: float, *, is_named: bool, spare_s: float) -> int:
@@ -83,10 +91,11 @@ def point_to_confirm(failed: Point, evidence: Evidence, repeats: Sequence[Point]
     to the first request of its type, for example from `Produce#2` to `Produce#1`, because that gives the shortest
     reproducer.
     """
-    if not repeats and not is_named and not _is_periodic(failed):
+    if not repeats and not is_named and not _is_periodic(failed) and not is_quick_kill_at_later_commit(failed):
         return replace(failed, nth=1)
-    chances = RACING_RUNS if evidence.shows_loss else CHANCES
-    if is_named and evidence.lost:
+    has_stalled = "stuck" in evidence.failures  # it usually takes a race, such as between a commit and a rebalance
+    chances = RACING_RUNS if evidence.shows_loss or has_stalled else CHANCES
+    if is_named and (evidence.lost or has_stalled):
         chances = SPARE_RUNS
     return failed if repeats.count(failed) < chances else None
 
@@ -106,7 +115,11 @@ def _races_with_program(point: Point, seconds: float) -> bool:
 
     The effect of any other kill, stop or pause of the program also depends on batching, but only rarely. Such a point
     counts only if it is cheap to repeat, that is, if a run takes fewer `seconds` than `SHORT_RUN_S`.
+
+    An outage is never such a point, because it lasts long enough to meet every stage of the program's work.
     """
+    if point.outage_ms:
+        return False
     if _is_periodic(point) or point.nth > 2 or 0 < point.ms < KILL_CLIENT_AFTER_MS:
         return True
     return point.action in SIGNALS_CLIENT and seconds < SHORT_RUN_S

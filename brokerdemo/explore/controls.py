@@ -87,7 +87,8 @@ class Controls:
             if not clean.plan.inputs:
                 do += ", or give it input with --topic orders --feed 12"
             what = "a loss could not be noticed in this program's output"
-            raise ClusterError(Code.SCENARIO_BROKEN, what, "\n".join([clean.doubt, *clean.notes]), do)
+            why = "\n".join([clean.doubt, *clean.notes, *runs[0].last_output.splitlines()])
+            raise ClusterError(Code.SCENARIO_BROKEN, what, why, do)
         return runs[0]
 
     def _add(self, runs: Sequence[Run]) -> None:

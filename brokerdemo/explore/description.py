@@ -3,11 +3,20 @@
 from dataclasses import dataclass, replace
 from typing import Any, cast
 
-from brokerdemo.explore.failure_details import advice, affected, committed_in_outage, details, diagram, symptoms
+from brokerdemo.explore.failure_details import (
+    advice,
+    affected,
+    committed_in_outage,
+    details,
+    diagram,
+    outage_warning,
+    symptoms,
+)
 from brokerdemo.explore.outcomes import Outcome
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.run import Run
 from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.judge.outages import OutageWarning
 from brokerdemo.observe.sequence_diagram import Message
 
 RECORDS_IN_JSON = 20
@@ -24,6 +33,7 @@ class Description:
     """The name of the run's folder within that of the exploration."""
     fields: dict[str, Any]
     """The element of `points` in the JSON result."""
+    warning: OutageWarning | None = None
 
 
 def described(outcome: Outcome[Run]) -> Outcome[Description]:
@@ -34,6 +44,7 @@ def described(outcome: Outcome[Run]) -> Outcome[Description]:
         diagram=diagram(outcome) if outcome.evidence.failures else [],
         folder=outcome.run.directory.name,
         fields=_point_json(outcome),
+        warning=outage_warning(outcome),
     )
     return replace(cast("Outcome[Description]", outcome), run=description)
 
@@ -43,6 +54,7 @@ def _point_json(outcome: Outcome[Run]) -> dict[str, Any]:
     return {
         "at": str(outcome.point),
         "status": outcome.status.value,
+        "runs": outcome.runs,
         "struck": evidence.is_triggered,
         "lost": evidence.lost,
         "twice": evidence.twice,

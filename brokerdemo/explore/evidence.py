@@ -1,8 +1,10 @@
 """Turns a finished run into evidence for the judge: which of its differences from the clean runs count."""
 
+from brokerdemo.explore.offers import Refusal
 from brokerdemo.explore.plan import FIRST, Kind
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import State
+from brokerdemo.explore.timed_commit import records_fetched_before_commit
 from brokerdemo.judge.known_bugs import hangs_by_chance
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.verdict import Evidence
@@ -36,12 +38,26 @@ def has_wrong_records(run: Run) -> bool:
 def is_void(run: Run) -> bool:
     """Return whether a run shows nothing about its point, and should be repeated.
 
-    Either the program hung in a bug of its client library that is unrelated to the fault, or a ZooKeeper fault was not
-    triggered as planned and the run has not failed.
+    Either the program hung in a bug of its client library that is unrelated to the fault, or the run has not failed
+    and its fault came at the wrong moment: a ZooKeeper fault was not triggered as planned, or no input had arrived
+    just before a periodic commit.
     """
     if run.is_stuck and hangs_by_chance(run.kafka.history):
         return True
-    return run.zookeeper.has_missed_point and not evidence_of(run, is_compared=True).failures
+    has_missed_commit = bool(run.kafka.leads_ns) and not records_fetched_before_commit(run.kafka.history)
+    return (run.zookeeper.has_missed_point or has_missed_commit) and not evidence_of(run, is_compared=True).failures
+
+
+def refusals_in_outage(run: Run) -> list[Refusal]:
+    """Return the calls of the feed command that the program has refused since the broker of an outage died.
+
+    Example: an HTTP handler calls `flush(3)`, and responds with 503 if the record is not acknowledged by then. Nothing
+    is lost, but on Apache Kafka its callers get errors at each failover, which they never do here.
+    """
+    strike, is_outage_point = run.kafka.history.strike, run.point is not None and run.point.outage_ms > 0
+    if strike is None or not is_outage_point or not run.baseline.feed_needs_program:
+        return []
+    return [refusal for refusal in run.kafka.offers.refusals if refusal.t_ns > strike.t_ns]
 
 
 def rests_on_timeout(run: Run, evidence: Evidence) -> bool:

@@ -37,7 +37,7 @@ from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.clients.request_log_reader import POLL_S
 from brokerdemo.harness.programs.feed import Feed
 from brokerdemo.harness.programs.program import CHECK_WITHIN_S, Program, run_check
-from brokerdemo.harness.programs.program_output import PORT_IN_USE
+from brokerdemo.harness.programs.program_output import PORT_IN_USE, has_error
 from brokerdemo.judge.reference import Reference
 from coordination.connect_string import host_and_port
 
@@ -46,6 +46,8 @@ STOP_WITHIN_S = 5.0
 
 It is short because a program that ignores SIGTERM makes every run this much longer.
 """
+QUICK_POLL_S = 0.005
+"""The polling interval just before a periodic commit, where records are fed 25 ms apart and the kill must be prompt."""
 ZOOKEEPER, DESTINATION = "{zookeeper}", "{destination}"
 
 
@@ -170,6 +172,7 @@ class Execution:
                 while (step := run.next_step(time.monotonic_ns())) is not Step.END:
                     await self._carry_out(step)
                     await self._observe()
+                await self._wait_for_failover()  # a batch job may have exited during the outage
             self._release_core()
             if self._feed_command:
                 self._feed_command.stop()
@@ -264,7 +267,7 @@ class Execution:
     async def _carry_out(self, step: Step) -> None:
         match step:
             case Step.WAIT:
-                await trio.sleep(POLL_S)
+                await trio.sleep(QUICK_POLL_S if self._run.kafka.is_commit_imminent(time.monotonic_ns()) else POLL_S)
             case Step.START:
                 await self._start()
             case Step.FEED:
@@ -305,7 +308,7 @@ class Execution:
             output = self._second.last_output()
             run.fault.second_ended(code, output, lacks_port=bool(PORT_IN_USE.search(output)))
             if run.fault.second_has_crashed:
-                run.last_output = output
+                run.last_output = self._second.excerpt()
         if run.zookeeper.is_used and self._files.is_due:
             await self._scan_files()
         await self._instances.expire_abandoned_sessions()
@@ -323,7 +326,7 @@ class Execution:
         self._kafka.read_requests()
         run.ended(name, code, time.monotonic_ns())
         if len(run.crashes) > crashes and (run.gave_up or not run.zookeeper.is_used or not run.crashes[-1].is_allowed):
-            run.last_output = program.last_output()
+            run.last_output = program.excerpt()
         await program.kill()  # its children
         await self._instances.close_sessions(name)
         # End the outage, so that it does not also make the restarted process exit.
@@ -334,7 +337,12 @@ class Execution:
         self._kafka.read_requests()
         if run.plan.instances == 1:
             run.kafka.history.killed(time.monotonic_ns())
+        await self._wait_for_failover()  # the outage would end the restarted process too
         await self._evict()
+
+    async def _wait_for_failover(self) -> None:
+        while self._run.kafka.is_in_outage:  # noqa: ASYNC110 - the run is polled throughout
+            await trio.sleep(POLL_S)
 
     async def _start(self) -> None:
         if not self._has_core:
@@ -369,8 +377,14 @@ class Execution:
         if not self._run.plan.inputs:
             return
         if not self._subject.feed_command:
-            await self._kafka.feed(indexes)
+            await self._write(indexes)
         self._run.kafka.fed(indexes, time.monotonic_ns())
+
+    async def _write(self, indexes: range) -> None:
+        if self._run.kafka.is_in_outage:
+            self._nursery.start_soon(self._kafka.feed, indexes)  # we keep observing while it waits for a new leader
+        else:
+            await self._kafka.feed(indexes)
 
     def _end_fault_of_destination(self) -> None:
         if self._proxy:
@@ -409,6 +423,8 @@ class Execution:
             return
         fault, history = self._run.fault, self._run.kafka.history
         await self._second.stop(self._run.plan.within_ns / NS_PER_S)
+        if not fault.second_has_crashed and has_error(output := self._second.excerpt()):
+            self._run.second_output = output
         self._second = None
         self._kafka.read_requests()
         await self._remove_members(fault.second_members)
@@ -444,7 +460,8 @@ class Execution:
         """
         run, kafka = self._run, self._run.kafka
         culprit = run.crashes[-1].instance if run.gave_up else FIRST
-        run.last_output = run.last_output or self._instances.programs[culprit].last_output()
+        # The error may be that of an earlier process, such as the one that got our SIGTERM.
+        run.last_output = run.last_output or self._instances.programs[culprit].excerpt(since=0)
         run.zookeeper.tree = await self._server.tree()
         run.zookeeper.stopped(time.monotonic_ns())
         await self._compare()

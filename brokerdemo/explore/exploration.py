@@ -19,9 +19,17 @@ from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, cause
 from brokerdemo.explore import capacity
 from brokerdemo.explore.clean_runs import CleanRuns
+from brokerdemo.explore.confirmation import SPARE_RUNS, spare_seconds
 from brokerdemo.explore.controls import ISOLATION_RUNNERS, Controls
 from brokerdemo.explore.description import Description, described
-from brokerdemo.explore.evidence import doubts, evidence_of, has_crashed_after_early_commit, is_void, rests_on_timeout
+from brokerdemo.explore.evidence import (
+    doubts,
+    evidence_of,
+    has_crashed_after_early_commit,
+    is_void,
+    refusals_in_outage,
+    rests_on_timeout,
+)
 from brokerdemo.explore.execution import Subject
 from brokerdemo.explore.long_waits import control_linger, has_waited_long, longer_linger, may_have_ended_too_soon
 from brokerdemo.explore.outcomes import Outcome, Results, Status, ended_too_soon, is_control_due
@@ -44,8 +52,8 @@ IDLE_CORE_S = 0.25
 """How often to look for an idle core. A cluster takes about that long to start."""
 CLUSTER_STARTS_MAX = 2
 """How many clusters are started at once during the clean runs."""
-SPARE_S = 20
-"""How long a user who tries a fix with `--at` can be expected to wait for more runs of the point."""
+REPEATS_AT_ONCE = 5
+"""How many runs of a single point of `--at` may be active. Its ten runs then take three turns."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -75,7 +83,6 @@ class Exploration(Results[Description]):
     are_jobs_chosen: bool = False
     """True if the user has set `jobs`, so that the CPU time of the program does not change it."""
     cores: int = 1
-    spare_s: float = SPARE_S
     notes: list[str] = field(default_factory=list)
     runs: int = 0
     seconds: float = 0
@@ -215,6 +222,7 @@ class _Explorer:
     async def _use_runners(self, jobs: int) -> None:
         """Set the limit of parallel runs, give each cluster within it a runner, and stop the others."""
         self._exploration.jobs = self._slots.total_tokens = jobs
+        self._exploration.spare_s = spare_seconds(len(self._exploration.points)) * self._parallel_repeats
         self._remaining = deque(self._exploration.remaining)
         await self.pool.shrink_to(jobs)
         await self.pool.grow_to(self.pool.size)
@@ -285,6 +293,7 @@ class _Explorer:
         points += points_of(
             kafka.history, until_ns=kafka.first_part_done_ns, is_service=baseline.kind is not Kind.BATCH_JOB,
             may_run_twice=not baseline.runs_alone, pause_ns=baseline.pause_ns,
+            commits_on_timer=bool(baseline.commit_interval_ns),
         )  # fmt: skip
         if self._exploration.odd_input:
             points += [Point(INPUT, action) for action in ODD_INPUTS]
@@ -325,7 +334,10 @@ class _Explorer:
             if is_control and self._clean.linger != linger:
                 break  # another point has shown that runs were ending too soon
             alone = not is_control and any(outcome.rests_on_timeout for outcome in outcomes)
-            outcomes.append(await self._attempt(runner, again, alone=alone, is_control=is_control))
+            if repeats := self._repeats_at_once(outcomes):
+                outcomes += await self._attempts(again, repeats)
+            else:
+                outcomes.append(await self._attempt(runner, again, alone=alone, is_control=is_control))
         self._confirming -= is_confirming
         result = exploration.result(outcomes)
         if ended_too_soon(outcomes):
@@ -336,6 +348,35 @@ class _Explorer:
             hint = f"more than {self._usual_jobs} runs were active; --jobs helps if a server limits its connections"
             return replace(result, cause=result.cause or hint)
         return result
+
+    def _repeats_at_once(self, outcomes: Sequence[Outcome[Run]]) -> int:
+        """Return how many runs to make in parallel for a point that has survived so far, or 0 for a single run."""
+        if self._parallel_repeats == 1 or any(one.status is not Status.SURVIVED or one.is_void for one in outcomes):
+            return 0
+        return min(self._parallel_repeats, SPARE_RUNS - len(outcomes))
+
+    @property
+    def _parallel_repeats(self) -> int:
+        """The number of runners for each point. Several are free if `--at` names only one point."""
+        exploration = self._exploration
+        is_single = exploration.are_chosen and len(exploration.points) == 1 and not self.pool.uses_zookeeper
+        return min(exploration.jobs, REPEATS_AT_ONCE) if is_single else 1
+
+    async def _attempts(self, point: Point, runs: int) -> list[Outcome[Run]]:
+        """Run a point several times at once. Return the outcomes of the survived runs, and then the worst other one."""
+        outcomes: list[Outcome[Run]] = []
+
+        async def attempt(runner: Runner) -> None:
+            outcomes.append(await self._attempt(runner, point))
+
+        await self.pool.grow_to(runs)
+        async with trio.open_nursery() as nursery:
+            for runner in self.pool.runners[:runs]:
+                nursery.start_soon(attempt, runner)
+        # Two runs that have timed out side by side must not confirm each other.
+        others = [one for one in outcomes if one.status is not Status.SURVIVED]
+        others.sort(key=lambda one: (one.evidence.shows_loss, bool(one.evidence.failures)))
+        return [one for one in outcomes if one.status is Status.SURVIVED] + others[-1:]
 
     async def _first_attempt(self, runner: Runner, point: Point) -> tuple[Outcome[Run], bool]:
         """Run a point once, and return its outcome and whether the run was crowded. Its failure ends the crowding.
@@ -382,6 +423,8 @@ class _Explorer:
         outcome = replace(
             outcome, seconds=run.seconds, is_void=is_invalid, was_alone=run.was_alone, was_late=run.kafka.was_late
         )
+        if outcome.status is Status.SURVIVED and refusals_in_outage(run):
+            return replace(outcome, status=Status.WARNING)
         if outcome.status is not Status.FAILED:
             return outcome
         if may_be_harmless(point, run.zookeeper, evidence):

@@ -7,16 +7,19 @@ from itertools import takewhile
 from operator import eq
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.explore.evidence import doubts, surplus, twice
+from brokerdemo.explore.evidence import doubts, refusals_in_outage, surplus, twice
 from brokerdemo.explore.long_waits import may_have_ended_too_soon
 from brokerdemo.explore.outcomes import Outcome, Status
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import State
+from brokerdemo.explore.timed_commit import records_fetched_before_commit
 from brokerdemo.explore.zookeeper.tree import shortened
 from brokerdemo.judge.advice import Advice, advise_on_symptoms
 from brokerdemo.judge.content import FieldChange, changed_fields
+from brokerdemo.judge.findings import records_were
 from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.judge.outages import Outage, OutageWarning, Reaction, advise_on_outage
 from brokerdemo.judge.reference import Difference
 from brokerdemo.kafka.request_faults import INPUT, Action
 from brokerdemo.observe.events import some
@@ -39,6 +42,8 @@ Lines = Iterator[tuple[str, str]]
 
 def symptoms(outcome: Outcome[Run]) -> str:
     evidence = outcome.evidence
+    if warning := outage_warning(outcome):
+        return f"it {warning.reaction}, and loses nothing"
     texts = {
         "lost": f"{plural(evidence.lost, 'record')} lost",
         "twice": f"{plural(evidence.twice, 'record')} twice",
@@ -56,12 +61,14 @@ def details(outcome: Outcome[Run]) -> list[str]:
     run = outcome.run
     if outcome.status is Status.ACCEPTED:
         return []
-    if not outcome.evidence.failures:
+    if outcome.status is Status.WARNING and not outcome.evidence.failures:
+        lines = [*_on_rejected_input(run)]
+    elif not outcome.evidence.failures:
         lines = [("because", reason) for reason in (run.fault.skipped, *doubts(run))]
     elif outcome.repeats:
         lines = [("cause", f"the same as at {outcome.repeats}")]
     else:
-        lines = [*_on_records(outcome), *_on_process(outcome), *_on_destination(run)]
+        lines = [*_on_records(outcome), *_on_process(outcome), *_on_destination(run), *_on_timed_commit(outcome)]
         lines += [*_on_cause(outcome), *_on_reproduction(outcome)]
     return [f"{label + ':':<11}{visible_line(text)}" for label, text in lines if text]
 
@@ -123,9 +130,43 @@ def _on_process(outcome: Outcome[Run]) -> Lines:
     if may_have_ended_too_soon(run, outcome.evidence):
         idle_s = run.kafka.final_idle_ns / NS_PER_S
         yield "waited", f"{idle_s:.{int(idle_s < 10)}f} s after the program's last progress; --within allows more time"
-    if "crashed" in failures or "stuck" in failures:
-        for line in run.last_output.splitlines():
-            yield "output", line
+    for line in run.last_output.splitlines():
+        yield "output", line
+    for line in run.second_output.splitlines():
+        yield "second", line
+
+
+def _on_timed_commit(outcome: Outcome[Run]) -> Lines:
+    kafka = outcome.run.kafka
+    if kafka.leads_ns and outcome.evidence.shows_loss and (records := records_fetched_before_commit(kafka.history)):
+        interval_s = kafka.baseline.commit_interval_ns / NS_PER_S
+        yield (
+            "early",
+            f"it commits every {interval_s:.1f} s, and {records_were(records)} fetched just before this commit",
+        )
+        if not advice(outcome):
+            yield "advice", "commit or store an offset only after the work on its record has finished"
+
+
+def _on_rejected_input(run: Run) -> Lines:
+    refusals, strike = refusals_in_outage(run), run.kafka.history.strike
+    assert strike is not None
+    first_s = (refusals[0].t_ns - strike.t_ns) / NS_PER_S
+    yield "feed", f"it failed {plural(len(refusals), 'time')}, first {first_s:.1f} s after the death of a broker"
+    for line in refusals[0].output.splitlines():
+        yield "feed", line
+    yield "advice", "if callers must not get errors during a failover, wait longer for a write, as in flush(30)"
+
+
+def outage_warning(outcome: Outcome[Run]) -> OutageWarning | None:
+    """Return what the verdict's line says about a point, or None unless the point is only a warning about an outage."""
+    if outcome.status is not Status.WARNING:
+        return None
+    reaction = Reaction.STALLS if outcome.evidence.failures else Reaction.REJECTS_INPUT
+    if outcome.evidence.has_crashed:
+        reaction = Reaction.EXITS
+    setting = "" if outcome.known_bug else next((one.setting for one in advice(outcome)), "")
+    return OutageWarning(reaction, outcome.point.outage_ms, setting)
 
 
 def _on_destination(run: Run) -> Lines:
@@ -167,6 +208,8 @@ def _crash(run: Run) -> str:
         when = "although the fault did not end its session"
     elif run.point and run.point.request == INPUT:
         when = "at odd input"
+    elif run.kafka.has_outage and (strike := run.kafka.history.strike):
+        when = f"{(crash.t_ns - strike.t_ns) / NS_PER_S:.1f} s after the death of broker {strike.broker}"
     else:
         when = "at a transient fault"
     text = f"with exit code {crash.code}, {when}"
@@ -201,6 +244,9 @@ def _on_cause(outcome: Outcome[Run]) -> Lines:
 def _on_reproduction(outcome: Outcome[Run]) -> Lines:
     if outcome.status is Status.NOT_REPEATED:
         yield "warning", f"it could not be reproduced; the run that failed is in {outcome.run.directory}"
+        yield "again", f"--at {shlex.quote(str(outcome.point))}"
+    elif outcome.status is Status.WARNING and not outcome.known_bug:
+        yield "again", f"--at {shlex.quote(str(outcome.point))}; with --like-kafka this is a failure"
     elif outcome.status is Status.TREE_DIFFERS:
         yield "warning", f"this may be harmless; decide with --check and --at {shlex.quote(str(outcome.point))}"
     else:
@@ -209,8 +255,15 @@ def _on_reproduction(outcome: Outcome[Run]) -> Lines:
 
 
 def advice(outcome: Outcome[Run]) -> list[Advice]:
-    kafka = outcome.run.kafka
-    return advise_on_symptoms(kafka.findings, kafka.history, outcome.evidence.failures)
+    run, kafka, strike = outcome.run, outcome.run.kafka, outcome.run.kafka.history.strike
+    on_symptoms = advise_on_symptoms(kafka.findings, kafka.history, outcome.evidence.failures)
+    if on_symptoms or not outcome.evidence.failures or not kafka.has_outage or strike is None:
+        return on_symptoms
+    outage = Outage(
+        history=kafka.history, broker=strike.broker, began_ns=strike.t_ns, ended_ns=kafka.failed_over_ns,
+        exited_ns=run.crashes[0].t_ns if run.crashes else None, output=run.last_output,
+    )  # fmt: skip
+    return list(filter(None, [advise_on_outage(outage)]))
 
 
 def affected(outcome: Outcome[Run]) -> list[tuple[str, Sequence[TopicRecord]]]:
@@ -255,7 +308,10 @@ def diagram(outcome: Outcome[Run]) -> list[Message]:
     elif run.destination.struck:
         program, messages = PROGRAM, _diagram_of_destination(run)
     else:
-        program, messages = PROGRAM, request_diagram(run.kafka.history.requests, run.notes, one_program=True)
+        # In an outage, a client looks for its coordinator twice a second, which would fill the diagram.
+        hidden = "FindCoordinator" if run.kafka.has_outage else ""
+        requests = (entry for entry in run.kafka.history.requests if entry.api != hidden or entry.struck)
+        program, messages = PROGRAM, request_diagram(requests, run.notes, one_program=True)
     results = [f"{name}: {some(dict.fromkeys(records), RECORDS_NAMED)}" for name, records in affected(outcome)]
     return messages + [Message(program, "", text, Kind.NOTE, marked=True) for text in results or [symptoms(outcome)]]
 

@@ -88,7 +88,7 @@ class FeedCommand:
             do = "check that the command runs in a shell in this directory"
             raise ClusterError(Code.USAGE, "the feed command cannot be started", command.last_output(), do)
         if command.exit_code != 0:
-            kafka.offers.refuse(f"{command.last_output()}\nexit code {command.exit_code}".lstrip())
+            kafka.offers.refuse(f"{command.last_output()}\nexit code {command.exit_code}".lstrip(), time.monotonic_ns())
             return False
         await trio.to_thread.run_sync(self._copies.move_changes)
         self._read_requests()

@@ -11,7 +11,7 @@ import trio
 from brokerdemo.broker.serving.request_tally import Tally
 from brokerdemo.client.admin import AdminClient, connected
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.cluster.up_options import TopicSpec
+from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.durations import parse_ms
 from brokerdemo.explore.feed_proxy import start_feed_proxy
 from brokerdemo.explore.odd_input import write_odd_input
@@ -37,9 +37,15 @@ kafka-python needs 100 ms to learn of the subscribed topics. In a group that for
 """
 
 
-async def prepare_cluster(cluster: Cluster) -> None:
-    """Create the internal topics, so that the first run sends the same requests as the later ones."""
-    await cluster.configure("cluster", SETTINGS)
+async def prepare_cluster(cluster: Cluster, options: UpOptions) -> None:
+    """Apply `SETTINGS`, unless the user has chosen others, and create the internal topics.
+
+    The first run then sends the same requests as the later ones.
+    """
+    ours = {name: value for name, value in SETTINGS.items() if name not in dict(options.settings)}
+    if ours and not options.like_kafka:
+        await cluster.configure("cluster", ours)
+    await cluster.refresh()
     async with connected(parse_bootstrap(cluster.bootstrap)) as admin:
         await admin.create_internal_topics()
 
@@ -83,6 +89,7 @@ class KafkaDriver:
     _admin: AdminClient
     _logs: RequestLogs = field(init=False)
     _tally: Tally | None = None
+    _feeding: trio.StrictFIFOLock = field(default_factory=trio.StrictFIFOLock)
 
     def __post_init__(self) -> None:
         self.begin_history()
@@ -121,7 +128,8 @@ class KafkaDriver:
             await write(records=first)
             _, unused_value = self._feed.record(len(plan.inputs))
             await write_odd_input(self._admin, point.action, plan.inputs[first], unused_value)
-        await write(records=indexes.stop - first, first=first)
+        async with self._feeding:  # the instalment of an outage may still be waiting for its leader
+            await write(records=indexes.stop - first, first=first)
 
     @asynccontextmanager
     async def armed(self) -> AsyncIterator[None]:
@@ -140,7 +148,7 @@ class KafkaDriver:
             if is_held(point, ordered=run.plan.ordered):
                 self._tally.hold()
             if point.kills_broker:
-                nursery.start_soon(self._restart_if_irreplaceable, fault)
+                nursery.start_soon(self._follow_killed_broker, fault)
             yield
             nursery.cancel_scope.cancel()
 
@@ -161,9 +169,16 @@ class KafkaDriver:
     async def abort(self, transactional_id: str) -> None:
         await self._admin.fence_producer(transactional_id)
 
-    async def _restart_if_irreplaceable(self, fault: RequestFault) -> None:
-        """Leave the killed broker dead for the rest of the run, unless a topic has too few replicas without it."""
+    async def _follow_killed_broker(self, fault: RequestFault) -> None:
+        """Report the end of the killed broker's outage.
+
+        The broker stays dead for the rest of the run, unless a topic has too few replicas without it.
+        """
         strike = await self._cluster.struck(fault, within="1h")
+        if self._run.kafka.has_outage:
+            await self._cluster.event("registration_ended", broker=strike.target, since=strike.seq, within="2h")
+            self._run.kafka.failed_over_ns = time.monotonic_ns()
+            self._run.note(f"the outage is over: broker {strike.target} is replaced", time.monotonic_ns())
         topics = (await self._cluster.refresh()).status["topics"]
         if any(len(row["replicas"]) < 3 for topic in topics for row in topic["partitions"]):
             with suppress(NotRecovered):

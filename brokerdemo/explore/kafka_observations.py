@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from math import ceil, inf
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.explore import timed_commit
 from brokerdemo.explore.offers import Offers
 from brokerdemo.explore.open_transactions import is_time_to_abort, left_open
 from brokerdemo.explore.plan import Baseline, Kind, Linger, Plan, with_margin
@@ -83,6 +84,8 @@ class KafkaObservations:
     """The time of the last progress before the program first seemed finished, or 0."""
     aborted: set[str] = field(default_factory=set)
     """The transactional ids whose transactions we have aborted."""
+    failed_over_ns: int = 0
+    """When the cluster gave up the broker that the fault has killed, or 0."""
     _feeds_ns: list[int] = field(default_factory=list)
     _started_ns: int = 0
     _active_ns: int = 0
@@ -144,6 +147,7 @@ class KafkaObservations:
             self.observed, commits=bool(self.history.reads.committed_topics),
             commits_everything=self.is_all_committed, late_write_ns=self.late_write_ns, input_topics=self.input_topics,
             followed_topics=read_back - self._unread_topics,
+            commit_interval_ns=timed_commit.commit_interval_ns(self.history, self.observed.pause_ns),
         )  # fmt: skip
 
     # --- progress
@@ -164,6 +168,16 @@ class KafkaObservations:
         if struck_ns and point and point.action in (Action.DELAY, Action.THROTTLE, Action.DISCONNECT):
             return struck_ns + point.duration_ms * NS_PER_MS
         return struck_ns
+
+    @property
+    def has_outage(self) -> bool:
+        """True if the fault of this run kills a broker that is replaced only after seconds."""
+        point = self.point
+        return point is not None and (bool(point.outage_ms) or (point.kills_broker and self.plan.has_slow_failovers))
+
+    @property
+    def is_in_outage(self) -> bool:
+        return self.has_outage and self.history.strike is not None and not self.failed_over_ns
 
     def has_late_request(self, now_ns: int) -> bool:
         """Return whether a request that the fault delays has yet to take effect, or has only just done so.
@@ -321,6 +335,10 @@ class KafkaObservations:
             return True
         if is_triggered:
             return self._wants_input_after_fault(now_ns)
+        if (commit_ns := self.timed_commit_ns) is not None:
+            # The last record follows the kill, unless the commit fails to come, as when only input causes one.
+            lead_ns = self.leads_ns.get(self.next_instalment(is_triggered=False).stop, -self.settling_ns)
+            return now_ns >= commit_ns - lead_ns
         idle_ns = self.idle_ns(now_ns)
         if self.point and self.point.request.endswith("Heartbeat"):
             return idle_ns > self.pause_ns_max // 2  # wait for the heartbeat
@@ -335,6 +353,22 @@ class KafkaObservations:
             return False
         self.observed = replace(self.observed, commits_each_instalment=False)
         return True
+
+    @property
+    def leads_ns(self) -> dict[int, int]:
+        """The instalments that are fed just before a periodic commit, if this run has any; see `timed_commit.py`."""
+        return timed_commit.leads_ns(self.plan, self.baseline, self.point)
+
+    @property
+    def timed_commit_ns(self) -> int | None:
+        """When the commit is due for which input is held back, or None if that is not the program's next commit."""
+        if self.point is None or not self.leads_ns:
+            return None
+        return timed_commit.predicted_ns(self.history, self.baseline, self.point)
+
+    def is_commit_imminent(self, now_ns: int) -> bool:
+        commit_ns = self.timed_commit_ns
+        return commit_ns is not None and abs(commit_ns - now_ns) < NS_PER_S // 2
 
     def _is_fetching(self, now_ns: int) -> bool:
         """Return whether the program has begun to fetch from all partitions of its input."""

@@ -23,6 +23,11 @@ class Acceptance(NamedTuple):
     """The new end offset of each partition to which the command has written for this record."""
 
 
+class Refusal(NamedTuple):
+    t_ns: int
+    output: str
+
+
 @dataclass(slots=True)
 class Offers:
     accepted: list[Acceptance] = field(default_factory=list)
@@ -31,13 +36,15 @@ class Offers:
     """The indexes of the records that were not accepted at once, and may therefore be processed twice."""
     refusal: str = ""
     """The output of the command, if its latest offer has failed."""
+    refusals: list[Refusal] = field(default_factory=list)
     offered_ns: int = 0
     """When the latest offer began."""
     _ends: dict[PartitionKey, int] = field(default_factory=dict)
 
-    def refuse(self, output: str) -> None:
+    def refuse(self, output: str, now_ns: int = 0) -> None:
         self.repeated.add(len(self.accepted))
         self.refusal = output
+        self.refusals.append(Refusal(now_ns, output))
 
     def accept(self, now_ns: int, ends: Mapping[PartitionKey, int]) -> None:
         """Record that the command has exited with 0. `ends` are the end offsets of all that it has written so far."""

@@ -38,11 +38,14 @@ class Status(StrEnum):
     """The point failed once, and the failure could not be reproduced."""
     TREE_DIFFERS = "tree differs"
     """A crash or an expiry left surplus znodes or other values, which is harmless in many programs."""
+    WARNING = "warning"
+    """The program exited, stalled or rejected input in an outage such as `kill_broker=10s`, and lost nothing."""
     NOT_REACHED = "not reached"
     NOT_JUDGED = "not judged"
 
 
 WARNINGS = (Status.KNOWN_BUG, Status.NOT_REPEATED, Status.TREE_DIFFERS)
+"""The warnings that `--strict` turns into failures. For `Status.WARNING`, only `--like-kafka` does that."""
 NTH_SLACK = 3
 """How much higher the request number of a named point may be than that of a derived point that it stands for.
 
@@ -75,6 +78,8 @@ class Outcome(Generic[R]):
     """True if the run has failed only for missing output, and did not have the long wait of a control."""
     was_late: bool = False
     """True if records arrived after an ordinary run would have ended."""
+    runs: int = 1
+    """How many runs the point has had."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -97,6 +102,8 @@ class Results(Generic[R]):
     accept: Sequence[str] = ()
     strict: bool = False
     """True if known client bugs, failures that cannot be reproduced and differing trees fail the exploration."""
+    like_kafka: bool = False
+    """True if an exit or a stall in an outage fails the exploration, as at any other death of a broker."""
     spare_s: float = 0
     """How much time a named point that survives may take for further runs."""
 
@@ -110,9 +117,12 @@ class Results(Generic[R]):
             status = Status.NOT_JUDGED
         elif any(_is_accepted(point, pattern) for pattern in self.accept):
             status = Status.ACCEPTED
+        elif point.outage_ms and evidence.is_only_unavailable and not self.like_kafka:
+            status = Status.WARNING
         else:
             status = Status.KNOWN_BUG if known_bug else Status.FAILED
-        return Outcome(point, point, status, evidence, run, known_bug if status is Status.KNOWN_BUG else "")
+        is_excused = status in (Status.KNOWN_BUG, Status.WARNING)
+        return Outcome(point, point, status, evidence, run, known_bug if is_excused else "")
 
     def next_point(self, outcomes: Sequence[Outcome[A]]) -> Point | None:
         """Return the point to run next, or None if the runs so far establish a result. See `confirmation.py`."""
@@ -121,16 +131,17 @@ class Results(Generic[R]):
             return last.point
         if failure := _since_failure(outcomes):
             return None if self._counts_at_once(failure[0]) or ended_too_soon(outcomes) else self.to_repeat(failure)
-        if last.is_void:
+        if last.is_void or last.status is Status.WARNING:
             return None
         return last.point if self.needs_another_run(last.point, last.evidence, len(outcomes), last.seconds) else None
 
     def result(self, outcomes: Sequence[Outcome[A]]) -> Outcome[A]:
         """Return the outcome of a point for which `next_point` asks for no more runs."""
         failure = _since_failure(outcomes)
-        if not failure:
-            return outcomes[-1]
-        return failure[0] if self._counts_at_once(failure[0]) else self.confirmed(failure)
+        decisive = outcomes[-1]
+        if failure:
+            decisive = failure[0] if self._counts_at_once(failure[0]) else self.confirmed(failure)
+        return replace(decisive, runs=len(outcomes))
 
     def _counts_at_once(self, failure: Outcome[A]) -> bool:
         """Return whether a failure needs no second run to confirm it.

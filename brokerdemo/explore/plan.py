@@ -60,6 +60,8 @@ class Plan:
     has_feed_command: bool = False
     """True if a command of the user delivers the input. `inputs` then name no topic, and `topics` are all topics."""
     has_destination: bool = False
+    has_slow_failovers: bool = False
+    """True if a dead broker is replaced only when its session has expired, as with `--like-kafka`."""
     strict: bool = False
     instances: int = 1
 
@@ -136,6 +138,8 @@ class Baseline:
     """The time from the start of the process to its first progress."""
     pause_ns: int = 0
     """The longest time without progress after that, such as the commit interval."""
+    commit_interval_ns: int = 0
+    """The time between two commits if a timer causes them, or else 0."""
     late_write_ns: int = 0
     """The time from the last commit to the last write."""
 

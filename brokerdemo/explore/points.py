@@ -4,7 +4,7 @@ import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
-from itertools import pairwise
+from itertools import islice, pairwise
 from typing import Final
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
@@ -14,6 +14,7 @@ from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.request_faults import (
     IMPLICIT_ADDS,
+    KAFKA_OUTAGE_MS,
     KILL_CLIENT_AFTER_MS,
     LEGAL_ERRORS,
     REBALANCE_ERRORS,
@@ -99,6 +100,7 @@ def points_of(
     is_service: bool = False,
     may_run_twice: bool = False,
     pause_ns: int = 0,
+    commits_on_timer: bool = False,
 ) -> list[Point]:
     """Return a point for each fault and each request type of a clean run, except combinations impossible in Kafka.
 
@@ -110,8 +112,9 @@ def points_of(
         is_service: Include SIGTERM, and the faults that wait for a heartbeat or an idle connection.
         may_run_twice: Include the faults with a second instance.
         pause_ns: The longest time for which the program made no progress.
+        commits_on_timer: Include a kill at a commit before which input arrives; see `timed_commit.py`.
     """
-    points = _Points(history, until_ns, by_topic, is_service, may_run_twice and is_service, pause_ns)
+    points = _Points(history, until_ns, by_topic, is_service, may_run_twice and is_service, pause_ns, commits_on_timer)
     every = dict.fromkeys(points.all())
     return [point for point in every if points.is_possible(point)]
 
@@ -164,6 +167,7 @@ class _Points:
     _is_service: bool
     _may_run_twice: bool
     _pause_ns: int
+    _commits_on_timer: bool
 
     def __post_init__(self) -> None:
         self._sent = cache(self._history.sent)
@@ -212,11 +216,15 @@ class _Points:
         yield from self._after_input(Action.STOP_CLIENT)
         yield from self._after_input(Action.KILL_CLIENT, MID_BATCH_MS)
         yield Point("OffsetCommit", Action.KILL_CLIENT, after=True, ms=1)  # before other threads finish their work
+        if self._commits_on_timer:
+            next_commit = len(self._in_first_instalment(self._sent("OffsetCommit"))) + 1
+            yield Point("OffsetCommit", Action.KILL_CLIENT, after=True, nth=next_commit, ms=1)
         yield from self._at("Produce", Action.STOP_CLIENT)
         yield from self._at("Produce", Action.ERROR, error="MESSAGE_TOO_LARGE", ms=OUTAGE_MS)
 
     def _slow(self) -> Iterator[Point]:
         """Yield the points whose runs mostly wait, so that the quick ones can run beside them."""
+        yield from self._outages()
         next_heartbeat = len(self._in_first_instalment(self._sent(self._heartbeat))) + 1
         yield Point(self._heartbeat, Action.SECOND_INSTANCE, nth=next_heartbeat)
         yield Point("Heartbeat", Action.ERROR, nth=next_heartbeat, error="REBALANCE_IN_PROGRESS")
@@ -234,6 +242,17 @@ class _Points:
             yield from self._at(request, Action.DELAY, after=True, ms=DELAY_MS)
         for request in WRITES[:2]:
             yield from self._at(request, Action.DELAY, ms=DELAY_MS)
+
+    def _outages(self) -> Iterator[Point]:
+        """Yield the deaths of an output's leader, an input's leader and each coordinator, with Kafka's failover time.
+
+        The broker dies before the request takes effect, so that the program has to wait for its successor.
+        """
+        yield from self._at("Produce", Action.KILL_BROKER, ms=KAFKA_OUTAGE_MS)
+        yield from self._after_input(Action.KILL_BROKER, KAFKA_OUTAGE_MS)
+        of_group = (one for one in ("OffsetCommit", "TxnOffsetCommit", self._heartbeat) if self._sent(one))
+        for request in (*islice(of_group, 1), "EndTxn"):
+            yield from self._at(request, Action.KILL_BROKER, ms=KAFKA_OUTAGE_MS)
 
     def _transient(self) -> Iterator[Point]:
         for request in WRITES:

@@ -105,6 +105,8 @@ class ProcessFault:
         plan, fed = self._kafka.plan, self._kafka.records_fed
         # A second instance needs two instalments: one is in flight when it joins, and it processes the next itself.
         shares = 4 if self._point.action is Action.SECOND_INSTANCE else 2
+        if self._kafka.has_outage:
+            shares = 1  # as many records as possible wait for the new leader
         end = min(fed + ceil((len(plan.inputs) - plan.half) / shares), len(plan.inputs) - 1)
         return range(fed, max(fed, end))
 
@@ -120,6 +122,8 @@ class ProcessFault:
         is_rejected_for_good = point.request == "Produce" and point.is_lasting and not point.ms
         if point.request == DESTINATION:
             yield from self._outage_of_destination()
+        elif kafka.has_outage:
+            yield from self._outage_of_broker()
         elif point.action is Action.KILL_CLIENT:
             yield from self._wait(point.duration_ms * NS_PER_MS, since_ns=struck_ns)
             yield Step.KILL
@@ -146,6 +150,12 @@ class ProcessFault:
         yield Step.FEED
         yield from self._wait(point.duration_ms * NS_PER_MS)
         yield Step.KILL if point.action is Action.KILL_CLIENT else Step.RELEASE
+
+    def _outage_of_broker(self) -> Steps:
+        """Give the program more input while the broker is dead, because in production the input does not stop."""
+        yield Step.FEED
+        while self._kafka.is_in_outage:
+            yield Step.WAIT
 
     def _stop(self) -> Steps:
         yield Step.TERMINATE

@@ -16,6 +16,7 @@ from brokerdemo.explore.failure_details import RECORDS_NAMED
 from brokerdemo.explore.outcomes import WARNINGS, Outcome, Status
 from brokerdemo.explore.plan import Kind
 from brokerdemo.explore.points import OUTAGE_MS
+from brokerdemo.judge.outages import headline
 from brokerdemo.judge.verdict import Verdict
 from brokerdemo.kafka.request_faults import EXPIRED_ID, INPUT
 from brokerdemo.observe import sequence_diagram
@@ -72,12 +73,16 @@ def _counts(exploration: Exploration) -> str:
 def row(exploration: Exploration, outcome: Outcome[Description], paint: Paint = _plain) -> str:
     """Format a fault point and its outcome as one table row."""
     point, label = exploration.row(outcome)
-    return f"{point}  {paint(label, _ROLES.get(label, 'warn'))}   {outcome.run.symptoms}".rstrip()
+    remark = outcome.run.symptoms
+    if exploration.are_chosen and outcome.status is Status.SURVIVED:
+        remark = plural(outcome.runs, "run")
+    return f"{point}  {paint(label, _ROLES.get(label, 'warn'))}   {remark}".rstrip()
 
 
 def summary(exploration: Exploration) -> str:
     counts = Counter(outcome.status for outcome in exploration.outcomes)
-    parts = [f"{counts[status]} {status}" for status in Status if counts[status]]
+    names = {Status.WARNING: "with a warning"}
+    parts = [f"{counts[status]} {names.get(status, status)}" for status in Status if counts[status]]
     if untried := len(exploration.points) - len(exploration.outcomes):
         parts.append(f"{untried} not tried")
     runs = f"{plural(exploration.runs, 'run')} in {exploration.seconds:.0f} s"
@@ -106,13 +111,20 @@ def conclusion(exploration: Exploration, paint: Paint = _plain) -> list[str]:
     lines.append(f"not tried  {', '.join(_not_tried(exploration))}")
     label = "FAILED" if exploration.failures else exploration.verdict.value
     verdict = f"verdict    {paint(label, _ROLES.get(label, 'warn'))}"
-    warnings = sum(one.status in WARNINGS for one in exploration.outcomes)
+    warnings = sum(one.status in (*WARNINGS, Status.WARNING) for one in exploration.outcomes)
     warnings += not exploration.clean.baseline.can_check_fail
     if doubt := _doubt(exploration):
         verdict += f": {doubt}"
     elif exploration.verdict is Verdict.PASSED and warnings:
         verdict += f", with {plural(warnings, 'warning')}"
+        if on_outages := _on_outages(exploration):
+            verdict += f": {on_outages}"
     return [*lines, verdict]
+
+
+def _on_outages(exploration: Exploration) -> str:
+    warnings = [outcome.run.warning for outcome in exploration.outcomes if outcome.run.warning]
+    return headline(warnings) if warnings else ""
 
 
 def _doubt(exploration: Exploration) -> str:
@@ -141,6 +153,8 @@ def _not_tried(exploration: Exploration) -> list[str]:
         items.append(f"a second instance ({clean.baseline.runs_alone})")
     if clean.would_use_transactions_v2 and exploration.cluster.kafka_version < 4:
         items.append("Kafka 4's transaction protocol (--kafka-version 4)")
+    if clean.uses_kafka and not exploration.like_kafka:
+        items.append("the other defaults of Apache Kafka (--like-kafka)")
     return [*items, *_faults_without_points(exploration), "pairs of faults"]
 
 
@@ -155,6 +169,8 @@ def _faults_without_points(exploration: Exploration) -> Iterator[str]:
         yield "a change of the controller at an admin request (NOT_CONTROLLER)"
     if clean.uses_kafka:
         yield "the closing of all idle connections (connections.max.idle.ms)"
+    if clean.references:
+        yield "enough load to fill a producer's buffer during an outage (certify)"
 
 
 def _options_not_applied(exploration: Exploration) -> Iterator[str]:
@@ -190,6 +206,7 @@ def as_json(exploration: Exploration) -> dict[str, Any]:
         "survived": exploration.verdict is Verdict.PASSED,
         "verdict": exploration.verdict.value,
         "not_judged": _doubt(exploration) or None,
+        "outage_warning": _on_outages(exploration) or None,
         "not_tried": _not_tried(exploration),
         "runs": exploration.runs,
         "seconds": round(exploration.seconds, 1),
@@ -213,7 +230,8 @@ def junit(exploration: Exploration, error: str = "") -> str:
             text = "\n".join([*outcome.run.details, "", *sequence_diagram.render(outcome.run.diagram)])
             case = case._replace(result="failure", message=outcome.run.symptoms, text=text)
         elif outcome.status is not Status.SURVIVED:
-            case = case._replace(result="skipped", message=outcome.known_bug or outcome.status.value)
+            reason = headline([outcome.run.warning]) if outcome.run.warning else outcome.status.value
+            case = case._replace(result="skipped", message=outcome.known_bug or reason)
         cases.append(case)
     return junit_xml("brokerdemo.explore", cases, exploration.seconds, error or _doubt(exploration))
 

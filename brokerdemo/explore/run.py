@@ -60,6 +60,7 @@ class Crash(NamedTuple):
     is_after_restart: bool = False
     is_allowed: bool = False
     """True if a correct program may exit because of the fault."""
+    t_ns: int = 0
 
 
 class Timeout(NamedTuple):
@@ -89,7 +90,9 @@ class Run:
     """True if records were missing when the program had fallen idle, and it wrote them after one more start."""
     check_failure: str = ""
     last_output: str = ""
-    """The lines of the program's output that best explain its last crash, or else its state at the end of the run."""
+    """The end of the program's output at its last crash, or else at the end of the run, with its last traceback."""
+    second_output: str = ""
+    """The same for a second instance, if it has printed an error."""
     notes: list[tuple[int, str]] = field(default_factory=list)
     """Our own actions, and the exits of the program, each with its time in ns."""
     missed_file: str = ""
@@ -319,7 +322,9 @@ class Run:
 
     def _crashed(self, name: str, code: int, now_ns: int) -> None:
         is_after_restart = len(self.instances[name].starts_ns) > 1
-        crash = Crash(name, code, is_after_restart, is_allowed=self._may_exit(name) and not is_after_restart)
+        crash = Crash(
+            name, code, is_after_restart, is_allowed=self._may_exit(name) and not is_after_restart, t_ns=now_ns
+        )
         self.crashes.append(crash)
         # A crash that is not allowed has failed the run. With Kafka alone, a restart still shows what it has lost.
         is_worth_restarting = crash.is_allowed or not self.zookeeper.is_used
@@ -462,5 +467,7 @@ class Run:
             commits_everything=known.commits_everything and observed.commits_everything,
             startup_ns=max(known.startup_ns, observed.startup_ns),
             pause_ns=max(known.pause_ns, observed.pause_ns),
+            # A client may skip a commit if it has nothing new, so the shortest interval is that of its timer.
+            commit_interval_ns=min(filter(None, (known.commit_interval_ns, observed.commit_interval_ns)), default=0),
             late_write_ns=max(known.late_write_ns, observed.late_write_ns),
         )

@@ -160,7 +160,7 @@ class RunnerPool:
         self._stacks.append(stack := ExitStack())
         name = await trio.to_thread.run_sync(stack.enter_context, fresh_cluster(options))
         cluster = Cluster(AsyncControlClient(state_dir.layout(name).socket_path))
-        await prepare_cluster(cluster)
+        await prepare_cluster(cluster, options)
         await cluster.refresh()
         self._stack_of[cluster] = stack
         return cluster

@@ -10,6 +10,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.description import Description
 from brokerdemo.explore.destination import parse_point
 from brokerdemo.explore.outcomes import Outcome, Status
+from brokerdemo.judge.outages import OutageWarning, Reaction
 from brokerdemo.judge.verdict import Evidence
 from brokerdemo.kafka.request_faults import Point
 from brokerdemo.observe.sequence_diagram import Kind, Message
@@ -80,6 +81,8 @@ def _outcome_json(outcome: Outcome[Description]) -> dict[str, Any]:
 def _outcome(fields: dict[str, Any]) -> Outcome[Description]:
     run = fields["run"]
     run["diagram"] = [Message(**message | {"kind": Kind[message["kind"]]}) for message in run["diagram"]]
+    if warning := run.get("warning"):
+        run["warning"] = OutageWarning(Reaction(warning[0]), *warning[1:])
     fields |= {"point": parse_point(fields["point"]), "smallest": parse_point(fields["smallest"])}
     fields["repeats"] = parse_point(fields["repeats"]) if fields["repeats"] else None
     fields |= {"status": Status(fields["status"]), "evidence": Evidence(**fields["evidence"])}

@@ -28,6 +28,7 @@ _REPLACED: Final = {
     "metadata.max.age.ms": (
         "topic.metadata.refresh.interval.ms", None, "Metadata.RefreshFrequency", "MetadataMaxAge", "metadataMaxAge",
     ),
+    "buffer.memory": ("queue.buffering.max.messages", "", "ChannelBufferSize", "MaxBufferedRecords", ""),
     "reconnect.backoff.max.ms": (None, "", "", "RetryBackoffFn", ""),
 }  # fmt: skip
 """For each setting of the Java client, the equivalent setting of each of `_LIBRARIES`, in that order.

@@ -68,6 +68,11 @@ class Evidence:
         return bool(self.lost) or self.check_failed
 
     @property
+    def is_only_unavailable(self) -> bool:
+        """True if the program has crashed or stalled after its fault, and nothing is wrong with its records."""
+        return self.is_triggered and self.failures in (["crashed"], ["stuck"])
+
+    @property
     def failures(self) -> list[str]:
         """The symptoms of a failed run, most serious first."""
         return [rule.symptom for rule in RULES if rule.verdict is Verdict.FAILED and rule.applies(self)]

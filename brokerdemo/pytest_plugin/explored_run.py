@@ -34,12 +34,15 @@ _ENDS_SERVICE = (Action.KILL_CLIENT, Action.STOP_CLIENT)
 def default_points(
     history: ProgramHistory, destination: ProxiedDestination | None = None, *, has_service: bool
 ) -> list[Point]:
-    """Return the points of a test, without the errors of Kafka that a correct program may exit on."""
+    """Return the points of a test, without the errors that a correct program may exit on, and without outages.
+
+    A test's own timeouts may be too short for an outage. With `like_kafka`, every death of a broker causes one.
+    """
     points = [one for one in points_of(history, by_topic=False) if one.action not in _ENDS_SERVICE]
     # The test's own clients write too, so end the service at each topic. A generated name differs between runs.
     ends = (one for one in points_of(history, is_service=True) if one.action in _ENDS_SERVICE and has_service)
     points[:0] = [replace(one, topic=re.sub(r"-[0-9a-f]{8}$", "-*", one.topic)) for one in ends]
-    points = [point for point in dict.fromkeys(points) if not point.is_lasting]
+    points = [point for point in dict.fromkeys(points) if not point.is_lasting and not point.outage_ms]
     if destination and has_service:
         until_commit_ns = max(0, history.reads.committed_ns - history.progress_ns)
         points[:0] = destination_points(destination.observations.probe_requests, until_commit_ns)

@@ -110,6 +110,42 @@ sys.exit(producer.flush(60))
 """
 
 
+IMPATIENT_PRODUCER = """
+import itertools, sys, time
+from confluent_kafka import KafkaException, Producer
+
+producer, errors = Producer({"bootstrap.servers": sys.argv[1], "delivery.timeout.ms": 1500, "log_level": 0}), []
+for number in itertools.count():
+    producer.produce("orders", b"%d" % number, on_delivery=lambda error, _: error and errors.append(error))
+    producer.flush()
+    if errors and sys.argv[2] == "exits":
+        raise KafkaException(errors[0])
+    time.sleep(0.05)
+"""
+
+
+@pytest.mark.parametrize(
+    ("style", "options", "code", "line"),
+    [
+        ("exits", [], 0, "passed, with a warning: it exits if a failover takes 4s; check delivery.timeout.ms"),
+        pytest.param("exits", ["--like-kafka"], 10, "verdict  FAILED", marks=pytest.mark.long),
+        pytest.param("ignores", [], 10, "given up by the producer", marks=pytest.mark.long),
+    ],
+)
+def test_an_exit_in_an_outage_is_a_warning_and_a_loss_is_a_failure(
+    careful, monkeypatch, run_command, style, options, code, line
+):
+    monkeypatch.setattr("brokerdemo.certify.faults.OUTAGE_MS", 4000)
+    careful.write_text(IMPATIENT_PRODUCER)
+    command = f"{sys.executable} {careful} {{bootstrap}} {style}"
+    faults = ["--fault=input_outage", "--fault=coordinator_outage", "--fault=output_outage"]
+    done = run_command("certify", command, "--topic", "orders:1", *faults, *options)
+    assert done.returncode == code, done.stdout + done.stderr
+    assert line in done.stdout
+    assert "delivery.timeout.ms" in done.stdout
+    assert ("raise KafkaException(errors[0])" in done.stdout) is (style == "exits")
+
+
 def test_the_page_describes_every_fault() -> None:
     assert [name for name, title in TITLES.items() if f"| `{name}` | {title} |" not in PAGE.read_text()] == []
 

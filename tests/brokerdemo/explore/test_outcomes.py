@@ -13,6 +13,7 @@ RUNS = {
     "ok": {},
     "lost": {"lost": 1},
     "stuck": {"is_finished": False},
+    "crash": {"has_crashed": True},
     "missed": {"is_triggered": False},
     "blind": {"is_compared": False},
     "bug": {"lost": 1},
@@ -39,7 +40,9 @@ def outcome(results, point, run):
         ("check ok ok ok ok ok check", [1, 2, 2, 2, 2, 2], "failed"),
         ("stuck lost lost", [1, 2], "failed"),
         ("lost bug lost", [1, 2], "failed"),
-        ("stuck bug bug bug", [1, 2, 2], "not repeated"),
+        ("stuck bug bug bug bug bug bug", [1, 2, 2, 2, 2, 2], "not repeated"),
+        ("stuck ok ok ok ok ok stuck", [1, 2, 2, 2, 2, 2], "failed"),
+        ("crash ok ok ok", [1, 2, 2], "not repeated"),
     ],
 )
 def test_a_failure_is_confirmed_at_the_earliest_request_that_repeats_it(runs, tried, status):
@@ -195,15 +198,15 @@ def test_a_chosen_point_that_survives_is_repeated_while_that_is_cheap(are_chosen
         (False, "missed,void lost lost", "failed"),
         (False, "stuck,void ok", "survived"),
         (False, "stuck stuck,void stuck", "failed"),
-        (False, "stuck,timeout ok ok", "not repeated"),
-        (False, "stuck missed,void missed,void missed,void missed,void", "not repeated"),
+        (False, "stuck,timeout" + " ok" * 5, "not repeated"),
+        (False, "stuck" + " missed,void" * 7, "not repeated"),
         (False, "bug", "known client bug"),
         (True, "ok ok", "survived"),
         (True, "ok lost", "failed"),
         (True, "lost,crowded", "failed"),
         (True, "stuck,timeout", "failed"),
         (True, "stuck,timeout,crowded stuck", "failed"),
-        (True, "stuck,timeout,crowded ok ok", "not repeated"),
+        (True, "stuck,timeout,crowded" + " ok" * 10, "not repeated"),
     ],
 )
 def test_a_point_is_run_until_its_result_is_established(are_chosen, runs, status):

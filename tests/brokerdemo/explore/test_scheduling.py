@@ -99,7 +99,7 @@ def explored(monkeypatch, tmp_path):
         plan = Plan(inputs=ORDERS, partitions=1, within_ns=15 * NS_PER_S, has_check=has_setup, has_setup=has_setup)
         result = Exploration(
             subject=Subject(command="app", plan=plan, setup="setup" * has_setup), clean=CleanRuns(plan),
-            cluster=UpOptions(), directory=tmp_path, jobs=USUAL_JOBS, cores=2, **dict(options),
+            cluster=UpOptions(), directory=tmp_path, cores=2, **{"jobs": USUAL_JOBS, **dict(options)},
         )  # fmt: skip
         explorer = exploration._Explorer(result, lambda _: None)
         vars(explorer.pool).update(database, clean=result.clean)
@@ -141,3 +141,9 @@ def test_a_loss_in_a_crowded_run_is_not_dismissed(explored):
     result, _ = explored(has_setup=True, loses_once_at=[POINTS[20]])
     statuses = Counter(outcome.status for outcome in result.outcomes)
     assert (result.verdict, statuses[Status.NOT_REPEATED]) == (Verdict.NOT_JUDGED, 1)
+
+
+@pytest.mark.parametrize(("named", "jobs", "runs"), [(1, USUAL_JOBS, 10), (1, 1, 6), (8, USUAL_JOBS, 2)])
+def test_a_named_point_with_slow_runs_is_repeated(explored, named, jobs, runs):
+    result, pool = explored(has_setup=False, options={"points": POINTS[:named], "are_chosen": True, "jobs": jobs})
+    assert pool.attempts[POINTS[0]] == result.outcomes[0].runs == runs

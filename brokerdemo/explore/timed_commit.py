@@ -1,0 +1,69 @@
+"""Lets input arrive just before the periodic commit at which a program is killed.
+
+A client with `enable.auto.commit=true` commits every 5 s whatever it has polled. If the program hands its records to a
+thread pool, a crash just after a commit loses the tasks that are still running. In production some always are. In a
+run, the 12 records are long finished by then, unless we predict the next commit and feed the records just before it.
+"""
+
+from itertools import pairwise
+from typing import Final
+
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.explore.plan import Baseline, Plan
+from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.kafka.request_faults import KILL_CLIENT_AFTER_MS, Action, Point
+
+LEADS_NS: Final = tuple(ms * NS_PER_MS for ms in (400, 200, 100, 50, 25))
+"""How long before the predicted commit single records are fed.
+
+A record is caught if the program polls it before the commit and has not finished it at the kill. We know neither time,
+so each lead is half of the previous one.
+"""
+INTERVAL_NS_MIN: Final = 300 * NS_PER_MS
+"""A program that commits more often than this also commits while the first half of its input is in progress."""
+
+
+def commit_interval_ns(history: ProgramHistory, pause_ns: int) -> int:
+    """Return the interval of a clean run's commits if a timer causes them, or else 0.
+
+    A timer shows in that the program is idle for most of the interval; `pause_ns` is its longest idle time.
+    """
+    commits_ns = [entry.arrived_ns for entry in history.sent("OffsetCommit")]
+    gaps_ns = [later - earlier for earlier, later in pairwise(commits_ns)]
+    return gaps_ns[-1] if gaps_ns and INTERVAL_NS_MIN <= gaps_ns[-1] < 2 * pause_ns else 0
+
+
+def is_quick_kill_at_later_commit(point: Point | None) -> bool:
+    """Return whether a point kills the program right after a commit that an earlier commit lets us predict."""
+    if point is None or (point.request, point.action, point.after) != ("OffsetCommit", Action.KILL_CLIENT, True):
+        return False
+    return point.nth > 1 and 0 < point.ms < KILL_CLIENT_AFTER_MS
+
+
+def leads_ns(plan: Plan, baseline: Baseline, point: Point | None) -> dict[int, int]:
+    """Return the lead of each instalment that precedes the commit of `point`, by the number of records fed after it.
+
+    With 12 records, the result has the keys 7 to 11, because the last record follows the fault. It is empty unless the
+    program commits on a timer.
+    """
+    if not baseline.commit_interval_ns or not is_quick_kill_at_later_commit(point):
+        return {}
+    sizes = range(plan.half + 1, len(plan.inputs))[-len(LEADS_NS) :]
+    return dict(zip(sizes, LEADS_NS[(len(LEADS_NS) - len(sizes)) // 2 :], strict=False))
+
+
+def predicted_ns(history: ProgramHistory, baseline: Baseline, point: Point) -> int | None:
+    """Return when the commit of `point` is due, or None if it is not the program's next commit."""
+    commits = history.sent("OffsetCommit")
+    if history.strike or len(commits) != point.nth - 1:
+        return None
+    return commits[-1].arrived_ns + baseline.commit_interval_ns
+
+
+def records_fetched_before_commit(history: ProgramHistory) -> int:
+    """Count the records that the program fetched within the longest lead before the commit at which it was killed."""
+    if history.strike is None:
+        return 0
+    commit_ns = history.strike.t_ns
+    fetches = (entry for entry in history.requests if commit_ns - LEADS_NS[0] < entry.t_ns < commit_ns)
+    return sum(one.next_offset - one.offset for entry in fetches for one in entry.fetched if one.next_offset)

@@ -1,0 +1,136 @@
+"""Says how a program reacted to the outage of a broker, and which of its settings is too low for such an outage.
+
+Apache Kafka replaces a dead broker after about 10 s, and this cluster after 0.1 s. So `explore` and `certify` also keep
+a dead broker registered for as long as Kafka would. Each rule below names one setting, and the first that applies
+decides. If none applies, no setting is named.
+"""
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass
+from enum import StrEnum
+from math import inf
+from typing import Final, NamedTuple
+
+from brokerdemo.durations import NS_PER_S, format_ms
+from brokerdemo.judge.advice import TIMEOUT_NS_MIN, Advice, for_their_libraries
+from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.judge.records import RETRY_NS
+from brokerdemo.kafka.request_faults import KAFKA_OUTAGE_MS
+
+_BUFFER_ERROR: Final = re.compile(r"BufferError|_QUEUE_FULL|ErrQueueFull|BufferExhaustedException|ErrMaxBuffered")
+"""The names of the error for a full buffer in librdkafka's bindings, in the Java client and in franz-go."""
+
+
+class Reaction(StrEnum):
+    """What a program can do in an outage without losing a record."""
+
+    EXITS = "exits"
+    STALLS = "stalls"
+    REJECTS_INPUT = "rejects input"
+
+
+class OutageWarning(NamedTuple):
+    reaction: Reaction
+    outage_ms: int
+    setting: str = ""
+    """The client setting that the requests point to, if any."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Outage:
+    """The outage of one broker, as a program has met it."""
+
+    history: ProgramHistory
+    broker: int
+    began_ns: int
+    ended_ns: int
+    exited_ns: int | None
+    """When the program exited, or None if it kept running."""
+    output: str
+    """The end of the program's output."""
+
+
+def headline(warnings: Iterable[OutageWarning]) -> str:
+    """Return one clause for a verdict's line, such as `it exits if a failover takes 10s, ...; check ...`."""
+    warnings = list(warnings)
+    reactions = " or ".join(dict.fromkeys(one.reaction for one in warnings))
+    outage_ms = min(one.outage_ms for one in warnings)
+    text = f"it {reactions} if a failover takes {format_ms(outage_ms)}"
+    if outage_ms == KAFKA_OUTAGE_MS:
+        text += ", as on Apache Kafka"
+    if settings := " and ".join(dict.fromkeys(one.setting for one in warnings if one.setting)):
+        text += f"; check {settings}"
+    return text
+
+
+def advise_on_outage(outage: Outage) -> Advice | None:
+    """Return the setting that made a program exit or stall in an outage, with the evidence, or None."""
+    advice = next(filter(None, (rule(outage) for rule in _RULES)), None)
+    return advice and for_their_libraries([advice], outage.history)[0]
+
+
+def _buffer_was_full(outage: Outage) -> Advice | None:
+    """Blame the producer's buffer if the program has printed its library's error for a full one.
+
+    Example: a producer with `queue.buffering.max.messages=500` writes 100 records a second. After 5 s without a leader,
+    `produce()` raises BufferError. The requests look like those of a timeout, so only the error tells them apart.
+    """
+    if not (error := _BUFFER_ERROR.search(outage.output)):
+        return None
+    why = f"the producer's buffer was full ({error[0]})"
+    return Advice("buffer.memory", f"{why}: make it hold the records of a whole outage, or wait until it has room")
+
+
+def _transaction_timeout_is_shorter(outage: Outage) -> Advice | None:
+    """Blame `transaction.timeout.ms` if no transaction can outlast the outage and a retry.
+
+    Example: InitProducerId asks for 5 s. A write of the transaction waits 10 s for its new leader, so the coordinator
+    aborts the transaction and fences the producer, unless the client gives up first.
+    """
+    timeout_ns = outage.history.transaction_timeout_ns
+    if not 0 < timeout_ns < outage.ended_ns - outage.began_ns + RETRY_NS:
+        return None
+    why = f"its transactions time out after {timeout_ns / NS_PER_S:g} s"
+    return Advice("transaction.timeout.ms", f"{why}, so they cannot wait for a new leader or coordinator")
+
+
+def _write_was_abandoned(outage: Outage) -> Advice | None:
+    """Blame `delivery.timeout.ms` if a write waited in the outage, and the program never got its acknowledgement.
+
+    Example: with `delivery.timeout.ms=5000`, the delivery report fails after 5 s, and the program exits. No request
+    carries that setting, and an exit after `flush(5)` looks the same, so the advice names both. The dead broker need
+    not be the leader: a write with `acks=all` also waits for a dead follower.
+    """
+    history, until_ns = outage.history, outage.exited_ns or outage.ended_ns
+    writes = (one for one in history.writes.batches if outage.began_ns - TIMEOUT_NS_MIN < one.sent_ns[0] < until_ns)
+    batch = next((one for one in writes if one.acks and not 0 < one.acked_ns < (outage.exited_ns or inf)), None)
+    if batch is None or (waited_ns := until_ns - batch.sent_ns[0]) < TIMEOUT_NS_MIN:
+        return None
+    why = "a write to {}/{} was given up during the outage".format(*batch.partition)
+    if outage.exited_ns is not None:
+        why = "it exited when a write to {}/{} had waited for ".format(*batch.partition)
+        why += f"{waited_ns / NS_PER_S:.1f} s"
+    return Advice("delivery.timeout.ms", f"{why}; a short timeout of flush() or of a future has the same effect")
+
+
+def _session_timeout_is_shorter(outage: Outage) -> Advice | None:
+    """Blame `session.timeout.ms` if the group's coordinator was dead for longer, and the program lasted that long.
+
+    Example: JoinGroup asks for 6 s. After 6 s without a response to a heartbeat, the consumer gives up its partitions,
+    and its commit raises an exception.
+    """
+    lasted_ns = min(outage.exited_ns or outage.ended_ns, outage.ended_ns) - outage.began_ns
+    joins = (one for one in outage.history.sent("JoinGroup") if one.broker == outage.broker)
+    join = next((one for one in joins if one.t_ns < outage.began_ns and one.session_timeout_ms), None)
+    # The session began with the last heartbeat before the outage, which by default is up to 3 s older.
+    if join is None or join.session_timeout_ms * NS_PER_S // 1000 > lasted_ns + _HEARTBEAT_NS:
+        return None
+    why = (
+        f"the group {join.group} had no coordinator for longer than its session of {join.session_timeout_ms / 1000:g} s"
+    )
+    return Advice("session.timeout.ms", f"{why}: raise it, or handle a failed commit and lost partitions")
+
+
+_HEARTBEAT_NS: Final = 3 * NS_PER_S
+_RULES: Final = (_buffer_was_full, _transaction_timeout_is_shorter, _write_was_abandoned, _session_timeout_is_shorter)

@@ -1,0 +1,146 @@
+"""The points at which a broker is replaced only after seconds, as on Apache Kafka, and how they are judged."""
+
+import json
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from brokerdemo.cli.explore_options import Options, new_exploration, resumed_exploration, save_progress
+from brokerdemo.explore import report
+from brokerdemo.explore.description import described
+from brokerdemo.explore.evidence import evidence_of, refusals_in_outage
+from brokerdemo.explore.outcomes import Results
+from brokerdemo.explore.points import points_of
+from brokerdemo.explore.run_states import Step
+from brokerdemo.judge.verdict import Evidence
+from brokerdemo.kafka.request_faults import Point
+from brokerdemo.pytest_plugin.explored_run import default_points
+from tests.brokerdemo.explore.test_run import faulty, healthy
+
+OUTAGE, DEATH = "Produce#1:before:kill_broker=10s", "Produce#1:after:kill_broker"
+
+
+@pytest.fixture(autouse=True)
+def _project(tmp_path, monkeypatch):
+    monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
+    monkeypatch.chdir(tmp_path)
+
+
+def test_an_output_an_input_and_the_coordinator_get_an_outage_but_not_in_a_test():
+    history = healthy().runs[0].kafka.history
+    outages = [point for point in points_of(history, is_service=True) if point.outage_ms == 10_000]
+    assert [point.request for point in outages] == ["Produce", "Fetch", "OffsetCommit"]
+    assert not any(point.outage_ms for point in default_points(history, has_service=True))
+
+
+@pytest.mark.parametrize(
+    ("point", "facts", "options", "status"),
+    [
+        (OUTAGE, {"has_crashed": True}, {}, "warning"),
+        (OUTAGE, {"has_crashed": True}, {"strict": True}, "warning"),
+        (OUTAGE, {"is_finished": False}, {}, "warning"),
+        (OUTAGE, {"has_crashed": True}, {"like_kafka": True}, "FAILED"),
+        (OUTAGE, {"has_crashed": True, "lost": 1}, {}, "FAILED"),
+        (OUTAGE, {"has_crashed": True, "is_triggered": False}, {}, "FAILED"),
+        (OUTAGE, {"check_failed": True}, {}, "FAILED"),
+        (DEATH, {"has_crashed": True}, {}, "FAILED"),
+    ],
+)
+def test_only_an_exit_or_a_stall_without_a_loss_is_a_warning(point, facts, options, status):
+    results = Results(points=[Point.parse(point)], **options)
+    evidence = Evidence(**{"is_triggered": True, "is_finished": True, "is_compared": True} | facts)
+    assert results.row(results.outcome(results.points[0], evidence, None, ""))[1] == status
+
+
+@pytest.mark.parametrize(("point", "plan"), [(OUTAGE, {}), (DEATH, {"has_slow_failovers": True})])
+def test_input_arrives_during_an_outage_and_the_time_to_resume_begins_after_it(point, plan):
+    service = faulty(point, **plan)
+    assert service.wait() is Step.FEED
+    service.feed_next()
+    assert service.fed == 11
+    service.now_ms += 30_000
+    assert service.run.next_step(service.now_ns) is Step.WAIT
+    service.run.kafka.failed_over_ns = service.now_ns
+    service.run.next_step(service.now_ns)
+    service.work()
+    assert service.failures() == "passed"
+
+
+@pytest.mark.parametrize(("feed_needs_program", "refusals"), [(True, ["503"]), (False, [])])
+def test_input_that_the_program_refuses_after_the_death_is_noticed(feed_needs_program, refusals):
+    service = faulty(OUTAGE)
+    kafka = service.run.kafka
+    kafka.baseline = replace(kafka.baseline, feed_needs_program=feed_needs_program)
+    kafka.offers.refuse("it is still starting", kafka.history.strike.t_ns - 1)
+    kafka.offers.refuse("503", kafka.history.strike.t_ns + 1)
+    assert [refusal.output for refusal in refusals_in_outage(service.run)] == refusals
+
+
+def test_a_warning_is_in_the_verdicts_line_also_after_a_resumption():
+    service = faulty(OUTAGE)
+    service.write("invoices", "invoice 100001", error=None)
+    service.now_ms += 5000
+    service.exit(1)
+    service.run.kafka.failed_over_ns = service.now_ns
+    service.start()
+    service.run.next_step(service.now_ns)
+    service.work()
+    service.compare()
+    options = Options(command="./billing", at=[OUTAGE], session_timeout="7s")
+    exploration = new_exploration(options)
+    evidence = evidence_of(service.run, is_compared=True)
+    exploration.outcomes = [described(exploration.outcome(exploration.points[0], evidence, service.run, ""))]
+    save_progress(exploration, options)
+    resumed, _ = resumed_exploration(Options(), str(exploration.directory))
+    assert resumed.cluster.session_timeout_ms == 7000
+    assert report.conclusion(resumed)[-1] == (
+        "verdict    passed, with 1 warning: it exits if a failover takes 10s, as on Apache Kafka; "
+        "check delivery.timeout.ms"
+    )
+
+
+RELAY = """
+import sys
+from confluent_kafka import Consumer, KafkaException, Producer
+
+cluster, errors = {"bootstrap.servers": sys.argv[1], "log_level": 0}, []
+producer = Producer({**cluster, "enable.idempotence": True, "delivery.timeout.ms": 1500})
+consumer = Consumer({**cluster, "group.id": "billing", "auto.offset.reset": "earliest", "enable.auto.commit": False})
+consumer.subscribe(["orders"])
+while True:
+    if orders := [order for order in consumer.consume(50, 0.1) if order.error() is None]:
+        for order in orders:
+            producer.produce("invoices", order.value(), on_delivery=lambda error, _: error and errors.append(error))
+        producer.flush()
+        if errors and sys.argv[2] == "exits":
+            raise KafkaException(errors[0])
+        consumer.commit()
+"""
+LIKE_KAFKA = ["--like-kafka", "--session-timeout", "4s", "--set", "group.initial.rebalance.delay.ms=0"]
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize(
+    ("style", "options", "code", "status"),
+    [
+        ("exits", ["--at", "Produce:before:kill_broker=4s"], 0, "warning"),
+        ("exits", ["--at", "Produce:before:kill_broker", *LIKE_KAFKA], 10, "failed"),
+        pytest.param("ignores", ["--at", OUTAGE], 10, "failed", marks=pytest.mark.long),
+    ],
+)
+def test_a_short_delivery_timeout_is_named(style, options, code, status):
+    Path("relay.py").write_text(RELAY)
+    done = subprocess.run(
+        [sys.executable, "-m", "brokerdemo", "explore", f"{sys.executable} relay.py {{bootstrap}} {style}", "--json",
+         "--topic", "orders:1", "--topic", "invoices:1", "--feed", "12", "--jobs", "1", *options],
+        capture_output=True, text=True, check=False,
+    )  # fmt: skip
+    assert done.returncode == code, done.stderr
+    (point,) = json.loads(done.stdout)["points"]
+    assert point["status"] == status
+    assert bool(point["lost"]) is (style == "ignores")
+    assert point["advice"][0]["setting"] == "delivery.timeout.ms"
+    assert ('relay.py", line 15' in done.stderr) is (style == "exits")
