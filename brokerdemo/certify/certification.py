@@ -56,7 +56,7 @@ from brokerdemo.harness.programs.program_output import PORT_IN_USE
 from brokerdemo.judge.advice import Event, advise, portability_warnings
 from brokerdemo.judge.expectations import Expectation
 from brokerdemo.judge.known_bugs import stalled_transaction
-from brokerdemo.judge.outages import Outage, OutageWarning, Reaction, advise_on_outage
+from brokerdemo.judge.outages import Outage, OutageWarning, Reaction, advise_on_full_buffer, advise_on_outage
 from brokerdemo.judge.reads import Member
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from coordination.exception_groups import first_leaf
@@ -450,7 +450,10 @@ class _Certification:
         events = await self._cluster.events(since=since)
         with (self._directory / "events.ndjson").open("a", encoding="utf-8") as file:
             file.writelines(json.dumps(event) + "\n" for event in events)
-        outcome.advice = advise(outcome.findings, history, events)
+        on_buffer = advise_on_full_buffer(history, outcome.last_output) if outcome.ended else None
+        if on_buffer:
+            history.stopped_ns = time.monotonic_ns()  # its exit has ended its pending writes, and no timeout
+        outcome.advice = [*filter(None, [on_buffer]), *advise(outcome.findings, history, events)]
         outcome.client_bug = stalled_transaction(history) if outcome.missing else ""
         outcome.warnings = portability_warnings(history)
         if outcome.fault in FAULTS and (outcome.ended or outcome.missing):

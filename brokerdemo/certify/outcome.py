@@ -81,7 +81,7 @@ class Outcome:
         if self.failed or self.outage_warning:
             notes += [f"  | {line}" for line in self.last_output.splitlines()]
         if self.outage_warning:
-            notes.append("nothing was lost; with --like-kafka this is a failure")
+            notes.append("no committed input or acknowledged write was lost; with --like-kafka this is a failure")
         return notes
 
     def as_junit(self) -> Case:

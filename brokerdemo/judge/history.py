@@ -105,7 +105,7 @@ class ProgramHistory:
         self.start_ns = start_ns
         self.fault_ns = 0
         self.stopped_ns = 0
-        """When the program was sent SIGTERM during the current fault, or 0."""
+        """When the program was sent SIGTERM during the current fault, or exited because its buffer was full; or 0."""
         self.progress_ns = 0
         """When a record was last written or read."""
         self._advanced_ns = 0

@@ -20,6 +20,8 @@ from brokerdemo.kafka.request_faults import KAFKA_OUTAGE_MS
 
 _BUFFER_ERROR: Final = re.compile(r"BufferError|_QUEUE_FULL|ErrQueueFull|BufferExhaustedException|ErrMaxBuffered")
 """The names of the error for a full buffer in librdkafka's bindings, in the Java client and in franz-go."""
+_HEARTBEAT_NS: Final = 3 * NS_PER_S
+"""The default `heartbeat.interval.ms`. A session began with the last heartbeat, up to this long before the outage."""
 
 
 class Reaction(StrEnum):
@@ -66,20 +68,22 @@ def headline(warnings: Iterable[OutageWarning]) -> str:
 
 def advise_on_outage(outage: Outage) -> Advice | None:
     """Return the setting that made a program exit or stall in an outage, with the evidence, or None."""
+    if advice := advise_on_full_buffer(outage.history, outage.output):
+        return advice
     advice = next(filter(None, (rule(outage) for rule in _RULES)), None)
     return advice and for_their_libraries([advice], outage.history)[0]
 
 
-def _buffer_was_full(outage: Outage) -> Advice | None:
+def advise_on_full_buffer(history: ProgramHistory, output: str) -> Advice | None:
     """Blame the producer's buffer if the program has printed its library's error for a full one.
 
     Example: a producer with `queue.buffering.max.messages=500` writes 100 records a second. After 5 s without a leader,
     `produce()` raises BufferError. The requests look like those of a timeout, so only the error tells them apart.
     """
-    if not (error := _BUFFER_ERROR.search(outage.output)):
+    if not (error := _BUFFER_ERROR.search(output)):
         return None
-    why = f"the producer's buffer was full ({error[0]})"
-    return Advice("buffer.memory", f"{why}: make it hold the records of a whole outage, or wait until it has room")
+    why = f"the producer's buffer was full ({error[0]}): make it hold a whole outage, or wait until it has room"
+    return for_their_libraries([Advice("buffer.memory", why)], history)[0]
 
 
 def _transaction_timeout_is_shorter(outage: Outage) -> Advice | None:
@@ -123,7 +127,6 @@ def _session_timeout_is_shorter(outage: Outage) -> Advice | None:
     lasted_ns = min(outage.exited_ns or outage.ended_ns, outage.ended_ns) - outage.began_ns
     joins = (one for one in outage.history.sent("JoinGroup") if one.broker == outage.broker)
     join = next((one for one in joins if one.t_ns < outage.began_ns and one.session_timeout_ms), None)
-    # The session began with the last heartbeat before the outage, which by default is up to 3 s older.
     if join is None or join.session_timeout_ms * NS_PER_S // 1000 > lasted_ns + _HEARTBEAT_NS:
         return None
     why = (
@@ -132,5 +135,4 @@ def _session_timeout_is_shorter(outage: Outage) -> Advice | None:
     return Advice("session.timeout.ms", f"{why}: raise it, or handle a failed commit and lost partitions")
 
 
-_HEARTBEAT_NS: Final = 3 * NS_PER_S
-_RULES: Final = (_buffer_was_full, _transaction_timeout_is_shorter, _write_was_abandoned, _session_timeout_is_shorter)
+_RULES: Final = (_transaction_timeout_is_shorter, _write_was_abandoned, _session_timeout_is_shorter)

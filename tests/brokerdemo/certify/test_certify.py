@@ -146,6 +146,17 @@ def test_an_exit_in_an_outage_is_a_warning_and_a_loss_is_a_failure(
     assert ("raise KafkaException(errors[0])" in done.stdout) is (style == "exits")
 
 
+@pytest.mark.long
+def test_a_full_buffer_is_not_blamed_on_a_timeout(careful: Path) -> None:
+    impatient = IMPATIENT_PRODUCER.replace('"delivery.timeout.ms": 1500', '"queue.buffering.max.messages": 20')
+    careful.write_text(impatient.replace("producer.flush()", "producer.poll(0)"))
+    code, found = certify(careful, "--fault=pause_leader")
+    settings = [one["setting"] for one in found["faults"][0]["advice"]]
+    assert code == 10
+    assert settings[0] == "queue.buffering.max.messages"
+    assert "delivery.timeout.ms" not in settings
+
+
 def test_the_page_describes_every_fault() -> None:
     assert [name for name, title in TITLES.items() if f"| `{name}` | {title} |" not in PAGE.read_text()] == []
 
