@@ -41,10 +41,13 @@ from brokerdemo.cluster.up_options import (
 from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.listeners import PLAINTEXT, SECURE_LISTENERS, Address, added_listeners
+from brokerdemo.observe.event_types import ClusterStarting
 from brokerdemo.observe.events import partition_name, some
 from brokerdemo.observe.model.entities import Leadership
 from brokerdemo.plurals import plural
 from brokerdemo.settings.assignments import as_texts
+from brokerdemo.settings.definitions import MIN_INSYNC_REPLICAS
+from brokerdemo.settings.like_kafka import LIKE_KAFKA_SETTINGS
 from coordination.connect_string import host_and_port
 from coordination.exception_groups import first_leaf
 
@@ -111,7 +114,7 @@ class Startup:
         if warning := context.data.prepare():
             self._warnings.append(warning)
         context.log.write_to(context.paths.events)
-        context.log.emit(
+        starting = ClusterStarting(
             {
                 "event": "cluster_starting",
                 "cluster": options.name,
@@ -125,6 +128,9 @@ class Startup:
                 "unsafe": options.unsafe,
             }
         )
+        if options.like_kafka:
+            starting["min_insync_replicas"] = LIKE_KAFKA_SETTINGS[MIN_INSYNC_REPLICAS.name]
+        context.log.emit(starting)
         since = context.log.last_seq
         await self._start_coordination()
         if self._secure:
