@@ -20,7 +20,7 @@ from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.dashboard.recording import Recording, page_with
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
-from brokerdemo.observe.timeline import timeline_of
+from brokerdemo.observe.timeline import summary_of
 from brokerdemo.observe.waterfall import draw
 
 DOCS = Path(__file__).parent
@@ -57,7 +57,7 @@ def record(home: str, target: str, coordination: int, *, traffic: bool = False) 
         events = state_dir.recorded_events(state_dir.layout(name))
     page = Path(tempfile.mkdtemp(dir=home)) / "report.html"
     page.write_text(page_with(name, [Recording(events)]), encoding="utf-8")
-    return Run(fault["stages_ms"]["serving"], draw(timeline_of([fault], brief=True)), page)
+    return Run(fault["stages_ms"]["serving"], draw(summary_of([fault])), page)
 
 
 def main() -> None:

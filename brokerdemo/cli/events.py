@@ -35,6 +35,7 @@ def add(app: typer.Typer) -> None:
     app.command(
         epilog=opt.examples(
             "brokerdemo timeline                      # the most recent fault",
+            "brokerdemo timeline --verbose            # every step",
             "brokerdemo timeline f7 --events          # fault f7 and its events",
             "brokerdemo timeline f7 --svg f7.svg      # save the chart as SVG",
             "brokerdemo timeline --html report.html   # save a replay of all faults",
@@ -114,22 +115,26 @@ def timeline(
         bool, typer.Option("--events", help="Also print the events that the timings are based on.")
     ] = False,
     as_json: opt.Json = False,
+    verbose: Annotated[
+        bool, typer.Option("--verbose", help="List every step, also of reassignments and internal topics.")
+    ] = False,
 ) -> None:
     """List what happened after a fault, and time the recovery."""
+    from brokerdemo.observe.timeline import timeline_of  # slow to import, and `events` does not need it
+
     recorded = _recorded_events()
     try:
-        found, reports, incident = _live(fault) if recorded is None else _replayed(fault, recorded)
+        found, reports, incident = _live(fault, verbose) if recorded is None else _replayed(fault, recorded, verbose)
     except ClusterError as error:
         has_no_fault = error.code == Code.NOT_FOUND and fault == "last" and not (as_json or svg or html)
-        if has_no_fault and _show_changes(recorded or state_dir.recorded_events(find_place())):
+        if has_no_fault and _show_changes(recorded or state_dir.recorded_events(find_place()), verbose):
             screen.say("no fault has been injected, so there is no recovery to time")
             raise typer.Exit(error.code) from None
         raise
     if svg:
-        from brokerdemo.observe.timeline import timeline_of
         from brokerdemo.observe.waterfall import draw
 
-        _write(svg, draw(timeline_of(reports, incident)), "brokerdemo timeline --svg ./timeline.svg")
+        _write(svg, draw(timeline_of(reports, incident, verbose=verbose)), "brokerdemo timeline --svg ./timeline.svg")
     if html:
         from brokerdemo.dashboard.recording import Recording, page_with
 
@@ -151,21 +156,24 @@ def timeline(
             since = f"{(event['t_ns'] - reports[0]['t_ns']) / 1e6:+.1f} ms".rjust(11)
             screen.out(look.paint(event_line.line(event, clock=since), event_line.role_of(event)))
         screen.out()
-    kill.show(reports, incident, brief=False)
+    kill.show(timeline_of(reports, incident, verbose=verbose))
 
 
 _Found: TypeAlias = tuple["FaultReport", list["FaultReport"], "Incident | None"]
 """The report of a fault, the reports of its command, and its incident."""
 
 
-def _live(fault: str) -> _Found:
+def _live(fault: str, verbose: bool) -> _Found:
+    from brokerdemo.observe.timeline import with_latest_answers
+
     client = opt.client()
     found = client.call(verbs.timeline(fault=fault))
     reports = of_same_command(found, lambda name: client.call(verbs.timeline(fault=name)))
-    return found, reports, kill.live_incident(client, found)
+    incident = kill.live_incident(client, found, verbose=verbose)
+    return with_latest_answers([found], incident)[0], reports, incident
 
 
-def _replayed(fault: str, events: list[Any]) -> _Found:
+def _replayed(fault: str, events: list[Any], verbose: bool) -> _Found:
     """Build the supervisor's replies from the recorded events of a stopped cluster."""
     from brokerdemo.observe.incident import incident_of
     from brokerdemo.observe.model.cluster_model import ClusterModel
@@ -177,17 +185,17 @@ def _replayed(fault: str, events: list[Any]) -> _Found:
         return {**model.report(known), "events": known.events_of(events), "repair": []}
 
     found = report_of(fault)
-    return found, of_same_command(found, report_of), incident_of(model, model.fault(fault))
+    return found, of_same_command(found, report_of), incident_of(model, model.fault(fault), verbose=verbose)
 
 
-def _show_changes(events: list[Any]) -> bool:
+def _show_changes(events: list[Any], verbose: bool) -> bool:
     """List the changes of a cluster that has had no fault, such as those of `restart`. Return False if it has none."""
     from brokerdemo.observe import incident, timeline, waterfall
     from brokerdemo.observe.model.cluster_model import ClusterModel
 
     model, look = ClusterModel(events), screen.look()
     ready_ns = next((event["t_ns"] for event in events if event["event"] == "cluster_ready"), model.now_ns)
-    if changes := incident.listed_changes(model, ready_ns):
+    if changes := (incident.all_changes if verbose else incident.summarised_changes)(model, ready_ns):
         lines = timeline.lines_of(incident.rows_of(model, changes), changes[0].t_ns)
         for line in waterfall.render_lines(lines, look.width, look.paint):
             screen.out(line)

@@ -30,6 +30,7 @@ WHEN:FAULT (WHEN is before or after the request takes effect):
   after:delay=3s             delay the response
   after:throttle=3s          throttle the client, as a quota does
   before|after:kill_broker   kill the broker that received the request
+  after:kill_broker=10s      the same, and its failover takes that long
   after:kill_leader_ahead    kill the leader before its followers fetch
   before|after:kill_client   hold the request or response, and kill --pid
   before:expel               remove the member from its group

@@ -1,10 +1,10 @@
 """`brokerdemo groups list|describe|reset-offsets`: consumer groups, like `kafka-consumer-groups`."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext
 from functools import partial
-from typing import Annotated, Any
+from typing import Annotated, Any, NamedTuple
 
 import trio
 import typer
@@ -15,6 +15,7 @@ from brokerdemo.cli.app import Interrupted
 from brokerdemo.cli.consume import begin_at
 from brokerdemo.client.admin import AdminClient, GroupDescription, Member, Unavailable
 from brokerdemo.client.consumer import Begin, Place
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.groups import ListedGroup
@@ -29,6 +30,13 @@ Ends = dict[PartitionKey, int | Unavailable]
 """The high watermark of each partition that a group reads."""
 LIST = "brokerdemo groups list"
 WATCH_EVERY_S = 0.5
+
+
+class _Described(NamedTuple):
+    group: GroupDescription
+    ends: Ends
+    silent: set[str] | None
+    """The ids of the members whose heartbeat is overdue; None if that is not known."""
 
 
 def add(app: typer.Typer) -> None:
@@ -82,29 +90,50 @@ def describe(
     """Show a group's offsets, lag and members.
 
     For groups with group.protocol=consumer, also shows the epochs and the partitions that each member has yet to
-    revoke or receive.
+    revoke or receive. A member whose heartbeat is overdue is marked as silent, except with --bootstrap.
     """
     what = f"group {name} cannot be described"
+    look_up = partial(_describe, name, is_local=not bootstrap)
     if not watch:
-        _show(name, *kafka_admin.ask(bootstrap, client_config, what, LIST, partial(_describe, name)), as_json=as_json)
+        _show(name, kafka_admin.ask(bootstrap, client_config, what, LIST, look_up), as_json=as_json)
         return
     screen.stop_when_output_ends()
     redraw = screen.look().interactive and not as_json
     with screen.alternate_screen() if redraw else nullcontext():
-        kafka_admin.ask(bootstrap, client_config, what, LIST, partial(_watch, name, redraw=redraw, as_json=as_json))
+        kafka_admin.ask(
+            bootstrap, client_config, what, LIST, partial(_watch, name, look_up, redraw=redraw, as_json=as_json)
+        )
     raise Interrupted
 
 
-async def _describe(name: str, admin: AdminClient) -> tuple[GroupDescription, Ends]:
+async def _describe(name: str, admin: AdminClient, *, is_local: bool) -> _Described:
     group = await admin.group(name)
     read = {*group.offsets, *(partition for member in group.members for partition in member.partitions)}
     _, known = await admin.cluster()
-    return group, await admin.available_offsets(dict.fromkeys(sorted(read & known.keys()), LATEST))
+    ends = await admin.available_offsets(dict.fromkeys(sorted(read & known.keys()), LATEST))
+    silent = await trio.to_thread.run_sync(_silent_members, name) if is_local and group.members else None
+    return _Described(group, ends, silent)
 
 
-async def _watch(name: str, admin: AdminClient, *, redraw: bool, as_json: bool) -> None:
+def _silent_members(name: str) -> set[str] | None:
+    """Return the ids of a group's members whose heartbeat is overdue. Kafka's API does not tell, but a sample does."""
+    try:
+        group = opt.client().call(verbs.sample())["groups"].get(name)
+    except ClusterError:
+        return None
+    return None if group is None else {member["member_id"] for member in group["members"] if member.get("session")}
+
+
+async def _watch(
+    name: str,
+    look_up: Callable[[AdminClient], Awaitable[_Described]],
+    admin: AdminClient,
+    *,
+    redraw: bool,
+    as_json: bool,
+) -> None:
     """Show the group whenever it has changed, until Ctrl-C. After the first time, an error only replaces the table."""
-    found: tuple[GroupDescription, Ends] | str = await _describe(name, admin)
+    found: _Described | str = await look_up(admin)
     shown = None
     async with trio.open_nursery() as nursery:
         await nursery.start(kafka_client.on_interrupt, nursery.cancel_scope.cancel)
@@ -113,32 +142,35 @@ async def _watch(name: str, admin: AdminClient, *, redraw: bool, as_json: bool) 
                 screen.redraw(
                     [found]
                     if isinstance(found, str)
-                    else [_summary(name, found[0]), *_tables(*found), *_missing_ends(found[1])]
+                    else [_summary(name, found), *_tables(found), *_missing_ends(found.ends)]
                 )
             elif found == shown:
                 pass
             elif isinstance(found, str):
                 screen.warn(found)
             else:
-                _show(name, *found, as_json=as_json)
+                _show(name, found, as_json=as_json)
             shown = found
             await trio.sleep(WATCH_EVERY_S)
             try:
-                found = await _describe(name, admin)
+                found = await look_up(admin)
             except KafkaError as error:
                 found = f"group {name} cannot be described at the moment: {error}"
 
 
-def _show(name: str, group: GroupDescription, ends: Ends, *, as_json: bool) -> None:
+def _show(name: str, described: _Described, *, as_json: bool) -> None:
+    group, ends, silent = described
     for warning in _missing_ends(ends):
         screen.warn(warning)
     if not as_json:
-        screen.say(_summary(name, group))
-        for line in _tables(group, ends):
+        screen.say(_summary(name, described))
+        for line in _tables(described):
             screen.out(line)
         return
     members = [
-        {"member": m.member_id, "client": m.client_id, "host": m.host, "epoch": m.epoch} | _moves(m)
+        {"member": m.member_id, "client": m.client_id, "host": m.host, "epoch": m.epoch}
+        | _moves(m)
+        | {"silent": None if silent is None else m.member_id in silent}
         for m in group.members
     ]
     found = {"name": name, "state": group.state, "epoch": group.epoch, "members": members}
@@ -165,16 +197,20 @@ def _partitions(group: GroupDescription, ends: Ends) -> list[dict[str, Any]]:
     ]
 
 
-def _summary(name: str, group: GroupDescription) -> str:
+def _summary(name: str, described: _Described) -> str:
+    group = described.group
+    silent = f", {len(described.silent)} silent" if described.silent else ""
     idle = sum(1 for member in group.members if not member.partitions)
     epoch = "" if group.epoch is None else f", epoch {group.epoch}"
     without = f", {idle} without partitions" if idle else ""
-    return f"group {name}: {group.state.lower()}{epoch}, {plural(len(group.members), 'member')}{without}"
+    return f"group {name}: {group.state.lower()}{epoch}, {plural(len(group.members), 'member')}{without}{silent}"
 
 
-def _tables(group: GroupDescription, ends: Ends) -> list[str]:
+def _tables(described: _Described) -> list[str]:
     """Format the table of the partitions and, for the consumer protocol, that of the members."""
+    group, ends, silent = described
     names, tables = _member_names(group.members), []
+    names |= {member: f"{names[member]} (silent)" for member in names.keys() & (silent or ())}
     columns = ("topic", "partition", "offset", "end", "lag")
     rows = [
         (*("-" if p[key] is None else p[key] for key in columns), names.get(p["member"], "-"))

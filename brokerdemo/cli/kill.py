@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from brokerdemo.cluster.control_socket.client import ControlClient
     from brokerdemo.cluster.replies import FaultsReply, ResumeReply
     from brokerdemo.observe.fault_report import FaultReport, Incident
+    from brokerdemo.observe.timeline import Timeline
 
 
 def add(app: typer.Typer) -> None:
@@ -56,8 +57,8 @@ def kill(
 ) -> None:
     """Kill brokers and time the recovery.
 
-    Waits until the affected partitions have new leaders, then shows how long each stage took, and whether clients can
-    write again. `timeline` lists each change, and follows the rest of the recovery.
+    Waits until the affected partitions have new leaders, then shows how long each stage took, and which records and
+    partitions of yours were affected. `timeline` lists the changes, and follows the rest of the recovery.
 
     A broker stays dead until `restart`. A coordination server restarts at once, so use `pause` for a longer outage.
     """
@@ -112,7 +113,7 @@ def _inject_and_report(call: "verbs.Call[FaultsReply]", as_json: bool) -> None:
         answer = {**only, "schema": "brokerdemo.faults/1", "faults": faults}
         screen.emit({**answer, "error": late.to_json()} if late else answer)
     else:
-        show(faults, live_incident(opt.client(), faults[0]), brief=True)
+        show_summary(faults, live_incident(opt.client(), faults[0]))
     if late:
         raise late
 
@@ -133,21 +134,29 @@ def still_down_text(verb: str, targets: list[str], signal: str | None, for_ms: i
     return f"\nStopped waiting; the fault stays: {', '.join(targets)} is still {state}.   brokerdemo {do}"
 
 
-def live_incident(client: "ControlClient", fault: "FaultReport") -> "Incident | None":
+def live_incident(client: "ControlClient", fault: "FaultReport", *, verbose: bool = False) -> "Incident | None":
     """Return the incident of a fault, or None if the supervisor is of an earlier release or has just stopped."""
+    if verbose:
+        with suppress(ClusterError):  # an earlier release does not know this argument, and always lists every step
+            return client.call(verbs.incident(fault=fault["fault"], verbose=True))
     with suppress(ClusterError):
         return client.call(verbs.incident(fault=fault["fault"]))
     return None
 
 
-def show(faults: Sequence["FaultReport"], incident: "Incident | None", *, brief: bool) -> None:
-    """Print the timeline of the faults of one command, and suggest the next commands."""
-    from brokerdemo.observe import waterfall  # slow to import, and most commands do not need it
-    from brokerdemo.observe.timeline import timeline_of
+def show_summary(faults: Sequence["FaultReport"], incident: "Incident | None") -> None:
+    """Print the summary of the faults of one command."""
+    from brokerdemo.observe.timeline import summary_of  # slow to import, and most commands do not need it
 
-    look, timeline = screen.look(), timeline_of(faults, incident, brief=brief)
+    show(summary_of(faults, incident), f"brokerdemo timeline {faults[0]['fault']}")
+
+
+def show(timeline: "Timeline", *more: str) -> None:
+    """Print a timeline, and suggest its repairs and `more` as the next commands."""
+    from brokerdemo.observe import waterfall
+
+    look = screen.look()
     lines = waterfall.render(timeline, width=look.width, paint=look.paint, unicode=look.unicode)
-    more = [f"brokerdemo timeline {faults[0]['fault']}"] if brief else []
     for line in lines + waterfall.render_next([*timeline.repair, *more], look.width):
         screen.out(screen.typeable(line))
 

@@ -38,6 +38,8 @@ APPLY = "brokerdemo reassign plan | brokerdemo reassign apply -"
 STATUS = "brokerdemo reassign status"
 WITHIN_MS = 600_000
 OFFSETS_WITHIN_MS = 5_000
+METADATA_WITHIN_MS = 3_000
+"""For how long the metadata of a broker may lag behind the end of a reassignment."""
 
 Partitions = Annotated[
     list[str] | None,
@@ -185,6 +187,7 @@ def apply(
 
     async def work(admin: AdminClient) -> None:
         await _move(admin, wanted, "cannot move", within_ms, is_local=not bootstrap)
+        await _confirm(admin, {where: replicas or [] for where, replicas in wanted.items()})
 
     kafka_admin.ask(bootstrap, client_config, "the replicas cannot be moved", STATUS, work, _limit_ms(within_ms))
     _done("brokerdemo.reassigned/1", wanted.keys(), "in place", as_json=as_json)
@@ -214,6 +217,26 @@ async def _move(
         raise unmet.error("the replicas have not all moved", STATUS, "the move continues")
 
 
+async def _confirm(admin: AdminClient, expected: Mapping[PartitionKey, Collection[int]]) -> None:
+    """Raise ClusterError unless the partitions have these replicas. A move also ends if somebody else cancels it."""
+    differences: list[str] = []
+
+    async def check() -> str:
+        _, partitions = await admin.cluster()
+        differences.clear()
+        for where, replicas in sorted(expected.items()):
+            if where not in partitions:
+                differences.append(f"{partition_name(*where)} no longer exists")
+            elif set(actual := partitions[where].replica_nodes) != set(replicas):
+                has = f"has the replicas {screen.ids(actual)}, not {screen.ids(replicas)}"
+                differences.append(f"{partition_name(*where)} {has}")
+        return some(differences, 1)
+
+    if expected and await wait_until(None, check, Timeout(None, METADATA_WITHIN_MS)) and differences:
+        what = "the reassignment was cancelled or replaced before it had finished"
+        raise ClusterError(Code.CONFLICT, what, some(differences, 3), STATUS)
+
+
 class _Progress:
     """Follows the reassignment of some partitions, and reports what it is waiting for."""
 
@@ -231,7 +254,6 @@ class _Progress:
         """Return what the moves are waiting for, or an empty string once they are complete."""
         moving = {where: one for where, one in (await self._admin.moving()).items() if where in self._partitions}
         if not moving:
-            self._report("complete" if self._reported else "")
             return ""
         metadata, partitions = await self._admin.cluster()
         live = {broker.node_id for broker in metadata.brokers}
@@ -342,11 +364,14 @@ def elect(
     The preferred replica is the first one in a partition's replica list.
     """
 
+    offline: set[PartitionKey] = set()
+
     async def work(admin: AdminClient) -> dict[PartitionKey, KafkaError | None]:
         _, known = await admin.cluster()
+        offline.update(where for where, one in known.items() if one.leader_id < 0)
         chosen = {where: known[where] for where in _chosen(partitions, known) if known[where].replica_nodes}
         if unclean:
-            due = [where for where, one in chosen.items() if one.leader_id < 0]
+            due = [where for where in chosen if where in offline]
         else:
             due = [where for where, one in chosen.items() if one.leader_id != one.replica_nodes[0]]
         return await admin.elect(due, unclean=unclean) if due else {}
@@ -362,9 +387,10 @@ def elect(
         outcome = "has a leader again" if unclean else "led by its first replica"
         _done("brokerdemo.elected/1", elected, outcome, as_json=as_json)
     if rejected:
-        topic, _ = next(iter(rejected))
-        what = "has no leader" if unclean else "keeps its leader"
-        raise _rejection(rejected, what, f"brokerdemo topics describe {topic}")
+        without_leader = {where: error for where, error in rejected.items() if where in offline}
+        what = "has no leader" if without_leader else "is not led by its first replica"
+        topic, _ = next(iter(without_leader or rejected))
+        raise _rejection(without_leader or rejected, what, f"brokerdemo topics describe {topic}")
 
 
 def _local_status() -> "Status | None":

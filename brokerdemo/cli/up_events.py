@@ -69,7 +69,7 @@ class EventPrinter:
         if is_recovered and fault not in self._said:
             incident = kill.live_incident(self._client, reports[0])
             screen.out()
-            kill.show(reports, incident, brief=True)
+            kill.show_summary(reports, incident)
             screen.out()
             self._said[fault] = set(_final_results(reports, incident))
             self._awaited.add(fault)
@@ -90,14 +90,16 @@ class EventPrinter:
 def _final_results(reports: list["FaultReport"], incident: "Incident | None") -> dict[object, tuple[str, str]]:
     """Return the text and the colour of each result that has a value. A result with a new key is worth a new line."""
     from brokerdemo.observe.statements import types, wording  # slow to import
-    from brokerdemo.observe.timeline import role_of, timeline_of
+    from brokerdemo.observe.timeline import role_of, summary_of
 
     results: dict[object, types.Statement] = {}
-    for result in timeline_of(reports, incident, brief=True).results:
+    for result in summary_of(reports, incident).results:
         if isinstance(result, types.Recovery | types.Replicated) and result.ms is not None:
             results[type(result), result.ms] = result
-        elif isinstance(result, types.RecordsChecked) and not result.unreadable:
-            results[result.lost, result.duplicates] = result
+        elif isinstance(result, types.Probed) and not result.check.unreadable:
+            results[result.check.lost, result.check.duplicates] = result
+        elif isinstance(result, types.RecordsLost | types.PartitionsOut | types.ProducerGap):
+            results |= {} if getattr(result, "is_ongoing", False) else {result: result}
     return {key: (wording.say(result), role_of(result) or "good") for key, result in results.items()}
 
 

@@ -238,7 +238,8 @@ async def timeline(cluster: Recorded, request: Request) -> FaultReport:
 
 async def incident(cluster: Recorded, request: Request) -> Incident:
     model = cluster.log.model
-    return incident_of(model, model.fault(request.text("fault", "last")), time.monotonic_ns())
+    fault = model.fault(request.text("fault", "last"))
+    return incident_of(model, fault, time.monotonic_ns(), verbose=request.flag("verbose"))
 
 
 async def await_event(cluster: Recorded, request: Request) -> AwaitReply:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, cast
 from brokerdemo.observe.events import JSON, in_display_order, partition_name
 from brokerdemo.observe.fault_kinds import are_cut
 from brokerdemo.observe.model.entities import Broker, Leadership, Partition, Process, Server, ServerRole
+from brokerdemo.observe.model.outages import Cause, cause_of
 from brokerdemo.observe.model.state import MIN_ISR, TOPIC_CONFIGS, State
 from brokerdemo.observe.statements import conditions
 from brokerdemo.observe.statements import types as t
@@ -63,6 +64,12 @@ def as_model(status: "Status") -> State:
     state.faults = {fault["fault"]: cast("FaultInjected", fault) for fault in status.get("faults", ())}
     state.removed = frozenset(b for one in state.partitions.values() for b in one.replicas if b not in state.brokers)
     return state
+
+
+def outages(status: "Status") -> dict[TopicPartition, Cause]:
+    """Return why partitions take no writes with `acks=all`. The status of an external cluster shows fewer causes."""
+    state = _topics_as_model(status) if status.get("external") else as_model(status)
+    return {key: cause for key, one in sorted(state.partitions.items()) if (cause := cause_of(state, key, one))}
 
 
 def unhealthy(status: "Status", state: State) -> Iterator[t.Condition]:

@@ -174,10 +174,11 @@ class Sampler:
         began_ns = self._recorded_ns = time.monotonic_ns()
         sample = _shortened(await self.take(RECORDED_PARTITIONS_MAX))
         self._lost_acks.check_stale_leaders()
-        gaps = (producer["longest_gap"] for producer in sample["producers"].values())
-        self._has_ongoing_gap = any(gap and gap.get("is_ongoing") for gap in gaps)
+        gaps = [gap for producer in sample["producers"].values() if (gap := producer["longest_gap"])]
+        self._has_ongoing_gap = any(gap.get("is_ongoing") for gap in gaps)
+        has_content = gaps or any(logs["partitions"] for logs in sample["logs"])
         content = [{**logs, "t_ns": 0} for logs in sample["logs"]], sample["groups"], sample["producers"]
-        if any(logs["partitions"] for logs in sample["logs"]) and (even_if_unchanged or content != self._recorded):
+        if has_content and (even_if_unchanged or content != self._recorded):
             self._recorded = content
             self._log.emit(
                 BrokersSampled(

@@ -1,20 +1,20 @@
 """Selects the captions of a replay. The title is a statement, and the detail explains its term."""
 
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import zip_longest
 from typing import Final, NamedTuple
 
-from brokerdemo.dashboard.traffic import longest_gap
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.event_types import BrokersSampled, Event
 from brokerdemo.observe.events import is_internal
 from brokerdemo.observe.fault_chart import roles_of
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.history import Entry
 from brokerdemo.observe.model.injections import ends_process
 from brokerdemo.observe.model.state import State
-from brokerdemo.observe.statements import measurements
+from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
-from brokerdemo.observe.statements.changes import Observed, observed_in
+from brokerdemo.observe.statements.changes import BURST_NS, Observed, observed_in
 from brokerdemo.observe.statements.types import ProcessStep, ReplicaStep, WritesStep
 from brokerdemo.observe.statements.wording import explain, say, sentence
 
@@ -24,11 +24,12 @@ GLANCE_S: Final = 0.5
 """How long it pauses at a caption that is similar to an earlier one."""
 TITLE_MAX: Final = 56
 """The number of characters that fit into one line of the projector view."""
+TIMER_MIN_MS: Final = 500
 
 _LABELS: Final[Mapping[object, str]] = {
     t.FaultBegan: "fault", t.FaultHealed: "healed", t.ZnodeChanged: "znode", t.ControllerElected: "controller",
     t.RoleChanged: "election", t.LeaderChanged: "leaders", t.Truncated: "truncated", t.MovesDue: "delay",
-    t.FirstAck: "first record", t.RecordsChecked: "check", t.Rebalanced: "rebalance",
+    t.FirstAck: "first record", t.RecordsChecked: "check", t.Rebalanced: "rebalance", t.RecordsLost: "lost",
     ProcessStep.EXITED: "exit", ProcessStep.FENCED: "fenced", ProcessStep.RESUMED: "resumed",
     ReplicaStep.LEADS: "first leader", ReplicaStep.ADDED: "copy", ReplicaStep.LEFT_ISR: "ISR",
     ReplicaStep.JOINED_ISR: "in sync", ReplicaStep.REMOVED: "moved", WritesStep.ALL_RESUMED: "writes",
@@ -65,10 +66,10 @@ def captions_of(
     """Return the captions for the events of a replay, by the `id` of the event. `history` has their changes."""
     changes = [one for one in observed_in(history, state) if one.evidence["t_ns"] >= reports[0]["t_ns"]]
     selected = [(events[0], opening(reports)), *_of_changes(reports, changes, state), *_of_events(reports, events)]
-    samples = (event for event in events if event["event"] == "brokers_sampled")
-    if gaps := [(one, gap) for one in samples if (gap := longest_gap(one["producers"], reports[0]["fault"]))]:
+    selected += _losses(events)
+    if answers.gaps(reports):
         selected = [pair for pair in selected if not _is_success_of_prober(pair[1])]
-        selected.append(next(pair for pair in gaps if pair[1] == gaps[-1][1]))
+        selected += _final_answers(reports, events)
     position = {id(event): number for number, event in enumerate(events)}
     captions: dict[int, list[Caption]] = {}
     shown: set[object] = set()
@@ -79,9 +80,37 @@ def captions_of(
         label, stands_s = ("", GLANCE_S) if is_repeated else (_LABELS.get(kind, ""), READING_S)
         title, detail = title_of(statement), _detail(statement, reports)
         if isinstance(statement, t.RecordsGivenUp):
-            title, detail = "Records are lost.", title
+            title, detail = "Records are given up.", title
         captions.setdefault(id(event), []).append(Caption(statement, title, detail, label, stands_s))
     return captions
+
+
+def _losses(events: Sequence[Event]) -> Iterator[tuple[Event, t.Statement]]:
+    """Yield the total so far at each loss. Losses that are found together share a caption."""
+    found = [event for event in events if event["event"] == "records_lost"]
+    for number, (event, following) in enumerate(zip_longest(found, found[1:]), 1):
+        if following is None or following["t_ns"] - event["t_ns"] > BURST_NS:
+            yield event, answers.total_of(lost for earlier in found[:number] for lost in earlier["records"])
+
+
+def _final_answers(reports: Sequence[FaultReport], events: Sequence[Event]) -> Iterator[tuple[Event, t.Statement]]:
+    """Yield the longest outage, the longest gap and the losses, at the first sample at which all are final."""
+    gap, lost = answers.gaps(reports)[0], answers.loss(reports)
+    ends_ns = [event["t_ns"] for event in events if event["event"] == "records_lost"]
+    for report in reports:
+        outages = report["users"]["outages"].values()
+        ends_ns += (report["t_ns"] + round((one["began_ms"] + one["ms"]) * NS_PER_MS) for one in outages)
+    final_ns = max(ends_ns, default=0)
+    later = (event for event in events if event["event"] == "brokers_sampled" and event["t_ns"] >= final_ns)
+    # Without such a sample they come last, but before a fault that overlaps.
+    last = next((event for event in reversed(events) if event["event"] != "fault_injected"), events[-1])
+    event = next((sample for sample in later if _has_gap(sample, gap)), last)
+    yield from ((event, answer) for answer in (*answers.partitions_out(reports)[:1], gap, lost) if answer is not None)
+
+
+def _has_gap(sample: BrokersSampled, gap: t.ProducerGap) -> bool:
+    producer = sample["producers"].get(gap.producer)
+    return producer is not None and (sampled := producer["longest_gap"]) is not None and sampled["ms"] == gap.ms
 
 
 def _is_success_of_prober(statement: t.Statement) -> bool:
@@ -121,8 +150,10 @@ def _of_changes(
                 name, old = min(old_leaders.items())
                 if is_unsafe and old in cut_off:
                     statement = t.TwoLeaders((name,), broker, old)
-            case t.FaultHealed():
+            case t.FaultHealed(faults):
                 cut_off.clear()
+                if own.issuperset(faults):
+                    statement = t.FaultHealed(faults, tuple(one for one in reports if one["fault"] in faults))
         yield event, statement
 
 
@@ -147,11 +178,15 @@ def _of_events(reports: Sequence[FaultReport], events: Sequence[Event]) -> Itera
     announced = (event for event in events if event["event"] == "replica_moves_scheduled")
     timers = {event["broker"]: event for event in announced if event["reason"] == "broker_lost"}
     outcome: object = None
+    shown_ns = 0
     for event in events:
+        shown_ns = max(shown_ns, event["t_ns"])
         ms = (event["t_ns"] - reports[0]["t_ns"]) / NS_PER_MS
         match event["event"]:
             case "replica_moves_scheduled" if event["broker"] in moved and event is timers.get(event["broker"]):
-                yield event, t.MovesDue(event["broker"], event["in_ms"], is_lost=True)
+                # The replay shows the timer after the failover, which may have taken most of the delay.
+                if (in_ms := event["in_ms"] - (shown_ns - event["t_ns"]) / NS_PER_MS) >= TIMER_MIN_MS:
+                    yield event, t.MovesDue(event["broker"], in_ms, is_lost=True)
             case "client_checked" if event["fault"] in own:
                 yield event, t.RecordsChecked(ms, event["acked"], event["lost"], acks=event["acks"])
             case "records_checked" if event.get("fault") in own:

@@ -7,6 +7,7 @@
     message_codec.py                              how a declaration becomes the functions that read and write it
     record_batch.py                               the records inside Produce and Fetch
     errors.py                                     error codes
+    min_isr.py                                    how many in-sync replicas a write with acks=all needs
 
 Importing this package imports none of them, and a schema is compiled when one of its versions is first used.
 """

@@ -124,7 +124,7 @@ def _unseen(name: str, fault: FaultReport) -> str:
 def _controller(fault: FaultReport) -> tuple[str, bool]:
     now, before, times = fault.get("new_controller"), fault.get("controller_before"), fault["stages_ms"]
     if before and fault.get("handed_over"):
-        return f"still broker {before['id']}, epoch {before['epoch']}", False
+        return f"broker {before['id']} handed over first", False
     if not now:
         return "not seen", False
     if fault.get("external"):

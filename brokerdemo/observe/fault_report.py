@@ -29,6 +29,9 @@ MovedLeader = TypedDict(
 )
 MovedLeader.__doc__ = "A partition whose leadership moved `from` the target `to` a broker that served it after `ms`."
 
+MovedCoordinator = TypedDict("MovedCoordinator", {"group": str, "from": int, "to": int})
+MovedCoordinator.__doc__ = "A consumer group whose coordinator moved `from` the target `to` another broker."
+
 
 class GroupImpact(TypedDict):
     """How a fault disturbed a consumer group."""
@@ -120,6 +123,8 @@ class PartitionOutage(TypedDict):
 class UsersReport(TypedDict):
     """What has happened to users' partitions and producers, up to the next fault or until this one was over."""
 
+    partitions: int
+    """The number of partitions that users' topics have now."""
     counts_acks: bool
     """False if `lost` may be incomplete, because a broker runs on another host or the recording is older."""
     lost: list[Lost]
@@ -136,6 +141,8 @@ class Row(TypedDict):
     t_ns: int | None
     fault: str
     text: str
+    is_in_chart: NotRequired[bool]
+    """True for a step of the failover that the fault's chart shows too."""
 
 
 class Incident(TypedDict):
@@ -221,6 +228,8 @@ class FaultReport(ClientReport, FaultDetails):
     """Sentences about anything else that is notable."""
     moments: NotRequired[MomentsReport]
     """Absent for a request fault, after which the partitions are not checked."""
+    coordinators: NotRequired[list[MovedCoordinator]]
+    """Present if the target coordinated consumer groups, and another broker has taken them over."""
     users: NotRequired[UsersReport]
     """Absent if the cluster has no topic of a user. `acked`, `acked_lost` and `duplicates` are about the prober."""
     lost_brokers: NotRequired[list[int]]

@@ -2,26 +2,32 @@
 
 from typing import Final
 
-from brokerdemo.internal_topics import OWN_TOPICS, PROBER_TOPIC
+from brokerdemo import znodes
 from brokerdemo.observe.fault_report import Incident, Row
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.fault import Fault
+from brokerdemo.observe.model.history import Entry, time_of
 from brokerdemo.observe.statements import types as t
-from brokerdemo.observe.statements.changes import Observed, observed_in
+from brokerdemo.observe.statements.changes import BURST_NS, Observed, dated_in, merged_in, observed_in
+from brokerdemo.observe.statements.summary import new_coordinators, summary_of
 from brokerdemo.observe.statements.wording import say
-from brokerdemo.topic_partition import TopicPartition
 
 NEIGHBOURS_MAX: Final = 30
 """How many faults of an incident are listed before and after the selected one."""
 
 
-def incident_of(model: ClusterModel, fault: Fault, now_ns: int | None = None) -> Incident:
+def incident_of(model: ClusterModel, fault: Fault, now_ns: int | None = None, *, verbose: bool = False) -> Incident:
     """Return the incident to which a fault belongs."""
     index = fault.incident.index(fault)
     faults = fault.incident[max(0, index - NEIGHBOURS_MAX) : index + NEIGHBOURS_MAX]
     first = faults[0]
     end_ns = min((later.t0_ns for later in faults[-1].next_faults), default=None)
-    changes = rows_of(model, listed_changes(model, first.t0_ns, end_ns))
+    listed = (all_changes if verbose else summarised_changes)(model, first.t0_ns, end_ns)
+    if not verbose and any(
+        one.impact.gaps for one in faults
+    ):  # the gaps of users' producers replace the prober's waits
+        listed = [one for one in listed if not isinstance(one.statement, t.SlowWrites)]
+    changes = rows_of(model, listed, first)
     if first.absent:
         changes.insert(0, {"t_ns": None, "fault": "", "text": say(t.ProcessesAre(first.absent, "unregistered"))})
     return {
@@ -31,30 +37,62 @@ def incident_of(model: ClusterModel, fault: Fault, now_ns: int | None = None) ->
     }
 
 
+def summarised_changes(model: ClusterModel, begin_ns: int, end_ns: int | None = None) -> list[Observed]:
+    """Return the changes in a period that `timeline` lists."""
+    return [one for one in summary_of(_between(model, begin_ns, end_ns), model.state) if not _is_for_replays(one)]
+
+
+def all_changes(model: ClusterModel, begin_ns: int, end_ns: int | None = None) -> list[Observed]:
+    """Return the changes in a period that `timeline --verbose` lists: each step, also of internal topics."""
+    history, state = _between(model, begin_ns, end_ns), model.state
+    dated = dated_in(history, state)
+    changes = merged_in([*dated, *new_coordinators(dated, state)], history, state)
+    return [one for one in changes if not _is_for_replays(one)]
+
+
 def listed_changes(model: ClusterModel, begin_ns: int, end_ns: int | None = None) -> list[Observed]:
-    """Return the changes in a period, except the details that only a replay shows."""
-    history = [entry for entry in model.history_since(begin_ns) if end_ns is None or entry.evidence["t_ns"] < end_ns]
-    has_topics = any(key.topic not in OWN_TOPICS for key in model.state.partitions)
-    return [one for one in observed_in(history, model.state) if not _is_detail(one, has_topics=has_topics)]
+    """Return the changes in a period that the live page lists: each step, but few of internal topics."""
+    changes = observed_in(_between(model, begin_ns, end_ns), model.state)
+    return [one for one in changes if not _is_for_replays(one)]
 
 
-def rows_of(model: ClusterModel, changes: list[Observed]) -> list[Row]:
+def _between(model: ClusterModel, begin_ns: int, end_ns: int | None) -> list[Entry]:
+    return [entry for entry in model.history_since(begin_ns) if end_ns is None or time_of(entry) < end_ns]
+
+
+def rows_of(model: ClusterModel, changes: list[Observed], charted: Fault | None = None) -> list[Row]:
     """Word these changes. A deleted znode becomes a fault only after its first effects, and is listed before them."""
     rows = []
-    for t_ns, statement, _ in changes:
-        name = statement.injected["fault"] if isinstance(statement, t.FaultBegan) else ""
-        rows.append(
-            Row(t_ns=model.faults[name].t0_ns if name in model.faults else t_ns, fault=name, text=say(statement))
+    for one in changes:
+        name = one.statement.injected["fault"] if isinstance(one.statement, t.FaultBegan) else ""
+        row = Row(
+            t_ns=model.faults[name].t0_ns if name in model.faults else one.t_ns, fault=name, text=say(one.statement)
         )
+        rows.append(row | {"is_in_chart": True} if charted and _is_in_chart(one, charted) else row)
     return sorted(rows, key=lambda row: (row["t_ns"], not row["fault"]))
 
 
-def _is_detail(one: Observed, *, has_topics: bool) -> bool:
+def _is_in_chart(one: Observed, fault: Fault) -> bool:
+    """Return True for a step of a broker's failover that its chart, or the lines below it, also show."""
+    stages = fault.failover.stages
+    if stages.serving is None or one.t_ns > max(filter(None, stages)) + BURST_NS:
+        return False
+    match one.statement:
+        case t.ZnodeChanged(paths, exists=False):
+            return set(paths) <= {znodes.MASTER, f"{znodes.WORKERS}/{fault.target}"}
+        case t.ControllerElected():
+            return one.evidence is fault.failover.new_controller
+        case t.LeaderChanged(_, broker) | t.ReplicaChanged(_, broker, t.ReplicaStep.LEFT_ISR):
+            return broker == fault.target
+        case t.WritesChanged(_, step):
+            return step is not t.WritesStep.TOO_FEW_IN_SYNC
+    return False
+
+
+def _is_for_replays(one: Observed) -> bool:
     match one.statement:
         case t.Voted() | t.ReplicaChanged(step=t.ReplicaStep.LEADS):
             return True
-        case t.LeaderChanged(names) | t.ReplicaChanged(names) | t.Truncated(names):
-            return has_topics and all(TopicPartition.parse(name).topic == PROBER_TOPIC for name in names)
         case t.ProcessChanged(step=t.ProcessStep.EXITED):
             return one.evidence.get("signal") == "SIGKILL" and not one.evidence.get("expected")  # its fault says so
     return False

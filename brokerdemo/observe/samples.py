@@ -62,6 +62,8 @@ class Gap(TypedDict):
     partition: str
     ms: float
     is_ongoing: NotRequired[bool]
+    others: NotRequired[list[str]]
+    """Up to 50 other partitions in which the producer has had a gap of more than a second during this fault."""
 
 
 class ProducerSample(TypedDict):

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS, readable_ms
+from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_chart import Stage, has_chart, headline, stages_of
 from brokerdemo.observe.fault_kinds import kind_of
 from brokerdemo.observe.fault_report import FaultReport, Incident, Row
@@ -12,6 +13,9 @@ from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.types import Verdict
 
 ROWS_MAX: Final = 150
+ROWS_BESIDE_CHART_MAX: Final = 10
+"""A longer list omits the steps that the chart shows, so that both fit on a screen."""
+_METHODS_IN_CHART: Final = (t.Method.CERTIFICATE, t.Method.TIMEOUT)
 
 
 class Line(NamedTuple):
@@ -27,6 +31,8 @@ class Timeline(NamedTuple):
     t0_ns: int
     """The time from which all others count."""
     headline: str
+    tag: str
+    """The ids of the faults, for the right end of the heading."""
     stages: Sequence[Stage]
     """Empty if there is no chart."""
     lines: Sequence[Line]
@@ -34,34 +40,83 @@ class Timeline(NamedTuple):
     repair: Sequence[str]
 
 
-def timeline_of(command: Sequence[FaultReport], incident: Incident | None = None, *, brief: bool = False) -> Timeline:
-    """Return the timeline of the faults of one command.
+def summary_of(command: Sequence[FaultReport], incident: Incident | None = None) -> Timeline:
+    """Return what a fault command prints. It begins with the command, and has either a chart or a list.
 
-    A `brief` one is what that command prints: it begins with the command, and has either a chart or a list. Otherwise
-    the timeline is that of the whole incident. A supervisor of an earlier release reports no incident.
+    A supervisor of an earlier release reports no incident.
     """
-    fault, everything = command[0], incident["reports"] if incident else command
-    reports = command if brief or len(everything) <= len(command) else everything
-    if brief and measurements.recovery(reports).verdict in (Verdict.NO_OUTAGE, Verdict.NO_OUTAGE_SO_FAR):
+    reports = with_latest_answers(command, incident)
+    if incident and measurements.recovery(reports).verdict in (Verdict.NO_OUTAGE, Verdict.NO_OUTAGE_SO_FAR):
         # The list also has the changes of later faults, so the verdict must not deny their outages.
-        reports = [*command, *(report for report in everything if report.get("t_ns", 0) > command[-1].get("t_ns", 0))]
-    recovery = measurements.recovery(reports, [report["fault"] for report in everything] if incident else ())
+        reports += [report for report in incident["reports"] if report["t_ns"] > command[-1]["t_ns"]]
+    timeline = _without_list(command, reports, incident)
+    if incident and not timeline.stages:
+        rows = [row for row in incident["changes"] if (row["t_ns"] or 0) >= timeline.t0_ns]
+        timeline = timeline._replace(lines=_listed(rows, incident, timeline.t0_ns))
+    return _with_results(timeline, reports, incident)
+
+
+def timeline_of(command: Sequence[FaultReport], incident: Incident | None = None, *, verbose: bool = False) -> Timeline:
+    """Return what `timeline` prints: the whole incident to which the faults of one command belong."""
+    has_others = incident is not None and len(incident["reports"]) > len(command)
+    reports = incident["reports"] if incident and has_others else with_latest_answers(command, incident)
+    timeline = _without_list(command, reports, incident)
+    rows, notes = incident["changes"] if incident else [], list(measurements.circumstances(command[0]))
+    if timeline.stages and not verbose and len(rows) > ROWS_BESIDE_CHART_MAX:
+        rows = [row for row in rows if not row.get("is_in_chart")]
+        notes = [note for note in notes if note not in _METHODS_IN_CHART]
+    if incident:
+        timeline = timeline._replace(lines=_listed(rows, incident, timeline.t0_ns))
+    timeline = _with_results(timeline, reports, incident)
+    return timeline._replace(results=[*timeline.results, *notes])
+
+
+def with_latest_answers(command: Sequence[FaultReport], incident: Incident | None) -> list[FaultReport]:
+    """Return the reports of a command with the field `users` of its incident, for which the brokers were sampled."""
+    latest = (
+        {report["fault"]: report["users"] for report in incident["reports"] if "users" in report} if incident else {}
+    )
+    return [
+        report | {"users": latest[report["fault"]]} if report.get("fault") in latest else report for report in command
+    ]
+
+
+def _recovery(reports: Sequence[FaultReport], incident: Incident | None) -> t.Recovery:
+    return measurements.recovery(reports, [report["fault"] for report in incident["reports"]] if incident else ())
+
+
+def _without_list(
+    command: Sequence[FaultReport], reports: Sequence[FaultReport], incident: Incident | None
+) -> Timeline:
+    """Return the heading and the chart. The heading names the first command, from which the times count."""
+    fault, first = command[0], reports[0]
     # While the coordination service is disturbed, the stages say more about that than about the broker.
-    is_charted = len(reports) == 1 and has_chart(fault) and all(isinstance(r["target"], int) for r in everything)
-    t0_ns = reports[0].get("t_ns", 0)
-    lines: list[Line] = []
-    if incident and not (brief and is_charted):
-        lines = lines_of([row for row in incident["changes"] if not brief or (row["t_ns"] or 0) >= t0_ns], t0_ns)
-        if not incident["is_complete"]:
-            lines.insert(0, Line("", "", "(earlier changes are only in events.ndjson)"))
-    results: list[t.Statement | None] = [recovery, *answers.answers(reports), *measurements.pending(reports)]
-    if "strike" in fault and not lines:
-        results.insert(0, t.FaultBegan((fault["target"],), fault))
+    is_of_brokers = incident is None or all(isinstance(report["target"], int) for report in incident["reports"])
+    is_charted = len(reports) == 1 and has_chart(fault) and is_of_brokers
+    stages = stages_of(fault, _recovery(reports, incident)) if is_charted else []
+    together = len(first.get("injected_with", [first]))
+    later = [report["fault"] for report in reports[together:]]
+    tag = f"fault {first.get('fault', '?')}" + (f", then {some(later, 3)}" if later else "")
+    return Timeline(fault, first.get("t_ns", 0), headline(reports[:together]), tag, stages, [], [], [*_repair(fault)])
+
+
+def _listed(rows: Sequence[Row], incident: Incident, t0_ns: int) -> list[Line]:
+    earlier = [] if incident["is_complete"] else [Line("", "", "(earlier changes are only in events.ndjson)")]
+    return earlier + lines_of(rows, t0_ns)
+
+
+def _with_results(timeline: Timeline, reports: Sequence[FaultReport], incident: Incident | None) -> Timeline:
+    """Add the verdict, the two answers, what is still pending, and the prober's line."""
+    results: list[t.Statement | None] = [_recovery(reports, incident), *answers.answers(reports)]
+    if not timeline.lines:  # otherwise the list has these
+        results += [measurements.given_up(reports), *answers.new_coordinators(reports)]
+        if "strike" in timeline.fault:
+            results.insert(0, t.FaultBegan((timeline.fault["target"],), timeline.fault))
+    has_writers = bool(answers.gaps(reports))
+    pending = measurements.pending(reports)
+    results += [one for one in pending if not (has_writers and t.variant_of(one) is t.PartitionState.PROBER_WAITS)]
     results.append(answers.prober(reports))
-    results += [] if lines else [measurements.given_up(reports)]
-    results += [] if brief else measurements.circumstances(fault)
-    stages = stages_of(fault, recovery) if is_charted else []
-    return Timeline(fault, t0_ns, headline(command), stages, lines, [one for one in results if one], [*_repair(fault)])
+    return timeline._replace(results=[result for result in results if result])
 
 
 def lines_of(rows: Sequence[Row], t0_ns: int) -> list[Line]:
@@ -84,10 +139,12 @@ def stamp_of(ms: float) -> str:
 def role_of(statement: t.Statement) -> str:
     """Return the colour role of a result."""
     match statement:
-        case t.Recovery(Verdict.NOT_RECOVERED) | t.Unwritable() | t.RecordsGivenUp() | t.RecordsLost():
+        case t.Recovery(Verdict.NOT_RECOVERED) | t.Unwritable() | t.RecordsLost():
             return "bad"
         case t.Recovery(_, ms):
             return "warn" if ms is None else "good"
+        case t.RecordsGivenUp():
+            return "warn"
         case t.NoLoss.FINAL | t.NoLoss.SO_FAR:
             return "good"
         case t.RecordsChecked(_, _, lost, unreadable, duplicates):

@@ -11,6 +11,7 @@ from html import escape
 from brokerdemo.durations import readable_ms
 from brokerdemo.observe.fault_chart import Stage
 from brokerdemo.observe.fault_kinds import GRACEFUL, kind_of
+from brokerdemo.observe.statements.types import PartitionsOut, RecordsLost, Statement
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.observe.timeline import Line, Timeline, role_of, stamp_of
 from brokerdemo.observe.visible_text import visible_lines
@@ -30,7 +31,7 @@ def _plain(text: str, role: str) -> str:
 
 def render(timeline: Timeline, *, width: int = 100, paint: Paint = _plain, unicode: bool = True) -> list[str]:
     """Render a timeline as lines of text. They fit into `width` columns, which must be at least 80."""
-    tag = f"fault {timeline.fault.get('fault', '?')}"
+    tag = timeline.tag
     headline = cut(timeline.headline, width - len(tag) - len(MARGIN), unicode)
     gap = max(len(MARGIN), min(width, 100) - len(headline) - len(tag))
     lines = [paint(headline, "strong") + " " * gap + paint(tag, "dim"), ""]
@@ -39,8 +40,13 @@ def render(timeline: Timeline, *, width: int = 100, paint: Paint = _plain, unico
     if timeline.lines:
         lines += [*render_lines(timeline.lines, width, paint), ""]
     for result in timeline.results:
-        lines += [paint(line, role_of(result)) for line in _wrap(say(result), width)]
+        lines += [paint(line, role_of(result)) for line in _wrap(_said(result), width)]
     return lines
+
+
+def _said(result: Statement) -> str:
+    """Word a result. The answers about a user's partitions name more of them than other statements do."""
+    return say(result, most=5) if isinstance(result, PartitionsOut | RecordsLost) else say(result)
 
 
 def render_lines(lines: Sequence[Line], width: int, paint: Paint = _plain) -> Iterator[str]:
@@ -149,7 +155,7 @@ _STYLE = """
 def draw(timeline: Timeline) -> str:
     """Render a timeline's chart, or else its list, as SVG without scripts, fonts or links, for a README."""
     stages, lines, total_ms = timeline.stages, () if timeline.stages else timeline.lines, _total_ms(timeline.stages)
-    tag, (result, *notes) = f"fault {timeline.fault.get('fault', '?')}", map(say, timeline.results)
+    tag, (result, *notes) = timeline.tag, map(_said, timeline.results)
     # Make the drawing wide enough for its longest text, because SVG text does not wrap.
     widths = [
         *(LEFT + PLOT + 14 + len(stage.detail) * CHARACTER for stage in stages),

@@ -32,6 +32,7 @@ from itertools import count
 
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.min_isr import effective_min_isr
 from brokerdemo.replication.leader_epochs import LeaderEpochs
 from brokerdemo.znodes import NEVER_A_MEMBER, LogEnd, PartitionState, ReplicaAssignment
 
@@ -242,11 +243,8 @@ class Partition:
 
     @property
     def min_insync_replicas(self) -> int:
-        """The effective `min.insync.replicas`: capped at the replica count, so that a single replica is writable.
-
-        During a reassignment, the smaller of the old and the new replica count applies.
-        """
-        return min(self.settings.min_insync_replicas, len(self.assignment.original), len(self.assignment.target))
+        """The effective `min.insync.replicas`."""
+        return effective_min_isr(self.settings.min_insync_replicas, self.assignment.original, self.assignment.target)
 
     @property
     def can_commit(self) -> bool:

@@ -25,6 +25,9 @@ import brokerdemo
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.metrics import BUILT_IN, MOMENTS, NOT_CHECKED, OF_AWAITED_FAULTS, Value
+from brokerdemo.observe.statements import answers
+from brokerdemo.observe.statements.wording import say
+from brokerdemo.observe.timeline import role_of
 from brokerdemo.observe.visible_text import visible_lines
 from brokerdemo.plurals import plural
 from brokerdemo.scenario import hidden_outages, mistakes
@@ -484,6 +487,7 @@ def lines(result: Result, paint: Paint) -> list[str]:
             skipped = sum(event["skipped"] for event in limited)
             found.append(paint(f"  the load fell to about {reached:.0f} writes/s; {skipped} were skipped", "warn"))
         found += result.changes()
+    found += _answers(result, paint)
     for run in result.runs:
         if run.trouble:
             found += ["", paint(f"run {run.number}, {run.trouble.phase}:", "bad"), *_indent(run.trouble.message)]
@@ -496,6 +500,16 @@ def lines(result: Result, paint: Paint) -> list[str]:
     ):
         found += [paint(line, "bad") for line in result.not_restored.splitlines()]
     return found
+
+
+def _answers(result: Result, paint: Paint) -> list[str]:
+    """Say what the scenario's topics have lost, which partitions were out, and how long its producers waited."""
+    worst = answers.worst_of({run.number: run.faults for run in result.runs if run.faults})
+    rows = [
+        paint(f"  {say(answer)}{f' (run {number})' if number and len(result.runs) > 1 else ''}", role_of(answer))
+        for number, answer in worst
+    ]
+    return ["YOUR TOPICS", *rows] if rows else []
 
 
 def _not_applied(result: Result) -> list[str]:

@@ -138,13 +138,27 @@ async def wait_recovered(
         return obstacles.of_coordination(context) if late else None
 
     unmet = await wait_until(context.log, check, timeout, find_obstacle)
+    if unmet and not timeout.is_given and obstacles.of_coordination(context):
+        await _wait_fenced(context)
     return None if all(fault.settled for fault in faults) else unmet
+
+
+async def _wait_fenced(context: ClusterContext) -> None:
+    """Wait until the brokers have noticed that the coordination service is paused, so that the report can say so."""
+
+    async def check() -> str:
+        serves = any(broker.registered and not broker.paused for broker in context.brokers.by_id.values())
+        return "the brokers to fence themselves" if serves and obstacles.of_coordination(context) else ""
+
+    await wait_until(context.log, check, Timeout(None, context.faults.session_timeout_ms))
 
 
 def _missing(fault: Fault) -> list[str]:
     """Describe the steps of a failover that have not been observed yet."""
+    if isinstance(fault.target, str):
+        return [NO_COORDINATION]
     reached, partitions = fault.failover.reached, fault.failover.partitions
-    needed = ("detected", "serving") if isinstance(fault.target, str) else STAGES if partitions.probed else STAGES[:-1]
+    needed = STAGES if partitions.probed else STAGES[:-1]
     missing = [LABELS.get(stage, stage).upper() for stage in needed if getattr(reached, stage) is None]
     if reached.controller is not None and (awaited := partitions.unserved or partitions.unacked):
         what = "a leader for" if partitions.unserved else "an acknowledged write to"

@@ -11,8 +11,10 @@ from typing import Any, cast
 
 import trio
 
+from brokerdemo.cluster import health
 from brokerdemo.cluster.replies import ControllerStatus, PartitionStatus, RejectedSetting, Status
 from brokerdemo.harness.observation.unentered import warn_unless_entered
+from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.event_types import RecordsChecked
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_report import FaultReport
@@ -334,6 +336,11 @@ class View:
         names = [n for n, (leader, _) in self.assignment().items() if leader is None or leader < 0]
         names = self._of_run(names)
         return [f"a leader for {some(names)}"] if names else []
+
+    def not_writable(self) -> list[str]:
+        """Describe the user partitions that take no writes with `acks=all`. Return an empty list if there are none."""
+        names = self._of_run([str(key) for key in health.outages(self.status) if key.topic not in OWN_TOPICS])
+        return [f"{some(names)} to take writes"] if names else []
 
     def not_in_sync(self) -> list[str]:
         """Describe the under-replicated partitions, including internal ones. Return an empty list if there are none."""

@@ -23,7 +23,7 @@ from brokerdemo.observe.model import recovery
 from brokerdemo.observe.model.entities import Change
 from brokerdemo.observe.model.failover import Phase
 from brokerdemo.observe.model.fault import Fault
-from brokerdemo.observe.model.history import Entry, entries_of
+from brokerdemo.observe.model.history import Entry, entries_of, time_of
 from brokerdemo.observe.model.outages import Outages
 from brokerdemo.observe.model.reports import outages_json, report_of
 from brokerdemo.observe.model.state import State, is_evidence
@@ -270,13 +270,13 @@ class ClusterModel:
 
     def history_since(self, t_ns: int) -> list[Entry]:
         """Return what happened at or after `t_ns`, in the order in which the evidence arrived."""
-        return [entry for entry in self.history if entry.evidence["t_ns"] >= t_ns]
+        return [entry for entry in self.history if time_of(entry) >= t_ns]
 
     def changes_since(self, t_ns: int) -> list[Change]:
         """Return the recent changes of the state that happened at or after `t_ns`, in the order of their arrival."""
         late_ns = 1_000 * NS_PER_MS  # how much later than other events an event may arrive
-        recent = takewhile(lambda entry: entry.evidence["t_ns"] >= t_ns - late_ns, reversed(self.history))
-        return [entry for entry in recent if isinstance(entry, Change) and entry.evidence["t_ns"] >= t_ns][::-1]
+        recent = takewhile(lambda entry: time_of(entry) >= t_ns - late_ns, reversed(self.history))
+        return [entry for entry in recent if isinstance(entry, Change) and time_of(entry) >= t_ns][::-1]
 
     def state_before(self, t_ns: int) -> State:
         """Return a copy of the state, with the brokers, partitions and controller as they were just before `t_ns`."""

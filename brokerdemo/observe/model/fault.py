@@ -68,6 +68,8 @@ class Fault:
         absent = {broker for broker, known in state.brokers.items() if not known.is_registered}
         self.absent = tuple(sorted(absent - {self.target} if "znode" in injected else absent))
         """The brokers that were not registered when the fault began."""
+        self.groups = state.groups_by_partition()
+        """The consumer groups when the fault began."""
         self.failover = Failover(injected, state)
         self.moments = Moments()
         self.impact = Impact()

@@ -23,6 +23,12 @@ class Occurrence(NamedTuple):
 Entry: TypeAlias = Change | OutageChange | Stall | Occurrence
 
 
+def time_of(entry: Entry) -> int:
+    """Return the time of an entry's evidence. mypy needs seconds for each place that spells this out."""
+    evidence: Event = entry.evidence
+    return evidence["t_ns"]
+
+
 def entries_of(event: Event, changes: Sequence[Change], outages: Sequence[OutageChange | Stall]) -> list[Entry]:
     """Return what an event adds to the history, given what it has changed in the state and in the outages."""
     occurrences = [Occurrence(event)] if event["event"] in _OCCURRENCES else []

@@ -55,6 +55,8 @@ class _Producer:
     totals: deque[tuple[int, int]] = field(default_factory=deque)
     """The time of each recent sample, and `records` at that time."""
     longest_gap: "Gap | None" = None
+    stalled: set[str] = field(default_factory=set)
+    """The partitions in which a gap of more than a second has ended since the latest fault."""
     may_have_exited: bool = False
     """True if it had no connection when the present incident began, and has not written since."""
 
@@ -82,7 +84,7 @@ class Producers:
         """Reset each producer's longest gap, and measure it for `fault`. `connected` has the producers' client ids."""
         self._fault = fault
         for name, producer in self._producers.items():
-            producer.longest_gap = None
+            producer.longest_gap, producer.stalled = None, set()
             if fault is fault.incident[0]:  # later on, a fault may be why it has no connection
                 producer.may_have_exited = name not in connected
 
@@ -101,11 +103,12 @@ class Producers:
     def _add_acks(self, producer: _Producer, writes: "Writes") -> None:
         partition, (first_ns, last_ns) = writes["partition"], writes["acks_ns"]
         pace = producer.paces.setdefault(partition, _Pace(0))
-        gaps = [producer.longest_gap, self._ended_gap(partition, pace.acked_ns, first_ns, writes["first_age_ns"])]
+        gaps = [self._ended_gap(partition, pace.acked_ns, first_ns, writes["first_age_ns"])]
         if writes["gap_ns"]:
             from_ns, to_ns = writes["gap_ns"]
             gaps.append(self._ended_gap(partition, from_ns, to_ns, writes["gap_age_ns"]))
-        producer.longest_gap = _longest(gaps)
+        producer.longest_gap = _longest([producer.longest_gap, *gaps])
+        producer.stalled |= _stalled(gaps)
         if writes["batches"] > 1 or pace.acked_ns:
             began_ns, count = (first_ns, writes["batches"] - 1) if writes["batches"] > 1 else (pace.acked_ns, 1)
             interval_ns = max(0, last_ns - began_ns) // count
@@ -150,6 +153,13 @@ class Producers:
             elif is_slowed and now_ns - pace.acked_ns > STALL_NS:
                 yield {**_gap(fault, partition, pace.acked_ns, now_ns), "is_ongoing": True}
 
+    def _longest_gap(self, producer: _Producer, now_ns: int) -> "Gap | None":
+        ongoing = list(self._ongoing_gaps(producer, now_ns))
+        if (longest := _longest([producer.longest_gap, *ongoing])) is None:
+            return None
+        others = (producer.stalled | _stalled(ongoing)) - {longest["partition"]}
+        return {**longest, "others": _first(others)} if others else longest
+
     def sample(self, now_ns: int) -> dict[str, "ProducerSample"]:
         """Return the producers that were active most recently, and forget the others."""
         latest = sorted(self._producers.items(), key=lambda item: item[1].answered_ns)[-PRODUCERS_MAX:]
@@ -158,9 +168,9 @@ class Producers:
             name: {
                 "records_per_s": one.rate_per_s(now_ns),
                 "errors": dict(one.errors),
-                "longest_gap": _longest([one.longest_gap, *self._ongoing_gaps(one, now_ns)]),
+                "longest_gap": self._longest_gap(one, now_ns),
                 "acks": one.acks,
-                "partitions": sorted(one.paces, key=TopicPartition.parse)[:NAMED_PARTITIONS_MAX],
+                "partitions": _first(one.paces),
             }
             for name, one in self._producers.items()
         }
@@ -177,6 +187,14 @@ def _is_over(fault: Fault, t_ns: int) -> bool:
 def _gap(fault: Fault, partition: str, from_ns: int, to_ns: int) -> "Gap":
     from_ns = max(from_ns, fault.incident[0].t0_ns)
     return {"fault": fault.id, "partition": partition, "ms": round(max(0, to_ns - from_ns) / NS_PER_MS, 1)}
+
+
+def _first(partitions: Iterable[str]) -> list[str]:
+    return sorted(partitions, key=TopicPartition.parse)[:NAMED_PARTITIONS_MAX]
+
+
+def _stalled(gaps: Iterable["Gap | None"]) -> set[str]:
+    return {gap["partition"] for gap in gaps if gap and gap["ms"] * NS_PER_MS > STALL_NS}
 
 
 def _longest(gaps: Iterable["Gap | None"]) -> "Gap | None":

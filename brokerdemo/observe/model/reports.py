@@ -14,7 +14,7 @@ from brokerdemo.observe.model.outages import Cause, Outages
 from brokerdemo.observe.model.recovery import later_outages
 from brokerdemo.observe.model.stages import has_handed_over
 from brokerdemo.observe.model.state import State
-from brokerdemo.observe.model.users import users_report
+from brokerdemo.observe.model.users import moved_coordinators, users_report
 from brokerdemo.observe.statements import wording
 from brokerdemo.observe.statements.measurements import notes_of
 from brokerdemo.topic_partition import TopicPartition
@@ -120,6 +120,8 @@ def report_of(
         }
     if fault.impact.given_up:
         report["given_up"] = list(fault.impact.given_up)
+    if has_failover and (coordinators := moved_coordinators(fault)):
+        report["coordinators"] = coordinators
     if state.has_user_topics:
         report["users"] = users_report(fault, state, outages, now_ns)
     if fault.has_moments:

@@ -10,10 +10,12 @@ So the supervisor compares each read of the znodes with this state, and emits th
 from collections import deque
 from collections.abc import Iterable, Mapping
 from copy import copy, deepcopy
-from typing import TYPE_CHECKING, Any, Final, Literal, Self
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.internal_topics import OFFSETS_TOPIC, OWN_TOPICS, partition_of
+from brokerdemo.kafka.min_isr import configured_min_isr, effective_min_isr
 from brokerdemo.observe.events import SafetyOff
 from brokerdemo.observe.fault_kinds import are_cut, kind_of
 from brokerdemo.observe.model.entities import (
@@ -58,7 +60,9 @@ if TYPE_CHECKING:
 # These repeat `znodes` and `settings`, which are too slow to import for `brokerdemo status`.
 CLUSTER_CONFIG, TOPIC_CONFIGS = "/config/cluster", "/config/topics/"
 MIN_ISR: Final = "min.insync.replicas"
+TRANSACTIONS_MIN_ISR: Final = "transaction.state.log.min.isr"
 DEFAULT_MIN_ISR: Final = 2
+DELETIONS_MAX: Final = 1_000
 LOSSES_MAX: Final = 20_000
 LATE_REPORT_NS: Final = NS_PER_S
 """For how long after a broker has registered a report of its loss may still be about its previous registration."""
@@ -70,6 +74,11 @@ _NEW_BROKER, _REMOVED_BROKER, _NEW_PARTITION = Broker(), Broker(epoch=None), Par
 def is_evidence(event: "Event") -> bool:
     """Return False for an event that a test or a scenario has emitted. It may have any name and any fields."""
     return event.get("source") != "runner"
+
+
+class _Deletion(NamedTuple):
+    t_ns: int
+    last_leader_epoch: int
 
 
 class State:
@@ -98,12 +107,18 @@ class State:
         """The settings that brokers have applied, by znode."""
         self.written: dict[str, Mapping[str, str | None]] = {}
         """The settings that `config set` has written, by znode."""
+        self.groups: frozenset[str] = frozenset()
+        """The consumer groups that the samples have shown since the last one in which every broker was live."""
         self.counts_acks = False
         """True if the supervisor reports the loss of acknowledged records, as of the latest fault."""
         self.losses: deque[tuple[int, Lost]] = deque(maxlen=LOSSES_MAX)
         """The latest acknowledged records that were lost, and when that was found."""
         self.safety_off = SafetyOff()
         self._controller_ns = 0
+        self._deletions: dict[str, _Deletion] = {}
+        """The latest deletion of each recently deleted topic."""
+        self._registered: dict[int, tuple[int | None, int]] = {}
+        """For each broker: the pid and the broker epoch of the last registration that it has reported itself."""
         self._changes: list[Change] = []
         self._event: Event
 
@@ -128,8 +143,8 @@ class State:
     def lost_among(self, partition: str, from_offset: int, to_offset: int) -> int:
         """Count the offsets from `from_offset` up to `to_offset` that were reported as acknowledged and lost."""
         ranges = (one for _, one in self.losses if one["partition"] == partition)
-        count = sum(len(range(max(from_offset, one["first"]), min(to_offset, one["last"] + 1))) for one in ranges)
-        return min(count, to_offset - from_offset)
+        lost = sum(len(range(max(from_offset, one["first"]), min(to_offset, one["last"] + 1))) for one in ranges)
+        return min(lost, to_offset - from_offset)
 
     def setting(self, name: str, topic: str) -> Any:
         """Return the value that brokers have applied for a topic's setting, or None if it has its default."""
@@ -137,17 +152,31 @@ class State:
         return self.applied.get(TOPIC_CONFIGS + topic, {}).get(name, cluster.get(name))
 
     def min_isr(self, key: TopicPartition, partition: Partition) -> int:
-        """Return `min.insync.replicas`. As in the broker, it is capped at the old and the new number of replicas."""
+        """Return the number of in-sync replicas that a partition's leader requires for a write with `acks=all`."""
         default = self.started.get("min_insync_replicas", DEFAULT_MIN_ISR) if self.started else DEFAULT_MIN_ISR
-        setting = int(self.setting(MIN_ISR, key.topic) or default)
-        return min(setting, len(partition.original or partition.replicas), len(partition.target))
+        cluster = self.applied.get(CLUSTER_CONFIG, {})
+        configured = configured_min_isr(
+            key.topic,
+            of_topic=self.applied.get(TOPIC_CONFIGS + key.topic, {}).get(MIN_ISR),
+            of_transactions=cluster.get(TRANSACTIONS_MIN_ISR),
+            of_cluster=cluster.get(MIN_ISR, default),
+        )
+        return effective_min_isr(int(configured), partition.original or partition.replicas, partition.target)
+
+    def groups_by_partition(self) -> dict[TopicPartition, list[str]]:
+        """Return the known consumer groups, by their partition of `__consumer_offsets`."""
+        partitions = next(number for number in count() if TopicPartition(OFFSETS_TOPIC, number) not in self.partitions)
+        groups: dict[TopicPartition, list[str]] = {}
+        for group in sorted(self.groups) if partitions else ():
+            groups.setdefault(TopicPartition(OFFSETS_TOPIC, partition_of(group, partitions)), []).append(group)
+        return groups
 
     def affected_by(self, change: ConditionChange) -> Iterable[TopicPartition]:
         """Return the partitions whose outages may depend on a change. A topic's setting concerns only its own."""
         event = change.evidence
         if event["event"] != "config_applied" and event["event"] != "config_written":
             return self.partitions
-        if event["event"] == "config_written" or MIN_ISR not in event["changed"]:
+        if event["event"] == "config_written" or {MIN_ISR, TRANSACTIONS_MIN_ISR}.isdisjoint(event["changed"]):
             return ()
         topic = event["znode"].removeprefix(TOPIC_CONFIGS)
         return self.partitions if topic == event["znode"] else [key for key in self.partitions if key.topic == topic]
@@ -289,6 +318,8 @@ class State:
 
     def _apply_to_partitions(self, event: "Event") -> bool:
         match event["event"]:
+            case "leader_started" | "follower_started" | "isr_changed" | "partition_offline" if self._is_deleted(event):
+                pass
             case "leader_started" | "follower_started":
                 self._on_replica_started(event)
             case "isr_changed" | "partition_offline":
@@ -308,12 +339,36 @@ class State:
                     replicas = known.replicas if known.is_assigned else known.isr
                     self._put_partition(key, known._replace(replicas=replicas, adding=(), removing=(), original=()))
             case "topic_deleted":
-                for key, known in list(self.partitions.items()):
-                    if key.topic == event["topic"] and known.written_ns <= event["t_ns"]:  # or it was created again
-                        self._put_partition(key, None)
+                self._on_topic_deleted(event["topic"])
             case _:
                 return False
         return True
+
+    def _on_topic_deleted(self, topic: str) -> None:
+        t_ns, last_epoch = self._event["t_ns"], self._deletions.pop(topic, _Deletion(0, UNKNOWN_EPOCH))[1]
+        for key, known in list(self.partitions.items()):
+            if key.topic == topic and known.written_ns <= t_ns:  # otherwise the topic was created again
+                last_epoch = max(last_epoch, known.leader_epoch)
+                self._put_partition(key, None)
+        self._deletions[topic] = _Deletion(t_ns, last_epoch)
+        if len(self._deletions) > DELETIONS_MAX:
+            del self._deletions[next(iter(self._deletions))]
+
+    def _is_deleted(self, event: "LeaderStarted | FollowerStarted | IsrChanged | PartitionOffline") -> bool:
+        """Return True for an event about a topic that has been deleted, and not about a new one of the same name.
+
+        Example: broker 1 begins to lead orders/0 just before the controller deletes the topic, or before broker 1 has
+        learned of that, and its event arrives last. A new topic of that name would start at a higher leader epoch.
+        """
+        deletion = self._deletions.get(event["topic"])
+        if deletion is None:
+            return False
+        is_unknown = TopicPartition(event["topic"], event["partition"]) not in self.partitions
+        is_old_epoch = event.get("leader_epoch", UNKNOWN_EPOCH) <= deletion.last_leader_epoch
+        return self._was_deleted_later(event["topic"]) or (is_unknown and is_old_epoch)
+
+    def _was_deleted_later(self, topic: str) -> bool:
+        return topic in self._deletions and self._event["t_ns"] <= self._deletions[topic].t_ns
 
     def _unschedule(self, brokers: Iterable[int]) -> None:
         for broker in brokers:
@@ -357,6 +412,8 @@ class State:
 
     def _on_assignment_written(self, event: "AssignmentWritten") -> None:
         for topic, number, listed in event.get("replicas", ()):
+            if self._was_deleted_later(topic):
+                continue
             key, replicas = TopicPartition(topic, number), tuple(listed)
             known = self.partitions.get(key, _NEW_PARTITION)
             if known.is_assigned and set(replicas) - set(known.replicas):
@@ -367,8 +424,9 @@ class State:
             written_ns = max(known.written_ns, event["t_ns"])
             self._put_partition(key, _with_replicas(known, replicas)._replace(is_assigned=True, written_ns=written_ns))
         for topic, number, leader, epoch in event.get("changes", ()):
-            key = TopicPartition(topic, number)
-            self._put_partition(key, self._elected(self.partitions.get(key, _NEW_PARTITION), leader, epoch))
+            if not self._was_deleted_later(topic):
+                key = TopicPartition(topic, number)
+                self._put_partition(key, self._elected(self.partitions.get(key, _NEW_PARTITION), leader, epoch))
 
     # --- brokers and the controller
 
@@ -438,6 +496,8 @@ class State:
         if event["t_ns"] >= known.epoch_ns or known.is_running:
             silence = None if known.is_running else known.silence
             known = known._replace(epoch=event.get("zxid", UNKNOWN_EPOCH), epoch_ns=event["t_ns"], silence=silence)
+        if "zxid" in event:
+            self._registered[broker] = known.pid, event["zxid"]
         self._put_broker(broker, known)
         self._unschedule([broker])
         for key, partition in list(self.partitions.items()):
@@ -513,6 +573,10 @@ class State:
                 self.safety_off.listen(event)
                 if after == before:
                     return True
+            case "brokers_sampled":
+                is_complete = all(broker.state == "live" for broker in self.brokers.values())
+                self.groups = frozenset(event["groups"]).union(() if is_complete else self.groups)
+                return True
             case "records_lost":
                 self.losses.extend((event["t_ns"], lost) for lost in event["records"])
                 return True
@@ -571,13 +635,24 @@ class State:
                 led = tuple(sorted(event.get("led", ()))) if is_target else ()
                 self._update(broker, silence=Silence(event["t_ns"] + timeout_ms * NS_PER_MS, timeout_ms), led=led)
 
+    def _is_replaced(self, broker: int, epoch: int, port: int) -> bool:
+        """Return True if this registration is of another process than the dead one that the supervisor has started.
+
+        Example: after `kill 3`, the user runs `brokerdemo broker --id 3`. A process that was killed before it could
+        report its first registration has not been replaced, and has the known port.
+        """
+        known = self.broker(broker)
+        pid, own_epoch = self._registered.get(broker, (None, 0))
+        return known.process is Process.DEAD and (epoch > own_epoch if pid == known.pid else port != known.port)
+
     def _on_znodes_read(self, event: "ZnodesRead") -> None:
         t_ns = event["t_ns"]
         for broker, epoch, host, port in event.get("brokers", ()):
             if epoch is None:
                 self._update(broker, epoch=None, epoch_ns=t_ns, silence=None)
             else:
-                self._update(broker, epoch=epoch, epoch_ns=t_ns, host=host, port=port)
+                replaced = {"process": Process.REMOTE, "pid": None} if self._is_replaced(broker, epoch, port) else {}
+                self._update(broker, epoch=epoch, epoch_ns=t_ns, host=host, port=port, **replaced)
         if "controller" in event:
             controller = event["controller"]
             self._put_controller(None if controller is None else Leadership(controller["id"], controller["epoch"]))

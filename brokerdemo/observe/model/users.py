@@ -8,7 +8,7 @@ from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.event_types import Lost
 from brokerdemo.observe.events import is_internal
-from brokerdemo.observe.fault_report import PartitionOutage, UsersReport
+from brokerdemo.observe.fault_report import MovedCoordinator, PartitionOutage, UsersReport
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.outages import BRIEF_NS, Cause, Outages
 from brokerdemo.observe.model.state import State
@@ -23,11 +23,23 @@ def users_report(fault: Fault, state: State, outages: Outages, now_ns: int) -> U
     until_ns = _end_of_period(fault)
     lost = [one for t_ns, one in state.losses if fault.t0_ns <= t_ns < until_ns]
     return {
+        "partitions": sum(key.topic not in OWN_TOPICS for key in state.partitions),
         "counts_acks": fault.counts_acks,
         "lost": lost if fault.counts_acks else lost + _given_up(fault, lost),
         "outages": _longest_outages(fault, outages, until_ns, now_ns),
         "gaps": {producer: _whole_gap(fault, producer) for producer in sorted(fault.impact.gaps)},
     }
+
+
+def moved_coordinators(fault: Fault) -> list[MovedCoordinator]:
+    """Return the groups that a fault's target coordinated, and that another broker has taken over."""
+    takeovers = fault.failover.partitions.takeovers
+    return [
+        {"group": group, "from": int(fault.target), "to": takeovers[key].leader}
+        for key, groups in fault.groups.items()
+        if key in takeovers and takeovers[key].leader != fault.target
+        for group in groups
+    ]
 
 
 def _end_of_period(fault: Fault) -> float:

@@ -6,7 +6,7 @@
 The prober is only mentioned after these. A report of an earlier release has no field `users`, and gives no answer.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from brokerdemo.observe.event_types import Lost
@@ -14,6 +14,7 @@ from brokerdemo.observe.events import in_display_order
 from brokerdemo.observe.fault_report import PartitionOutage
 from brokerdemo.observe.statements import measurements
 from brokerdemo.observe.statements import types as t
+from brokerdemo.observe.statements.conditions import grouped
 from brokerdemo.observe.statements.measurements import Reports
 from brokerdemo.observe.statements.types import NoLoss, Verdict
 
@@ -27,6 +28,20 @@ def answers(reports: Reports) -> list[t.Measurement]:
     """Return both answers."""
     lost = loss(reports)
     return [*([lost] if lost else []), *partitions_out(reports), *gaps(reports)[:STATEMENTS_MAX]]
+
+
+def worst_of(runs: Mapping[int, Reports]) -> list[tuple[int | None, t.Measurement]]:
+    """Return the worst answers among the runs of a scenario, each with its run, or None if it holds for all."""
+    losses = {number: loss(reports) for number, reports in runs.items()}
+    lost = [(number, one) for number, one in losses.items() if isinstance(one, t.RecordsLost)]
+    no_losses = [(None, one) for one in reversed(NoLoss) if one in losses.values()]  # the least certain comes first
+    outages = [(number if one.subjects else None, one) for number in runs for one in partitions_out(runs[number])]
+    waits = [(number, one) for number in runs for one in gaps(runs[number])]
+    return [
+        *(sorted(lost, key=lambda pair: -pair[1].records)[:1] or no_losses[:1]),
+        *sorted(outages, key=lambda pair: -pair[1].ms)[:1],
+        *sorted(waits, key=lambda pair: -pair[1].ms)[:1],
+    ]
 
 
 def loss(reports: Reports) -> t.RecordsLost | NoLoss | None:
@@ -67,7 +82,12 @@ def partitions_out(reports: Reports) -> list[t.PartitionsOut]:
         groups[-1][1].append(name)
     if not groups and _has_spared_users(reports):
         return [t.PartitionsOut((), 0.0, is_ongoing=False)]
-    return [t.PartitionsOut(tuple(in_display_order(names)), one["ms"], one["is_ongoing"]) for one, names in groups]
+    is_slowed = _has_slow_fault(reports)
+    total = max((report["users"]["partitions"] for report in reports if "users" in report), default=0)
+    return [
+        t.PartitionsOut(tuple(in_display_order(names)), one["ms"], one["is_ongoing"], len(names) == total, is_slowed)
+        for one, names in groups
+    ]
 
 
 def _order(outage: PartitionOutage) -> tuple[bool, float]:
@@ -84,8 +104,12 @@ def _has_spared_users(reports: Reports) -> bool:
     Example: the killed broker held only the prober's partitions. After a slow link or disk, the state proves nothing.
     """
     verdict = measurements.recovery(reports).verdict
-    is_visible = all("users" in report and report["kind"] not in ("slow", "disk") for report in reports)
+    is_visible = all("users" in report for report in reports) and not _has_slow_fault(reports)
     return is_visible and verdict in (Verdict.RECOVERED, Verdict.RECOVERED_AT_LAST, Verdict.NOT_RECOVERED)
+
+
+def _has_slow_fault(reports: Reports) -> bool:
+    return any(report.get("delay_ms") or ("disk" in report and report["disk"]["delay_ms"]) for report in reports)
 
 
 def gaps(reports: Reports) -> list[t.ProducerGap]:
@@ -94,8 +118,19 @@ def gaps(reports: Reports) -> list[t.ProducerGap]:
     for report in reports:
         for producer, gap in report["users"]["gaps"].items() if "users" in report else ():
             if producer not in longest or gap["ms"] >= longest[producer].ms:
-                longest[producer] = t.ProducerGap(producer, gap["partition"], gap["ms"], gap.get("is_ongoing", False))
+                # Otherwise `partitions_out` names them.
+                others = tuple(gap.get("others", ())) if _has_slow_fault(reports) else ()
+                is_ongoing = gap.get("is_ongoing", False)
+                longest[producer] = t.ProducerGap(producer, gap["partition"], gap["ms"], is_ongoing, others)
     return sorted(longest.values(), key=lambda gap: (-gap.ms, gap.producer))
+
+
+def new_coordinators(reports: Reports) -> list[t.CoordinatorChanged]:
+    """Return the groups whose coordinator was a target of these faults, and has been replaced."""
+    moves = ((one["from"], one["to"], one["group"]) for report in reports for one in report.get("coordinators", ()))
+    return [
+        t.CoordinatorChanged(groups, *brokers) for brokers, groups in grouped((move[:2], move[2]) for move in moves)
+    ]
 
 
 def prober(reports: Reports) -> t.Probed | None:

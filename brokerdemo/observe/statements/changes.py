@@ -13,7 +13,7 @@ from brokerdemo.observe.events import is_internal, partition_of
 from brokerdemo.observe.model import entities
 from brokerdemo.observe.model.entities import BrokerChange, ControllerChange, PartitionChange, Process, ServerChange
 from brokerdemo.observe.model.failover import vacant_ns
-from brokerdemo.observe.model.history import Entry, Occurrence
+from brokerdemo.observe.model.history import Entry, Occurrence, time_of
 from brokerdemo.observe.model.outages import BRIEF_NS, Cause, OutageChange, Stall
 from brokerdemo.observe.model.state import TOPIC_CONFIGS, State
 from brokerdemo.observe.statements import types as t
@@ -47,10 +47,19 @@ class Observed(NamedTuple):
 
 def observed_in(history: Sequence[Entry], state: State) -> list[Observed]:
     """Return the changes in these entries. Those of internal topics are left out where a user's topic has the same."""
+    return merged_in(without_internal(dated_in(history, state)), history, state)
+
+
+def dated_in(history: Sequence[Entry], state: State) -> list[Observed]:
+    """Return the changes in these entries in the order of their times, each with a single subject."""
     entries = _without_corrections([*_without_brief_outages(history)])
-    dated = sorted(_dated(entries, state), key=lambda one: one.t_ns)
-    merged = [*_merged(_without_internal(dated)), *_slow_writes(history), *_votes(history, len(state.voters()))]
-    return sorted(merged, key=lambda one: one.t_ns)
+    return sorted(_dated(entries, state), key=lambda one: one.t_ns)
+
+
+def merged_in(selected: Iterable[Observed], history: Sequence[Entry], state: State) -> list[Observed]:
+    """Merge similar ones among some changes from `dated_in`, and add the slow writes and the votes of the history."""
+    changes = _merged(sorted(selected, key=lambda one: one.t_ns))
+    return sorted([*changes, *_slow_writes(history), *_votes(history, len(state.voters()))], key=lambda one: one.t_ns)
 
 
 # --- the statements for one entry
@@ -118,9 +127,11 @@ def _of_partition(change: PartitionChange) -> Iterator[Listed]:
         yield t.LeaderChanged(names, before.leader, after.leader, after.leader_epoch)
     if change.is_takeover:
         yield t.ReplicaChanged(names, after.leader, ReplicaStep.LEADS)
+    unclean_leader = {after.leader} if after.isr == (after.leader,) else set()
     differences = {
         ReplicaStep.ADDED: set(after.replicas) - set(before.replicas),
-        ReplicaStep.JOINED_ISR: set(after.isr) - set(before.isr),
+        # A leader that was not in the ISR is elected uncleanly. It has not caught up with anybody.
+        ReplicaStep.JOINED_ISR: set(after.isr) - set(before.isr) - unclean_leader,
         ReplicaStep.LEFT_ISR: set(before.isr) - set(after.isr),
         ReplicaStep.REMOVED: set(before.replicas) - set(after.replicas),
     }
@@ -183,7 +194,7 @@ def _dated(history: Sequence[Entry], state: State) -> Iterator[Observed]:
     latest_ns: dict[object, int] = {}
     for entry in history:
         for statement in _statements(entry, state):
-            t_ns = entry.evidence["t_ns"]
+            t_ns = time_of(entry)
             if isinstance(entry, PartitionChange | OutageChange):
                 is_last = isinstance(entry, OutageChange) and entry.was_last
                 earlier_ns = latest_ns.values() if is_last else [latest_ns.get(entry.key, 0)]
@@ -232,7 +243,7 @@ def _without_corrections(history: Sequence[Entry]) -> list[Entry]:
     return [entry for entry in history if id(entry) not in void]
 
 
-def _without_internal(changes: Sequence[Observed]) -> Iterator[Observed]:
+def without_internal(changes: Sequence[Observed]) -> Iterator[Observed]:
     """Leave out a change of an internal partition if a user's partition has a similar one at about the same time."""
 
     def is_of_internal(change: Listed) -> bool:

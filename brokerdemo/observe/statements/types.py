@@ -32,7 +32,10 @@ class FaultBegan(NamedTuple):
 
 
 class FaultHealed(NamedTuple):
+    """With `reports`, the faults are named by what they were instead of by their ids."""
+
     subjects: Names
+    reports: tuple[JSON, ...] = ()
 
 
 class ProcessChanged(NamedTuple):
@@ -92,6 +95,21 @@ class ReplicaChanged(NamedTuple):
     subjects: Names
     broker: int
     step: ReplicaStep
+
+
+class Reassigned(NamedTuple):
+    """Reassignments have finished. `replicas` has the old and the new replicas of each partition."""
+
+    subjects: Names
+    replicas: tuple[tuple[tuple[int, ...], tuple[int, ...]], ...]
+
+
+class CoordinatorChanged(NamedTuple):
+    """The partition of `__consumer_offsets` that stores these groups has another leader. Either may be `NO_LEADER`."""
+
+    subjects: Names
+    old: int
+    new: int
 
 
 class Truncated(NamedTuple):
@@ -166,6 +184,10 @@ class PartitionsOut(NamedTuple):
     subjects: Names
     ms: float
     is_ongoing: bool
+    are_all: bool = False
+    """True if there is no other partition of a user."""
+    omits_slow_writes: bool = False
+    """True if a slow link or disk can have held up writes for longer. The state does not show that."""
 
 
 class ProducerGap(NamedTuple):
@@ -175,6 +197,8 @@ class ProducerGap(NamedTuple):
     partition: str
     ms: float
     is_ongoing: bool
+    others: Names = ()
+    """After a slow link or disk: its other partitions with a gap of more than a second."""
 
 
 class OutageLasted(NamedTuple):
@@ -392,7 +416,7 @@ class MemberSilent(NamedTuple):
 Change: TypeAlias = (
     FaultBegan | FaultHealed | ProcessChanged | ZnodeChanged | ControllerElected | ConfigChanged | TopicChanged
     | RoleChanged | Voted | LeaderChanged | ReplicaChanged | Truncated | RecordsGivenUp | WritesChanged | MemberExpired
-    | OwnerChanged
+    | OwnerChanged | Reassigned | CoordinatorChanged
 )  # fmt: skip
 Measurement: TypeAlias = (
     Rebalanced | SlowWrites | ProducerGap | OutageLasted | Recovery | Replicated | FirstAck | LongestWait

@@ -49,7 +49,7 @@ _WORDS: Final[Mapping[object, str]] = {
     WritesStep.ALL_RESUMED: "all partitions take writes",
     Verdict.RECOVERED: "recovered in {time}",
     Verdict.RECOVERED_AT_LAST: "recovered: the last outage ended at +{time}",
-    Verdict.WAS_SLOW: "the prober's last wait of more than 1 s ended at +{time}",
+    Verdict.WAS_SLOW: "all partitions acknowledged writes within 1 s again at +{time}",
     Verdict.NO_OUTAGE: "no outage was seen",
     Verdict.NO_OUTAGE_SO_FAR: "no outage was seen so far",
     Verdict.NO_FAILOVER: "no failover was seen",
@@ -116,7 +116,7 @@ _TERMS: Final[Mapping[object, str]] = {
     ReplicaStep.LEFT_ISR: "The high watermark waits for the in-sync replicas (ISR), and for no others.",
     ReplicaStep.JOINED_ISR: "A replica joins the ISR once it has every committed record.",
     ReplicaStep.ADDED: "A new replica first copies the leader's log, and then joins the ISR.",
-    ReplicaStep.REMOVED: "A new replica replaces an old one only after it has joined the ISR.",
+    ReplicaStep.REMOVED: "A broker deletes the log of a replica that is no longer assigned to it.",
     ReplicaStep.ELECTED_UNCLEANLY: "Such a leader may lack acknowledged records.",
     WritesStep.STOPPED: "Such a write needs the leader and every in-sync replica.",
     WritesStep.TOO_FEW_IN_SYNC: "A write with acks=all needs at least min.insync.replicas in-sync replicas.",
@@ -136,7 +136,7 @@ _TERMS: Final[Mapping[object, str]] = {
     t.MemberSilent: "A member of a group keeps its partitions for as long as its session lasts.",
     t.MemberExpired: "The coordinator removes a member that sends no heartbeat for session.timeout.ms.",
     t.OwnerChanged: "In a rebalance, partitions change hands. A new owner starts at the committed offset.",
-    t.ProducerGap: "A gap is the time in which the brokers acknowledged none of a producer's writes to a partition.",
+    t.ProducerGap: "A gap is the time in which a producer waited, and a partition acknowledged none of its writes.",
     t.TwoLeaders: "Without fencing, a broker that believes that it leads keeps taking writes.",
 }
 
@@ -151,19 +151,26 @@ def say(statement: t.Statement, most: int = 3) -> str:
 
 
 def explain(statement: t.Statement) -> str:
-    """Return the fixed sentence that explains a statement's term, or an empty string."""
-    if isinstance(statement, t.Voted):
-        return _VOTE_ORDER[statement.by]
-    if isinstance(statement, t.FaultBegan):
-        return kind_of(statement.injected).explanation
-    if isinstance(statement, t.RecordsLost):
-        return _TERMS[t.AckedOnlyOn] if statement.acks == ("1",) else "Their producers will not send them again."
-    if isinstance(statement, t.Truncated) and statement.acknowledged is not None:
-        outcome = (
-            "The acknowledged ones are lost." if statement.acknowledged else "Their producers can send them again."
-        )
-        return f"{_TERMS[t.Truncated]} {outcome}"
-    return _TERMS.get(statement.role if isinstance(statement, t.RoleChanged) else t.variant_of(statement), "")
+    """Return the fixed sentence that explains a statement's term, or an empty string if none applies to it."""
+    match statement:
+        case t.Voted(by=by):
+            return _VOTE_ORDER[by]
+        case t.RoleChanged(role=role):
+            return _TERMS.get(role, "")
+        case t.FaultBegan((str(), *_), injected) if injected["kind"] == "pause":
+            return "A paused server keeps its connections, and answers nobody."
+        case t.FaultBegan(_, injected):
+            return kind_of(injected).explanation
+        case t.ZnodeChanged(exists=True):
+            return "A broker registers by creating an ephemeral znode."
+        case t.LeaderChanged(new=new) if new == NO_LEADER:
+            return "The controller elects only a live replica that is known to have every committed record."
+        case t.RecordsLost(acks=acks):
+            return _TERMS[t.AckedOnlyOn] if acks == ("1",) else "Their producers will not send them again."
+        case t.Truncated(acknowledged=int(acknowledged)):
+            outcome = "The acknowledged ones are lost." if acknowledged else "Their producers can send them again."
+            return f"{_TERMS[t.Truncated]} {outcome}"
+    return _TERMS.get(t.variant_of(statement), "")
 
 
 def sentence(text: str) -> str:
@@ -186,6 +193,11 @@ def partitions(names: Collection[str], most: int = 3) -> str:
     return ", ".join(users) + (f" and {plural(internal, 'internal partition')}" if internal else "")
 
 
+def _records_of(records: str, names: Collection[str], most: int) -> str:
+    """Name the partitions of some records, so that `and 3 more` cannot be taken for a number of records."""
+    return re.sub(r" and (\d+) more", r" and \1 more partitions", f"{records} of {partitions(names, most)}", count=1)
+
+
 def _inflect(template: str, subjects: Collection[object]) -> str:
     return re.sub(r"\[(.*?)\|(.*?)]", r"\1" if len(subjects) == 1 else r"\2", template)
 
@@ -194,6 +206,9 @@ def _change(change: t.Change, most: int) -> str:
     match change:
         case t.FaultBegan():
             return _fault(change)
+        case t.FaultHealed(_, (first, *_) as reports):
+            broken = "slow link" if first["kind"] == "slow" else kind_of(first).name
+            return f"the {broken} of {processes_name([report['target'] for report in reports])} is healed"
         case t.FaultHealed(faults):
             return f"{listed(faults)} {_inflect('[is|are]', faults)} healed"
         case t.ProcessChanged(processes, step):
@@ -221,9 +236,14 @@ def _change(change: t.Change, most: int) -> str:
             return f"{partitions(names, most)}: leader {before} -> {after}{suffix}"
         case t.ReplicaChanged(names, broker, replica_step):
             return _WORDS[replica_step].format(broker=broker, partitions=partitions(names, most))
+        case t.Reassigned():
+            return f"{partitions(change.subjects, most)}: {_moves(change)}"
+        case t.CoordinatorChanged(groups, old, new):
+            before, after = ("none" if broker == NO_LEADER else broker for broker in (old, new))
+            return f"{noun_for(len(groups), 'group')} {some(groups, most)}: coordinator {before} -> {after}"
         case t.Truncated(names, broker, records, acknowledged):
             kind = "unacknowledged record" if acknowledged == 0 else "record"
-            return f"broker {broker} truncates {plural(records, kind)} of {partitions(names, most)}"
+            return f"broker {broker} truncates {_records_of(plural(records, kind), names, most)}"
         case t.RecordsGivenUp(given_up):
             return "; ".join(describe_given_up(given_up))
         case t.WritesChanged(names, writes_step):
@@ -233,6 +253,18 @@ def _change(change: t.Change, most: int) -> str:
         case t.OwnerChanged(names, member, group):
             taken = partitions(names, most) if len(names) <= most else plural(len(names), "partition")
             return f"consumer {member} of {group} takes over {taken}"
+
+
+def _moves(reassigned: t.Reassigned) -> str:
+    moves = set(reassigned.replicas)
+    if len(moves) == 1:
+        old, new = (",".join(map(str, replicas)) for replicas in moves.pop())
+        return f"replicas {old} -> {new}"
+    left = processes_name(sorted({broker for old, new in moves for broker in old if broker not in new}))
+    joined = processes_name(sorted({broker for old, new in moves for broker in new if broker not in old}))
+    if left and joined:
+        return f"replicas move from {left} to {joined}"
+    return f"replicas are added on {joined}" if joined else f"replicas are removed from {left}"
 
 
 def _fault(began: t.FaultBegan) -> str:
@@ -257,17 +289,21 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
             period = f", during the next {readable_ms(lasted_ms)}" if lasted_ms > 1.5 * longest_ms else ""
             return f"the prober waits up to {readable_ms(longest_ms)} for an ack from {partitions(names, most)}{period}"
         case t.RecordsLost(names, count, is_exact, settings):
-            lost = f"{plural(count, 'acknowledged record')} of {partitions(names, most)} {noun_for(count, 'is', 'are')}"
+            lost = f"{_records_of(plural(count, 'acknowledged record'), names, most)} {noun_for(count, 'is', 'are')}"
             written = f" (acks={' and '.join(settings)})" if settings else ""
             return f"{'' if is_exact else 'up to '}{lost} lost{written}"
         case t.PartitionsOut(()):
             return "none of your partitions was out"
-        case t.PartitionsOut(names, ms, is_ongoing):
+        case t.PartitionsOut(names, ms, is_ongoing=True, are_all=True) if len(names) > 1:
+            return f"no partition of yours takes writes with acks=all, for up to {readable_ms(ms)} so far"
+        case t.PartitionsOut(names, ms, is_ongoing, _, omits_slow_writes):
+            apart = ", not counting slow writes" if omits_slow_writes else ""
             took = _inflect("[has|have] taken" if is_ongoing else "took", names)
             length = f"{_inflect('[|up to ]', names)}{readable_ms(ms)}{' so far' if is_ongoing else ''}"
-            return f"{partitions(names, most)} {took} no writes with acks=all for {length}"
-        case t.ProducerGap(producer, partition, ms, is_ongoing):
-            return f"longest gap of {producer}: {readable_ms(ms)}{' so far' if is_ongoing else ''}, on {partition}"
+            return f"{partitions(names, most)} {took} no writes with acks=all for {length}{apart}"
+        case t.ProducerGap(producer, partition, ms, is_ongoing, others):
+            gap = f"longest gap of {producer}: {readable_ms(ms)}{' so far' if is_ongoing else ''}, on {partition}"
+            return gap + (f"; over 1 s also on {partitions(others, most)}" if others else "")
         case t.OutageLasted(names, began_ms, ms, is_slow):
             effect = "kept writes waiting over 1 s during" if is_slow else "took no writes for"
             length = f"{_inflect('[|up to ]', names)}{readable_ms(ms)}"
@@ -351,10 +387,10 @@ def _condition(condition: t.Condition, most: int) -> str:
         case t.Copying(names, broker, offset, leader_end):
             return f"broker {broker} fills its new replica of {names[0]}: offset {offset} of {leader_end}"
         case t.AckedOnlyOn(names, broker, records):
-            acked = f"{plural(records, 'record')} of {partitions(names, most)} {noun_for(records, 'is', 'are')}"
+            acked = f"{_records_of(plural(records, 'record'), names, most)} {noun_for(records, 'is', 'are')}"
             return f"{acked} acknowledged, but only on broker {broker}"
         case t.AwaitingAck(names, records):
             wait = noun_for(records, "waits", "wait")
-            return f"{plural(records, 'record')} of {partitions(names, most)} {wait} for an acknowledgement"
+            return f"{_records_of(plural(records, 'record'), names, most)} {wait} for an acknowledgement"
         case t.MemberSilent(member, group, member_state, lag):
             return f"consumer {member} of {group} is {member_state}" + (f", with a lag of {lag}" if lag else "")

@@ -1,11 +1,12 @@
 """`brokerdemo groups describe` while members are reconciling towards their target assignment."""
 
 import json
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from brokerdemo.cli import app, kafka_admin
+from brokerdemo.cli import app, groups, kafka_admin
 from brokerdemo.client.admin import GroupDescription, Member
 
 PARTITIONS = [("orders", number) for number in range(4)]
@@ -16,7 +17,7 @@ NEW = Member("id-2", "new", "/127.0.0.1", [], epoch=2, target=PARTITIONS[2:])
 @pytest.fixture
 def reconciling(monkeypatch: pytest.MonkeyPatch) -> None:
     group = GroupDescription("Reconciling", "uniform", [OLD, NEW], dict.fromkeys(PARTITIONS, 3), epoch=2)
-    monkeypatch.setattr(kafka_admin, "ask", lambda *asked: (group, dict.fromkeys(PARTITIONS, 5)))
+    monkeypatch.setattr(kafka_admin, "ask", lambda *asked: groups._Described(group, dict.fromkeys(PARTITIONS, 5), None))
 
 
 @pytest.mark.usefixtures("reconciling")
@@ -44,6 +45,20 @@ def test_json_shows_epochs_and_partitions_to_revoke(capsys: pytest.CaptureFixtur
 def test_members_with_the_same_client_id_are_told_apart(monkeypatch, capsys) -> None:
     members = [Member(f"rdkafka-{n}{n}{n}abc", "rdkafka", "/127.0.0.1", [PARTITIONS[n]]) for n in (0, 1)]
     ends = dict.fromkeys(PARTITIONS[:2], 5)
-    monkeypatch.setattr(kafka_admin, "ask", lambda *asked: (GroupDescription("Stable", "range", members), ends))
+    monkeypatch.setattr(
+        kafka_admin, "ask", lambda *asked: groups._Described(GroupDescription("Stable", "range", members), ends, None)
+    )
     assert app.run(["groups", "describe", "shop"]) == 0
     assert [line.split()[-1] for line in capsys.readouterr().out.splitlines()[1:]] == ["...000abc", "...111abc"]
+
+
+def test_a_member_whose_heartbeat_is_overdue_is_marked(monkeypatch, capsys) -> None:
+    members = [{"member_id": "id-1", "session": [9_000, 45_000]}, {"member_id": "id-2", "session": None}]
+    supervisor = SimpleNamespace(call=lambda _request: {"groups": {"shop": {"members": members}}})
+    monkeypatch.setattr(groups.opt, "client", lambda: supervisor)
+    group = GroupDescription("Stable", "range", [OLD, NEW])
+    described = groups._Described(group, dict.fromkeys(PARTITIONS, 5), groups._silent_members("shop"))
+    groups._show("shop", described, as_json=False)
+    out, err = capsys.readouterr()
+    assert err.endswith(", 1 silent\n")
+    assert out.splitlines()[1].endswith("old /127.0.0.1 (silent)")

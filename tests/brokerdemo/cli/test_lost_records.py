@@ -22,10 +22,14 @@ def test_an_unclean_election_and_a_deleted_disk_name_the_offsets(cli: Cli) -> No
     assert cli("produce demo", b"c\nd\ne\n").code == 0
     assert [cli(line).code for line in ("kill 1", "restart 2")] == [5, 5]
 
+    preferred = " ".join(cli("elect demo").err.split())
+    assert "demo/0 has no leader. broker 1 is not live" in preferred
+
     elected = cli("elect --unclean demo", COLUMNS="200")
     assert "demo/0 offsets 2 to 4" in elected.err
     (given_up,) = cli("timeline --json").json["given_up"]
     assert (given_up["partition"], given_up["first"], given_up["last"]) == ("demo/0", 2, 4)
+    assert "\n3 acknowledged records of demo/0 are lost (acks=all)\n" in cli("timeline").out
 
     assert cli("remove 1").code == 0
     assert "demo/0 offsets 0 to 1" in cli("restart 2 --clean", COLUMNS="200").err

@@ -82,6 +82,14 @@ def test_a_broker_that_is_removed_during_the_silence_is_not_shown_as_live(cli: C
     assert 2 not in [partition["leader"] for partition in status["topics"][0]["partitions"]]
 
 
+def test_pause_coordination_says_that_no_partition_takes_writes(cli: Cli) -> None:
+    assert cli("up -d -n 1 --load 0 --base-port auto --topic demo:2:1").code == 0
+    paused = cli("pause coordination")
+    assert paused.code == 5
+    assert "no partition of yours takes writes" in paused.out
+    assert "DETECTED" not in paused.err
+
+
 def test_a_reassignment_waits_for_a_broker_whose_pause_has_a_timer(cli: Cli, tmp_path: Path) -> None:
     assert cli("up -d -n 3 --load 0 --base-port auto --topic demo:1:2").code == 0
     (spare,) = {1, 2, 3} - set(cli("status --json").json["topics"][0]["partitions"][0]["replicas"])

@@ -27,7 +27,7 @@ from brokerdemo.dashboard.recording import Recording
 from brokerdemo.observe.fault_kinds import KINDS
 from brokerdemo.observe.statements import conditions
 from brokerdemo.observe.statements.types import PartitionsAre, PartitionState, Statement
-from brokerdemo.observe.timeline import timeline_of
+from brokerdemo.observe.timeline import summary_of, timeline_of
 from tests.brokerdemo.cli.conftest import Cli, stop_all_clusters
 from tests.brokerdemo.cli.witness import Witness
 from tests.brokerdemo.cli.witness_claims import LATE_S, Sequence, Snapshot, Step, false_fields
@@ -151,9 +151,9 @@ class Lecture:
         shown += conditions.under_replicated(state)
         incidents = {name: self._client.call("incident", fault=name) for name in reports}
         timelines = [
-            timeline_of([reports[one] for one in report.get("injected_with", [name])], incidents[name], brief=brief)
+            select([reports[one] for one in report.get("injected_with", [name])], incidents[name])
             for name, report in reports.items()
-            for brief in (False, True)
+            for select in (timeline_of, summary_of)
         ]
         shot = Snapshot(began, time.monotonic(), status, shown, timelines, reports, headline(page, status), page)
         self._log.append(f"--- snapshot {len(self.snapshots)} at {began:.2f}: {health.lines_of(shown)}")
@@ -207,6 +207,12 @@ class Lecture:
             f"{name} has lost offset {offset}, which was not reported as given up"
             for name, offset in sorted(lost)
             if not any(one["partition"] == name and one["first"] <= offset <= one["last"] for one in given_up)
+        ]
+        counted = [one for event in events if event["event"] == "records_lost" for one in event["records"]]
+        wrong += [
+            f"{name} has lost offset {offset}, which was not counted as lost"
+            for name, offset in sorted(lost)
+            if not any(one["partition"] == name and one["first"] <= offset <= one["last"] for one in counted)
         ]
         printed = {name: self._cli(f"timeline {name}").out for name in self.snapshots[-1].reports}
         self._log += printed.values()

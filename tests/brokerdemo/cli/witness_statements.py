@@ -15,7 +15,8 @@ from brokerdemo.dashboard.headline import select
 from brokerdemo.dashboard.recording import Recording
 from brokerdemo.dashboard.sample_values import SampleValues
 from brokerdemo.dashboard.traffic import Traffic
-from brokerdemo.observe.incident import incident_of, listed_changes
+from brokerdemo.internal_topics import partition_of
+from brokerdemo.observe.incident import all_changes, incident_of, summarised_changes
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.types import Method, Missing, ProcessStep, ReplicaStep, Verdict, WritesStep
@@ -99,12 +100,13 @@ def false_statements(sequence: Sequence) -> Iterator[str]:
     began = sequence.steps[0].began
     said = [
         (one.statement, Seen(sequence, one.t_ns / 1e9, one.t_ns / 1e9, began))
-        for one in listed_changes(ClusterModel(sequence.events), round(began * 1e9))
+        for select in (all_changes, summarised_changes)
+        for one in select(ClusterModel(sequence.events), round(began * 1e9))
     ]
     recording = Recording(sequence.events)
     for frames in map(recording.frames, recording.replays()):
         t0 = frames[0].t_ns / 1e9
-        times = [(frame.caption.statement, frame.event["t_ns"] / 1e9) for frame in frames if frame.caption]
+        times = [(frame.caption.statement, _shown_ns(frame) / 1e9) for frame in frames if frame.caption]
         said += [(statement, Seen(sequence, at, at, t0)) for statement, at in times]
     for one in hidden_outages.measure(sequence.events, round(began * 1e9), round(sequence.snapshots[-1].began * 1e9)):
         lasted = t.OutageLasted((one.partition,), one.began_ms, one.length_ms, one.is_slow)
@@ -119,6 +121,11 @@ def false_statements(sequence: Sequence) -> Iterator[str]:
     for statement, seen in [*said, *_headlines(sequence)]:
         if not CHECKS[statement.state if isinstance(statement, t.PartitionsAre) else type(statement)](statement, seen):
             yield f"at {seen.began:.2f} s, {seen.began - seen.t0:.2f} s after its fault: {say(statement, most=9)}"
+
+
+def _shown_ns(frame):
+    """Return the time of a caption's evidence. A timer counts from the replay's clock instead."""
+    return frame.t_ns if isinstance(frame.caption.statement, t.MovesDue) else frame.event["t_ns"]
 
 
 def parse_stall(text: str) -> t.Condition:
@@ -141,9 +148,10 @@ def unchecked_lines(events: list[dict], printed: dict[str, str]) -> Iterator[str
         first, last = fault.incident[0], fault.incident[-1]
         command = [model.report(model.fault(one)) for one in fault.injected.get("injected_with", [name])]
         timeline = timeline_of(command, incident_of(model, fault))
-        changes = listed_changes(model, first.t0_ns, min((one.t0_ns for one in last.next_faults), default=None))
+        changes = summarised_changes(model, first.t0_ns, min((one.t0_ns for one in last.next_faults), default=None))
         absent = t.ProcessesAre(first.absent, "unregistered")
-        sentences = tuple(map(say, [absent, *timeline.results, *(one.statement for one in changes)]))
+        statements = [absent, *timeline.results, *(one.statement for one in changes)]
+        sentences = tuple(say(statement, most) for statement in statements for most in (3, 5))
         *_, rows, results = text.split("\n\n")
         lines = [*re.sub(r"\n {18,}", " ", rows).splitlines(), *results.replace("\n  ", " ").splitlines()]  # unwrapped
         assert text.count("\n\n") == (3 if timeline.stages else 2), text
@@ -274,8 +282,28 @@ def _(change, seen):
     return all(map(holds, change.subjects))
 
 
+@checks(t.Reassigned)
+def _(change, seen):
+    def has_moved(name, old, new):
+        before = [set(replicas) for replicas in seen.replicas(name, before=math.inf)]
+        return set(old) in before and list(new) in seen.replicas(name, before=5 * LATE_S)
+
+    return all(has_moved(name, *move) for name, move in zip(change.subjects, change.replicas, strict=True))
+
+
+@checks(t.CoordinatorChanged)
+def _(change, seen):
+    partitions = seen.partitions("__consumer_offsets")
+    names = [f"__consumer_offsets/{partition_of(group, len(partitions))}" for group in change.subjects]
+    before = seen.ended - seen.t0 + LATE_S  # a fault command says this after the change
+    leaders = ([state["leader"] for state in seen.states(name, before=before)] for name in names)
+    return all(_came(one, lambda new: new == change.new, lambda old: old == change.old) for one in leaders)
+
+
 @checks(t.Truncated)
 def _(change, seen):
+    if change.acknowledged and not seen.sequence.lost and not seen.was_typed(DESTRUCTIVE):
+        return False
     states = [seen.states(name) for name in change.subjects]
     return all(any(one["leader_epoch"] and one["leader"] != change.broker for one in of_one) for of_one in states)
 
@@ -403,7 +431,7 @@ def _(lost, seen):
 def _(no_loss, seen):
     later = [step for step in seen.sequence.steps if step.began > seen.t0 and re.search(DESTRUCTIVE, step.command)]
     earlier = Seen(seen.sequence, seen.t0, seen.t0, seen.t0).was_typed(DESTRUCTIVE)
-    # `witness_claims` checks that some fault reports each lost record.
+    # `Lecture.check` makes sure that each lost record is counted.
     return no_loss is not t.NoLoss.NOT_JUDGED and (not seen.sequence.lost or bool(later) or earlier)
 
 

@@ -32,6 +32,8 @@ SEQUENCES = {
     "power_cut": (FIVE, "kill all --power-cut; restart dead"),
     "unclean_election": (THREE, "kill 1; 2; kill 2,3; restart 1; elect --unclean demo; restart dead"),
     "request": (FIVE, "config set cluster transactional.id.expiration.ms=2000; on Produce#3:after:drop --topic demo"),
+    "kill_and_restart": (FIVE, "kill coordinator:witness; 13; restart dead; 4"),
+    "pause_coordination": (THREE, "pause coordination; 3; kill 1 --no-wait; 2; resume coordination; 3"),
     # Faults that follow each other or overlap
     "five_controllers": (FIVE, "kill master; kill master; kill master; kill master; kill master; 2; restart dead"),
     "two_reassignments": (FIVE, "kill 2; 13; kill 4; 13; restart dead; 3"),
@@ -52,6 +54,13 @@ SEQUENCES = {
 UNUSED_FIELDS = {"acks", "end_offsets", "incarnation", "log_end_offset", "version", "wall_time"}
 
 
+def without_offsets(event):
+    """Keep only the producers and the names of the groups in a sample, which is most of a recording otherwise."""
+    if event["event"] != "brokers_sampled":
+        return event
+    return event | {"logs": [], "groups": {name: one | {"offsets": {}} for name, one in event["groups"].items()}}
+
+
 @pytest.mark.timeout(400, method="signal")
 @pytest.mark.parametrize("name", SEQUENCES)
 def test_record(name, cli):  # noqa: F811
@@ -62,7 +71,7 @@ def test_record(name, cli):  # noqa: F811
             lecture.step(command, float(pause_s or 1))
         ended = lecture.snapshots[-1].ended
         lecture.repair()
-        events = [one for one in lecture.check() if one["event"] != "brokers_sampled" and one["t_ns"] / 1e9 < ended]
+        events = [without_offsets(one) for one in lecture.check() if one["t_ns"] / 1e9 < ended]
     witness = lecture.witness
     gaps = {name: [gap for gap in witness.gaps(name, 0.6) if gap[0] < ended] for name in witness.partitions}
     typed = [

@@ -9,7 +9,7 @@ from brokerdemo.observe import waterfall
 from brokerdemo.observe.events import problems
 from brokerdemo.observe.incident import incident_of
 from brokerdemo.observe.model.cluster_model import ClusterModel, roles_of
-from brokerdemo.observe.timeline import timeline_of
+from brokerdemo.observe.timeline import summary_of, timeline_of
 
 GOLDEN = Path(__file__).parent / "golden"
 MS = 1_000_000
@@ -24,11 +24,13 @@ def load(name: str) -> list[dict[str, Any]]:
     return [json.loads(line) for line in (GOLDEN / f"{name}.ndjson").read_text().splitlines()]
 
 
-def text_of(model: ClusterModel, name: str, *, brief: bool = False) -> str:
+def text_of(model: ClusterModel, name: str, *, brief: bool = False, verbose: bool = False) -> str:
     """Return what `timeline` prints for a fault, or with `brief`, what its command prints."""
     fault = model.fault(name)
     command = [model.report(model.fault(one)) for one in fault.injected.get("injected_with", [fault.id])]
-    return "\n".join(waterfall.render(timeline_of(command, incident_of(model, fault), brief=brief), width=80))
+    incident = incident_of(model, fault, verbose=verbose)
+    timeline = summary_of(command, incident) if brief else timeline_of(command, incident, verbose=verbose)
+    return "\n".join(waterfall.render(timeline, width=80))
 
 
 class Followed:
@@ -44,8 +46,8 @@ class Followed:
     def report(self) -> Any:
         return self.model.report(self._fault)
 
-    def text(self) -> str:
-        return text_of(self.model, self._fault.id)
+    def text(self, **options: bool) -> str:
+        return text_of(self.model, self._fault.id, **options)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._fault, name)
@@ -145,8 +147,8 @@ class Log:
         moments = self.report(fault)["moments"]
         return moments["writable_ms"], moments["replicated_ms"]
 
-    def text(self, fault: str = "last", *, brief: bool = False) -> str:
-        return text_of(self.model, fault, brief=brief)
+    def text(self, fault: str = "last", **options: bool) -> str:
+        return text_of(self.model, fault, **options)
 
     def summary(self, fault: str = "f1") -> Any:
         return Recording(self.events).values[f"fault {fault}"]

@@ -7,7 +7,7 @@ import pytest
 
 from brokerdemo.observe import waterfall
 from brokerdemo.observe.model.cluster_model import ClusterModel
-from brokerdemo.observe.timeline import ROWS_MAX, lines_of, timeline_of
+from brokerdemo.observe.timeline import ROWS_MAX, lines_of, summary_of, timeline_of
 from brokerdemo.observe.waterfall import bar
 from tests.brokerdemo.observe.recorded import load, text_of
 from tests.brokerdemo.observe.test_measurements import CHECK
@@ -22,7 +22,7 @@ KILL: dict[str, Any] = {
 
 
 def render(fault, *, brief=False, **options):
-    return waterfall.render(timeline_of([fault], brief=brief), **options)
+    return waterfall.render((summary_of if brief else timeline_of)([fault]), **options)
 
 
 def draw(fault, incident=None):

@@ -168,7 +168,9 @@ def _rejection(apis: KafkaApis, topic: str, number: int, election_type: int) -> 
     preferred = partition.assignment.target[0]
     if partition.leader == preferred:
         return KafkaError(ErrorCode.ELECTION_NOT_NEEDED)
-    if partition.state is None or preferred not in partition.state.isr or preferred not in apis.metadata.brokers:
+    if preferred not in apis.metadata.brokers:
+        return KafkaError(ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE, f"broker {preferred} is not live")
+    if partition.state is None or preferred not in partition.state.isr:
         return KafkaError(ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE, f"broker {preferred} is not in sync")
     return None
 

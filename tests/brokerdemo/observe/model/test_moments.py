@@ -141,7 +141,7 @@ def test_a_second_outage_of_a_lasting_fault_changes_the_metric_but_not_the_momen
     assert isinstance(of_moments(log.report())["writable_ms"], str)
     log.resume_writes(13_000)
     assert (log.moments()[0], of_moments(log.report())["writable_ms"]) == (1_400, 13_000)
-    assert "the prober's last wait of more than 1 s ended at +13.0 s" in log.text()
+    assert "all partitions acknowledged writes within 1 s again at +13.0 s" in log.text()
 
 
 def test_a_cut_of_the_coordination_server_is_not_judged_before_it_can_act() -> None:
@@ -372,7 +372,7 @@ def test_an_offline_partition_is_listed_with_the_return_of_a_broker_and_its_new_
     log.check(12_100)
     assert log.report()["stages_ms"]["reassigned"] == 12_000
     assert log.report()["awaited_broker"] == ["reassigned"]
-    assert "/workers/1 is created +12.0 s t/0: leader none -> 2, epoch 2" in " ".join(log.text().split())
+    assert "/workers/1 is created +12.0 s t/0: leader none -> 2, epoch 2" in " ".join(log.text(verbose=True).split())
 
 
 def paused_controller_that_succeeds_itself() -> Log:

@@ -56,6 +56,13 @@ def test_a_gap_spans_two_leaders_although_another_partition_is_written_meanwhile
     assert gap_at(60_000, producers) == {"fault": "f1", "partition": "t/0", "ms": 700}
 
 
+def test_a_gap_names_the_other_partitions_that_kept_the_producer_waiting(report):
+    producers = after_a_failover([])
+    producers.add(report(3_000, created_ms=5) + report(1_500, partition=1, created_ms=5))
+    producers.add(report(900, partition=2, created_ms=5))
+    assert gap_at(3_000, producers)["others"] == ["t/1"]
+
+
 def test_a_gap_counts_while_it_lasts_unless_the_producer_may_have_exited(report):
     producers = after_a_failover(report(*STEADY))
     gaps = [gap_at(ms, producers) for ms in (35, 4_000, 100_000)]

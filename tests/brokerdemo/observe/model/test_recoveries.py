@@ -163,7 +163,7 @@ def test_a_planned_stop_of_the_controller_is_served_before_its_successor_is_elec
     assert list(report["stages_ms"].values()) == [5, 5, 5, 8, None]
     assert report["new_controller"] == {"id": 3, "epoch": 2}
     shown = " ".join(drawn(report))
-    assert "still broker 1, epoch 1" in shown
+    assert "broker 1 handed over first" in shown
 
 
 @pytest.mark.parametrize("is_controller", [False, True])
@@ -203,7 +203,7 @@ def test_a_paused_member_of_an_ensemble_is_waited_for_until_the_others_serve_its
     assert not timeline.settled
     timeline.feed({"event": "coordination_taken_over", "t_ns": 2, "process": "coordination:2", "fault": "f1"})
     assert timeline.settled
-    assert "the supervisor is connected to the coordination service again" in timeline.text()
+    assert "the supervisor is connected to the coordination service again" in timeline.text(verbose=True)
 
 
 def test_the_death_of_a_broker_that_was_lost_before_has_no_recovery_to_wait_for() -> None:

@@ -209,3 +209,32 @@ def test_a_removed_broker_is_not_expected_to_catch_up_or_to_return() -> None:
     log.check(1_030)
     (outage,) = log.report()["moments"]["outages"]
     assert (outage["until"], outage["waits_for"]) == ("", [2])
+
+
+@pytest.mark.parametrize("started_ms", [5, 15])
+def test_a_late_event_does_not_bring_a_deleted_topic_back(started_ms: int) -> None:
+    log, where = Log(), {"topic": "t", "partition": 0, "isr": [1]}
+    log.add(10, "topic_deleted", 4, topic="t")
+    log.add(started_ms, "leader_started", 1, leader_epoch=0, **where)
+    assert not log.model.state.partitions
+    log.add(30, "leader_started", 1, leader_epoch=1, **where)
+    assert list(log.model.state.partitions) == [("t", 0)]
+
+
+@pytest.mark.parametrize(("is_new_epoch", "state"), [(True, "live"), (False, "suspect")])
+def test_another_process_can_register_with_the_id_of_a_dead_broker(is_new_epoch: bool, state: str) -> None:
+    log = Log()
+    epoch = log.model.state.broker(3).epoch
+    log.inject(0, "kill", 3)
+    log.lose(10, 3)
+    log.add(500, "znodes_read", brokers=[[3, epoch + is_new_epoch, "h", 3]])
+    assert log.model.state.broker(3).state == state
+
+
+def test_the_transaction_log_has_its_own_minimum_of_in_sync_replicas() -> None:
+    log, topic = Log(), "__transaction_state"
+    log.add(0, "assignment_written", 4, controller_epoch=1, partitions=[], replicas=[[topic, 0, [1, 2, 3]]])
+    log.add(10, "leader_started", 1, topic=topic, partition=0, leader_epoch=0, isr=[1])
+    assert not log.model.outages.is_writable
+    log.add(20, "config_applied", 1, znode="/config/cluster", version=1, changed={"transaction.state.log.min.isr": 1})
+    assert log.model.outages.is_writable

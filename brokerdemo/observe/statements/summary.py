@@ -1,0 +1,155 @@
+"""Shortens a list of changes to what a reader of `timeline` needs. `timeline --verbose` lists the others too."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from brokerdemo import znodes
+from brokerdemo.durations import NS_PER_S
+from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.events import is_internal
+from brokerdemo.observe.model.entities import NO_LEADER, PartitionChange
+from brokerdemo.observe.model.history import Entry
+from brokerdemo.observe.model.state import State
+from brokerdemo.observe.statements import types as t
+from brokerdemo.observe.statements.changes import BURST_NS, Listed, Observed, dated_in, merged_in, without_internal
+from brokerdemo.observe.statements.conditions import grouped
+from brokerdemo.observe.statements.types import ProcessStep, ReplicaStep, WritesStep
+
+ONE_PLAN_NS: Final = 2 * NS_PER_S
+"""Reassignments that begin within this time of each other may share a row."""
+REGISTERS_WITHIN_NS: Final = 2 * NS_PER_S
+
+
+class _Move(NamedTuple):
+    """The finished reassignment of one partition."""
+
+    partition: str
+    old: tuple[int, ...]
+    new: tuple[int, ...]
+    began_ns: int
+    ended: Event
+
+
+def summary_of(history: Sequence[Entry], state: State) -> list[Observed]:
+    """Return the changes in these entries, with one statement for similar reassignments, and without routine steps."""
+    dated, moves = dated_in(history, state), list(_finished_moves(history))
+    if state.has_user_topics:
+        moves = [move for move in moves if not is_internal(move.partition)]
+    steps = _without_registrations_after_start(_without_steps_of(moves, [*without_internal(dated)]))
+    needed = [one for one in steps if not _is_routine(one.statement, state)]
+    rows = [*merged_in([*needed, *new_coordinators(dated, state)], history, state), *_reassignments(moves)]
+    return sorted(rows, key=lambda one: one.t_ns)
+
+
+def new_coordinators(dated: Sequence[Observed], state: State) -> Iterator[Observed]:
+    """Yield a statement for each group whose partition of `__consumer_offsets` has got another leader."""
+    groups = {str(key): names for key, names in state.groups_by_partition().items()}
+    for t_ns, change, evidence in dated:
+        if isinstance(change, t.LeaderChanged):
+            for group in groups.get(change.subjects[0], ()):
+                yield Observed(t_ns, t.CoordinatorChanged((group,), change.old, change.new), evidence)
+
+
+def _is_routine(change: Listed, state: State) -> bool:
+    """Return True for a change that explains nothing that has happened to a user's partitions or groups."""
+    match change:
+        case t.ProcessChanged(step=ProcessStep.DISCONNECTED | ProcessStep.CONNECTED):
+            return bool(state.servers)  # of an external coordination service, nothing else shows the outage
+        case t.Truncated(acknowledged=0):
+            return True  # the producers send those records again
+        case t.LeaderChanged(names, old, new) if NO_LEADER in (old, new):
+            return False  # an offline partition delays the recovery, even if it is an internal one
+        case t.ReplicaChanged(step=ReplicaStep.ELECTED_UNCLEANLY):
+            return False
+        case t.LeaderChanged(names) | t.ReplicaChanged(names) | t.Truncated(names):
+            return is_internal(names[0]) and state.has_user_topics
+    return False
+
+
+def _without_registrations_after_start(dated: Iterator[Observed]) -> Iterator[Observed]:
+    """Leave out `/workers/2 is created` just after `broker 2 starts`. A registration that comes late is news."""
+    started_ns: dict[str, int] = {}
+    for one in dated:
+        match one.statement:
+            case t.ProcessChanged((broker,), ProcessStep.STARTED):
+                started_ns[f"{znodes.WORKERS}/{broker}"] = one.t_ns
+            case t.ZnodeChanged((path,), exists=True) if path in started_ns:
+                if one.t_ns - started_ns.pop(path) < REGISTERS_WITHIN_NS:
+                    continue
+        yield one
+
+
+# --- reassignments
+
+
+def _finished_moves(history: Sequence[Entry]) -> Iterator[_Move]:
+    """Yield the reassignments that have changed a partition's replicas. A cancelled one keeps its separate steps."""
+    began: dict[object, tuple[tuple[int, ...], int]] = {}
+    for entry in history:
+        if not isinstance(entry, PartitionChange):
+            continue
+        key, before, after, event = entry
+        if before is None or after is None or not before.is_assigned:
+            began.pop(key, None)
+        elif after.moving:
+            began.setdefault(key, (before.original or before.replicas, event["t_ns"]))
+        else:
+            old, began_ns = began.pop(key, (before.original or before.replicas, event["t_ns"]))
+            if set(old) != set(after.replicas):
+                yield _Move(str(key), old, after.replicas, began_ns, event)
+
+
+def _without_steps_of(moves: Sequence[_Move], dated: Sequence[Observed]) -> Iterator[Observed]:
+    by_partition = defaultdict[str, list[_Move]](list)
+    for move in moves:
+        by_partition[move.partition].append(move)
+    out: set[str] = set()
+    for one in dated:
+        match change := one.statement:
+            case t.WritesChanged(names, WritesStep.STOPPED | WritesStep.TOO_FEW_IN_SYNC):
+                out.update(names)
+            case t.WritesChanged(names):
+                out.difference_update(names)
+            case t.LeaderChanged((name,)) | t.ReplicaChanged((name,)):
+                during = (m for m in by_partition[name] if m.began_ns - BURST_NS <= one.t_ns <= _end_ns(m) + BURST_NS)
+                if any(_is_step_of(move, change, is_out=name in out) for move in during):
+                    continue
+        yield one
+
+
+def _end_ns(move: _Move) -> int:
+    return move.ended["t_ns"]
+
+
+def _is_step_of(move: _Move, change: t.LeaderChanged | t.ReplicaChanged, *, is_out: bool) -> bool:
+    """Return True if a reassignment implies a change that has happened during it.
+
+    Example: broker 4 joins the ISR and takes over from broker 1, which leaves it. If the partition `is_out` at that
+    time, broker 1 has failed instead, and the list must show that.
+    """
+    match change:
+        case t.LeaderChanged():
+            return not is_out
+        case t.ReplicaChanged(_, broker, ReplicaStep.JOINED_ISR):
+            return broker not in move.old
+        case t.ReplicaChanged(_, broker, ReplicaStep.LEFT_ISR):
+            return broker not in move.new and not is_out
+    return change.step in (ReplicaStep.ADDED, ReplicaStep.REMOVED)
+
+
+def _reassignments(moves: Sequence[_Move]) -> Iterator[Observed]:
+    """Yield one statement for a plan that moves replicas from some brokers to others, or else for equal moves."""
+    plans: list[dict[str, _Move]] = []
+    previous_ns = 0
+    for move in sorted(moves, key=lambda move: move.began_ns):
+        if not plans or move.began_ns - previous_ns > ONE_PLAN_NS or move.partition in plans[-1]:
+            plans.append({})
+        plans[-1][move.partition], previous_ns = move, move.began_ns
+    for plan in (plan.values() for plan in plans):
+        left = {broker for move in plan for broker in move.old if broker not in move.new}
+        is_similar = left.isdisjoint(broker for move in plan for broker in move.new if broker not in move.old)
+        for _, same in grouped(("plan" if is_similar else (move.old, move.new), move) for move in plan):
+            last = max(same, key=_end_ns)
+            statement = t.Reassigned(tuple(one.partition for one in same), tuple((one.old, one.new) for one in same))
+            yield Observed(_end_ns(last), statement, last.ended)

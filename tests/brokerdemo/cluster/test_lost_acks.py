@@ -1,0 +1,157 @@
+"""Which acknowledged records are reported as lost, given the brokers' tables and the events of partition t/0."""
+
+import os
+
+import pytest
+
+from brokerdemo.broker import ack_table
+from brokerdemo.broker.ack_table import AckTables, AckTableWriter
+from brokerdemo.cluster.event_log import EventLog
+from brokerdemo.cluster.lost_acks import LostAcks
+from tests.brokerdemo.observe.recorded import Log
+
+ALL = -1
+WHERE = {"topic": "t", "partition": 0}
+
+
+class Cluster:
+    """Broker 1 leads t/0 in leader epoch 0."""
+
+    def __init__(self, inherited=0):
+        self.log, self.tables = EventLog(), AckTables()
+        self.writers = {broker: AckTableWriter(*self.tables.fds_of(broker)) for broker in (1, 2, 3)}
+        self.lost_acks = LostAcks(self.log, self.tables.by_broker)
+        self.log.listeners.append(self.lost_acks.listen)
+        for event in Log().events:
+            self.log.append(event | {"log_end_offset": inherited} if event["event"] == "leader_started" else event)
+
+    def ack(self, broker, epoch, first, end, acks=1):
+        self.writers[broker].note(("t", 0), epoch, range(first, end), acks)
+
+    def lead(self, broker, epoch, end):
+        self.log.emit(
+            {"event": "leader_started", "broker": broker, "leader_epoch": epoch, "log_end_offset": end, **WHERE}
+        )
+
+    def truncate(self, broker, epoch, first, end):
+        self.log.emit({"event": "follower_started", "broker": broker, "leader_epoch": epoch, **WHERE})
+        self.log.emit({"event": "log_truncated", "broker": broker, "from_offset": first, "to_offset": end, **WHERE})
+
+    def lost(self):
+        return [(one["first"], one["last"], one["is_exact"], *one["acks"]) for _, one in self.log.model.state.losses]
+
+
+@pytest.fixture
+def start():
+    clusters = []
+    yield lambda **options: clusters.append(Cluster(**options)) or clusters[-1]
+    for table in (table for cluster in clusters for table in cluster.tables.by_broker.values()):
+        os.close(table.fd)
+
+
+def test_records_that_a_new_leader_lacks_are_lost_at_once_and_reported_once(start):
+    cluster = start()
+    cluster.ack(1, 0, 0, 100)
+    cluster.lead(2, 1, 90)
+    assert cluster.lost() == [(90, 99, True, "1")]
+    cluster.truncate(1, 1, 90, 100)
+    cluster.lead(3, 2, 95)
+    assert cluster.lost() == [(90, 99, True, "1")]
+
+
+def test_the_truncation_of_unacknowledged_records_is_no_loss(start):
+    cluster = start()
+    cluster.ack(1, 0, 0, 90, ALL)
+    cluster.lead(2, 1, 90)
+    cluster.truncate(1, 1, 90, 100)
+    assert cluster.lost() == []
+
+
+def test_an_unclean_election_loses_the_records_of_every_leader_since(start):
+    cluster = start()
+    cluster.ack(1, 0, 0, 100)
+    cluster.lead(2, 1, 90)
+    cluster.ack(2, 1, 90, 120, ALL)
+    cluster.lead(3, 2, 50)
+    assert cluster.lost()[1:] == [(50, 89, True, "1"), (90, 119, True, "all")]
+
+
+def test_a_truncation_shows_a_loss_that_the_end_of_a_longer_log_hides(start):
+    cluster = start()
+    cluster.ack(1, 0, 0, 90, ALL)  # it has 10 more, which were not acknowledged
+    cluster.lead(2, 1, 90)
+    cluster.ack(2, 1, 90, 95, ALL)
+    cluster.lead(1, 2, 100)
+    cluster.truncate(2, 2, 90, 95)
+    assert cluster.lost() == [(90, 94, True, "all")]
+
+
+def test_a_stale_leader_keeps_losing_records(start):
+    cluster = start()
+    cluster.ack(1, 0, 0, 100)
+    cluster.lead(2, 1, 90)
+    cluster.ack(1, 0, 100, 130)
+    cluster.lost_acks.check_stale_leaders()
+    assert cluster.lost() == [(90, 99, True, "1"), (100, 129, True, "1")]
+
+
+@pytest.mark.parametrize(("new_end", "is_exact"), [(5, False), (11, True)])
+def test_a_loss_that_spans_an_unacknowledged_offset_is_an_upper_bound(new_end, is_exact, start):
+    cluster = start()
+    cluster.ack(1, 0, 0, 10)
+    cluster.ack(1, 0, 11, 20)
+    cluster.lead(2, 1, new_end)
+    assert cluster.lost() == [(new_end, 19, is_exact, "1")]
+
+
+def test_a_loss_is_an_upper_bound_if_the_responses_may_not_have_arrived(start):
+    cluster = start()
+    fault = {"fault": "f1", "kind": "cut", "target": 1, "peers": ["clients"], "direction": "out"}
+    cluster.log.emit({"event": "fault_injected", **fault})
+    cluster.ack(1, 0, 0, 100)
+    cluster.lead(2, 1, 90)
+    assert cluster.lost() == [(90, 99, False, "1")]
+
+
+def test_records_from_before_the_start_of_the_cluster_are_an_upper_bound(start):
+    cluster = start(inherited=40)
+    cluster.lead(2, 1, 30)
+    assert cluster.lost() == [(30, 39, False)]
+
+
+def test_the_last_copy_is_lost_without_an_election(start):
+    cluster = start()
+    cluster.ack(1, 0, 0, 7, ALL)
+    given_up = {"partition": "t/0", "first": 0, "last": 8, "cause": "the lost disk"}
+    cluster.log.emit({"event": "records_given_up", "records": [given_up]})
+    assert cluster.lost() == [(0, 6, True, "all")]
+
+
+def test_a_topic_that_is_created_again_has_lost_nothing(start):
+    cluster = start()
+    cluster.ack(1, 0, 0, 100)
+    cluster.log.emit({"event": "topic_deleted", "topic": "t"})
+    cluster.lead(1, 1, 0)
+    cluster.lead(2, 2, 0)
+    assert cluster.lost() == []
+
+
+def test_a_restarted_broker_keeps_the_entries_of_its_last_process(start):
+    cluster = start()
+    cluster.ack(1, 0, 0, 100, ALL)
+    cluster.writers[1] = AckTableWriter(*cluster.tables.fds_of(1))
+    cluster.lead(1, 1, 100)
+    cluster.ack(1, 1, 100, 110, ALL)
+    cluster.lead(1, 2, 60)  # after a power cut
+    assert cluster.lost() == [(60, 99, True, "all"), (100, 109, True, "all")]
+
+
+def test_a_full_table_is_not_complete(start, monkeypatch):
+    cluster = start()
+    monkeypatch.setattr(ack_table, "ENTRIES_MAX", 2)
+    cluster.ack(1, 0, 0, 1)
+    assert cluster.tables.are_complete
+    cluster.ack(1, 1, 1, 2)
+    cluster.ack(1, 2, 2, 3)
+    assert not cluster.tables.are_complete
+    assert len(cluster.tables.by_broker[1]) == 2

@@ -1,0 +1,188 @@
+"""The two answers, the short list of changes, and the captions' explanations, for invented clusters."""
+
+import pytest
+
+from brokerdemo.observe.statements import answers
+from brokerdemo.observe.statements.wording import say
+from tests.brokerdemo.observe.recorded import Log
+
+COUNTED = {"counts_acks": True}
+
+
+def results(log, fault="last", **options):
+    return " ".join(log.text(fault, **options).rpartition("\n\n")[2].split())
+
+
+def lose_records(log, ms, first, last, *, is_exact=True, acks=("1",)):
+    lost = {"partition": "t/0", "first": first, "last": last, "is_exact": is_exact, "acks": list(acks)}
+    log.add(ms, "records_lost", records=[lost])
+
+
+def sample(log, ms, groups=(), **gaps):
+    producers = {name: {"records_per_s": 1, "errors": {}, "longest_gap": gap} for name, gap in gaps.items()}
+    group = {"coordinator": 1, "protocol": "classic", "state": "Stable", "topics": [], "members": [], "offsets": {}}
+    log.add(ms, "brokers_sampled", logs=[], groups=dict.fromkeys(groups, group), producers=producers)
+
+
+def killed_leader(log=None):
+    log = log or Log()
+    log.inject(0, "kill", 1, **COUNTED)
+    log.lose(10, 1)
+    log.elect(20, 2, [2, 3])
+    log.check(80)
+    return log
+
+
+def assign(log, ms, replicas):
+    log.add(ms, "assignment_written", 4, controller_epoch=1, partitions=["t/0"], replicas=[["t", 0, replicas]])
+
+
+def truncate(log, ms, first, end):
+    log.add(ms, "log_truncated", 3, topic="t", partition=0, from_offset=first, to_offset=end, high_watermark=first)
+
+
+def test_the_answers_follow_the_verdict():
+    log = killed_leader()
+    sample(log, 900, shop={"fault": "f1", "partition": "t/0", "ms": 700})
+    assert results(log, brief=True).startswith(
+        "recovered in 30.0 ms your topics lost no acknowledged record t/0 took no writes with acks=all for 30.0 ms "
+        "longest gap of shop: 700 ms, on t/0"
+    )
+
+
+@pytest.mark.parametrize(("is_exact", "said"), [(True, "ms 18 ack"), (False, "ms up to 18 ack")])
+def test_losses_add_up(is_exact, said):
+    log = killed_leader()
+    lose_records(log, 90, 10, 19)
+    lose_records(log, 5_000, 20, 27, is_exact=is_exact)
+    assert f"{said}nowledged records of t/0 are lost (acks=1)" in results(log)
+
+
+def test_a_loss_is_not_blamed_on_a_fault_that_was_over():
+    log = killed_leader()
+    log.inject(1_000, "kill", 2, **COUNTED)
+    lose_records(log, 1_100, 10, 19)
+    assert "your topics lost no acknowledged record" in results(log, "f1")
+    assert "10 acknowledged records of t/0 are lost" in results(log, "f2")
+
+
+def test_no_loss_is_not_final_while_the_fault_lasts():
+    log = Log()
+    log.inject(0, "cut", 1, peers=[2], **COUNTED)
+    log.check(2_000)
+    assert "lost no acknowledged record so far t/0 has taken no writes with acks=all for 2.00 s so far" in results(log)
+
+
+def test_losses_are_not_judged_if_a_broker_runs_on_another_host():
+    log = Log()
+    log.register(-100, 9)
+    assert "losses in your topics are not judged" in results(killed_leader(log))
+
+
+def test_an_outage_and_a_gap_count_whole_for_both_overlapping_faults():
+    log = Log()
+    log.inject(0, "cut", 1, peers=["clients"], **COUNTED)
+    sample(log, 9_990, shop={"fault": "f1", "partition": "t/0", "ms": 9_990, "is_ongoing": True})
+    log.inject(10_000, "kill", 4, **COUNTED)
+    log.heal(15_000, "f1")
+    sample(log, 15_200, shop={"fault": "f2", "partition": "t/0", "ms": 15_100})
+    for fault in ("f1", "f2"):
+        said = list(map(say, answers.answers([log.report(fault)])))
+        assert said[1:] == ["t/0 took no writes with acks=all for 15.0 s", "longest gap of shop: 15.1 s, on t/0"]
+
+
+def test_after_a_slow_link_the_gaps_name_the_partitions_and_the_prober_is_not_listed():
+    log = Log(load=True)
+    log.inject(0, "slow", 1, peers=[2], delay_ms=900, **COUNTED)
+    log.stall(10)
+    log.resume_writes(2_000)
+    assert "the prober waits" in log.text()
+    sample(log, 2_100, shop={"fault": "f1", "partition": "t/0", "ms": 1_900, "others": ["t/1"]})
+    assert "longest gap of shop: 1.90 s, on t/0; over 1 s also on t/1" in log.text()
+    assert "the prober waits" not in log.text()
+
+
+def test_the_heading_of_an_incident_names_the_fault_from_which_its_times_count():
+    log = Log()
+    log.inject(0, "cut", 1, peers=["clients"])
+    log.inject(2_000, "kill", 3)
+    assert " ".join(log.text("f2").splitlines()[0].split()) == "cut -> broker 1 (leads t/0) fault f1, then f2"
+
+
+def test_a_scenario_reports_the_worst_run():
+    harmless, harmful = killed_leader(), killed_leader()
+    lose_records(harmful, 90, 10, 19)
+    (run, lost), _outage = answers.worst_of({1: [harmless.report()], 2: [harmful.report()]})
+    assert (run, lost.records) == (2, 10)
+
+
+def test_a_group_is_named_with_its_new_coordinator():
+    log, offsets = Log(), {"topic": "__consumer_offsets", "partition": 0}
+    written = {"controller_epoch": 1, "partitions": [], "replicas": [["__consumer_offsets", 0, [1, 3]]]}
+    log.add(-900, "assignment_written", 4, **written)
+    log.add(-900, "leader_started", 1, leader_epoch=0, isr=[1, 3], **offsets)
+    sample(log, -5, groups=["billing"])
+    killed_leader(log).add(90, "leader_started", 3, leader_epoch=1, isr=[3], **offsets)
+    assert "group billing: coordinator 1 -> 3" in results(log, brief=True)
+    assert "group billing: coordinator 1 -> 3" in log.text()
+    assert "__consumer_offsets/0: leader" not in log.text()
+    assert "__consumer_offsets/0: leader 1 -> 3" in log.text(verbose=True)
+
+
+def test_a_reassignment_is_one_row():
+    log = killed_leader()
+    assign(log, 10_000, [4, 2, 3, 1])
+    log.set_isr(10_400, [2, 3, 4])
+    log.elect(10_500, 4, [2, 3, 4])
+    assign(log, 10_600, [4, 2, 3])
+    assert "all partitions take writes\n   +10.6 s      t/0: replicas 1,2,3 -> 4,2,3\n\n" in log.text()
+    assert "broker 4 joins the ISR of t/0" in log.text(verbose=True)
+
+
+def test_a_failover_during_a_reassignment_is_listed():
+    log = Log()
+    assign(log, -1_000, [4, 2, 3, 1])
+    assign(killed_leader(log), 900, [4, 2, 3])
+    assert "t/0: leader 1 -> 2" in log.text()
+
+
+def test_a_cancelled_reassignment_is_not_listed_as_a_move():
+    log = killed_leader()
+    assign(log, 1_000, [4, 2, 3, 1])
+    assign(log, 2_000, [1, 2, 3])
+    assert "replicas 1,2,3 ->" not in log.text()
+    assert "broker 4 loses its replica of t/0" in log.text()
+
+
+def test_a_truncation_says_whether_it_loses_acknowledged_records():
+    harmless, harmful = killed_leader(), killed_leader()
+    lose_records(harmful, 90, 10, 19)
+    for log in (harmless, harmful):
+        truncate(log, 100, 10, 20)
+    assert "truncates 10 unacknowledged records of t/0." in harmless.captions()
+    assert "lost" not in harmless.captions()
+    assert "10 acknowledged records of t/0 are lost (acks=1)." in harmful.captions()
+    assert "The acknowledged ones are lost." in harmful.captions()
+
+
+def test_a_replica_that_is_elected_uncleanly_is_not_said_to_have_every_record():
+    log = Log()
+    log.set_isr(-500, [1])
+    log.inject(0, "kill", 1)
+    log.lose(10, 1)
+    log.elect(20, -1, [1])
+    log.elect(5_000, 2, [2])
+    assert "leader none -> 2" in log.captions()
+    assert "joins the ISR" not in log.captions()
+
+
+def test_a_timer_in_a_replay_counts_from_when_it_is_shown():
+    log = Log()
+    log.inject(0, "kill", 1)
+    log.lose(10, 1)
+    log.add(15, "replica_moves_scheduled", 4, broker=1, in_ms=10_000, reason="broker_lost")
+    log.elect(20, -1, [1])
+    log.elect(6_000, 2, [2, 3])
+    plan = {"controller_epoch": 1, "moves": 1, "lower_bound": 1, "partitions": ["t/0"], "brokers": [1]}
+    log.add(10_015, "assignment_planned", 4, reason="broker_lost", **plan)
+    assert "move to other brokers in 4 s" in log.captions()
