@@ -59,6 +59,7 @@ from brokerdemo.judge.known_bugs import stalled_transaction
 from brokerdemo.judge.outages import Outage, OutageWarning, Reaction, advise_on_full_buffer, advise_on_outage
 from brokerdemo.judge.reads import Member
 from brokerdemo.kafka.api.produce import ACKS_ALL
+from brokerdemo.settings.like_kafka import patience_ms
 from coordination.exception_groups import first_leaf
 
 SCHEMA = "brokerdemo.certification/1"
@@ -127,7 +128,7 @@ class _Certification:
         self._within_s = WITHIN_S if options.within_ms is None else options.within_ms / 1000
         self._directory = directory
         client = AsyncControlClient(state_dir.layout(name).socket_path)
-        self._cluster = Cluster(client, patience_ms=2 * options.listeners.session_timeout_ms)
+        self._cluster = Cluster(client, patience_ms=patience_ms(options.listeners.session_timeout_ms))
         self._started_ns = 0
         self._exited_ns: int | None = None
         """When the program exited during the current fault of a broker, if it has."""

@@ -15,11 +15,10 @@ from brokerdemo.client.admin import AdminClient
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.control.cluster import Cluster
-from brokerdemo.harness.control.selected_request import RequestFault
 from brokerdemo.harness.observation.topic_reader import connected
 from brokerdemo.harness.observation.view import Fault as InjectedFault
 from brokerdemo.judge.records import SentBatch
-from brokerdemo.kafka.request_faults import KAFKA_OUTAGE_MS, Action, Point, Rule
+from brokerdemo.kafka.request_faults import KAFKA_OUTAGE_MS
 from brokerdemo.topic_partition import PartitionKey
 
 REJECTED_S = 3.0
@@ -149,8 +148,8 @@ async def kill_coordinator(cluster: Cluster, used: Used) -> AsyncIterator[None]:
 async def output_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
     """Kill the leader of an output, and replace it only after 10 s, as Apache Kafka does."""
     # The broker dies with a batch in hand, because no request would show a record that expires in the client's queue.
-    point = Point("Produce", Action.KILL_BROKER, ms=OUTAGE_MS, topic=used.partition[0])
-    async with RequestFault(Rule(point), None, cluster) as armed:
+    write = cluster.on("Produce", topic=used.partition[0])
+    async with write.kill_broker(after=False, outage=f"{OUTAGE_MS}ms") as armed:
         kill = await cluster.struck(armed, within="20s")
     async with _dead(cluster, kill):
         yield
