@@ -293,7 +293,7 @@ class _Explorer:
         points += points_of(
             kafka.history, until_ns=kafka.first_part_done_ns, is_service=baseline.kind is not Kind.BATCH_JOB,
             may_run_twice=not baseline.runs_alone, pause_ns=baseline.pause_ns,
-            commits_on_timer=bool(baseline.commit_interval_ns),
+            commits_on_timer=baseline.is_service_with_timed_commits,
         )  # fmt: skip
         if self._exploration.odd_input:
             points += [Point(INPUT, action) for action in ODD_INPUTS]

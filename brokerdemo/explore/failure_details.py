@@ -43,7 +43,8 @@ Lines = Iterator[tuple[str, str]]
 def symptoms(outcome: Outcome[Run]) -> str:
     evidence = outcome.evidence
     if warning := outage_warning(outcome):
-        return f"it {warning.reaction}, and loses nothing"
+        # A run that has not finished does not show whether its missing records would still have come.
+        return f"it {warning.reaction}" + (", and loses nothing" if evidence.is_finished else "")
     texts = {
         "lost": f"{plural(evidence.lost, 'record')} lost",
         "twice": f"{plural(evidence.twice, 'record')} twice",
@@ -140,10 +141,7 @@ def _on_timed_commit(outcome: Outcome[Run]) -> Lines:
     kafka = outcome.run.kafka
     if kafka.leads_ns and outcome.evidence.shows_loss and (records := records_fetched_before_commit(kafka.history)):
         interval_s = kafka.baseline.commit_interval_ns / NS_PER_S
-        yield (
-            "early",
-            f"it commits every {interval_s:.1f} s, and {records_were(records)} fetched just before this commit",
-        )
+        yield "early", f"{records_were(records)} fetched just before this commit, which comes every {interval_s:.1f} s"
         if not advice(outcome):
             yield "advice", "commit or store an offset only after the work on its record has finished"
 

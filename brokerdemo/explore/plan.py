@@ -143,6 +143,11 @@ class Baseline:
     late_write_ns: int = 0
     """The time from the last commit to the last write."""
 
+    @property
+    def is_service_with_timed_commits(self) -> bool:
+        """True if input can be fed just before a periodic commit. A batch job must get all input before it starts."""
+        return self.kind is Kind.SERVICE and self.commit_interval_ns > 0
+
 
 def probe_index(plan: Plan, baseline: Baseline) -> int:
     """Return the index of the probe record (see `destination.py`), or 0 if the run has none.

@@ -44,9 +44,9 @@ def leads_ns(plan: Plan, baseline: Baseline, point: Point | None) -> dict[int, i
     """Return the lead of each instalment that precedes the commit of `point`, by the number of records fed after it.
 
     With 12 records, the result has the keys 7 to 11, because the last record follows the fault. It is empty unless the
-    program commits on a timer.
+    program is a service that commits on a timer.
     """
-    if not baseline.commit_interval_ns or not is_quick_kill_at_later_commit(point):
+    if not baseline.is_service_with_timed_commits or not is_quick_kill_at_later_commit(point):
         return {}
     sizes = range(plan.half + 1, len(plan.inputs))[-len(LEADS_NS) :]
     return dict(zip(sizes, LEADS_NS[(len(LEADS_NS) - len(sizes)) // 2 :], strict=False))

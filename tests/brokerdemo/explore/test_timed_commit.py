@@ -1,10 +1,13 @@
 """Input arrives just before the periodic commit at which a program is killed."""
 
+from dataclasses import replace
+
 import pytest
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.explore.confirmation import point_to_confirm
 from brokerdemo.explore.evidence import evidence_of, is_void
+from brokerdemo.explore.plan import Kind
 from brokerdemo.explore.points import points_of
 from brokerdemo.explore.run_states import Step
 from brokerdemo.kafka.request_faults import Point
@@ -55,6 +58,11 @@ def test_single_records_arrive_ever_closer_to_the_commit_and_the_last_one_follow
         service.now_ms += 1
     assert leads_ms == {7: 400, 8: 200, 9: 100, 10: 50, 11: 25}
     assert service.fed == 11
+
+
+def test_a_batch_job_still_gets_all_input_before_it_starts(on_timer):
+    job = replace(on_timer, baseline=replace(on_timer.baseline, kind=Kind.BATCH_JOB))
+    assert Service(job, KILL).fed == 12
 
 
 @pytest.mark.parametrize(("fetched_ms_before", "has_missed"), [(100, False), (1000, True)])
