@@ -17,7 +17,7 @@ fixture. The `Brokers` class is in `brokerdemo.harness.fixtures.synchronous_clus
 import inspect
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from functools import cache
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -27,7 +27,7 @@ from brokerdemo.harness.zookeeper.fixture import ZooKeeper, zookeeper_ensemble, 
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.clusters import Clusters, ExternalClusters
 from brokerdemo.pytest_plugin.environment import monkey_patcher, require_sockets, require_trio, stable_home
-from brokerdemo.pytest_plugin.plugin import IN_USE, chosen_like_kafka, external_options
+from brokerdemo.pytest_plugin.plugin import IN_USE, ZOOKEEPER_IN_USE, chosen_like_kafka, external_options
 from brokerdemo.pytest_plugin.requested_by_name import depends_on, may_request
 
 if TYPE_CHECKING:
@@ -248,14 +248,50 @@ def zookeeper(request: pytest.FixtureRequest, _zookeeper_server: ZooKeeper) -> I
         require_sockets(unix=False)  # a suite may allow only the host of its own ensemble
     marker = request.node.get_closest_marker("brokers")
     if not service.external and marker and {"coordination", "observers"} & marker.kwargs.keys():
-        require_trio()
-        from brokerdemo.harness.control.cluster_arguments import options_of
-
-        shape = _shape_of(marker, {})
-        with _naming_the_marker(shape):
-            options = options_of({name: shape[name] for name in ("coordination", "observers") if name in shape})
-        service = request.getfixturevalue("_zookeeper_ensembles")(options.coordination, options.observers)
+        service = request.getfixturevalue("_zookeeper_ensembles")(*_members_of(_shape_of(marker, {})))
     elif marker and (mistake := _wrong_name(marker.kwargs)):
         summary.warn_now(request.config, mistake)  # perhaps a misspelt `coordination`; the test may not need it
-    with service.for_test() as own:
+    with service.for_test(partial(summary.warn_of_test, request.node)) as own:
+        request.node.stash[ZOOKEEPER_IN_USE] = own
         yield own
+
+
+def _members_of(shape: Mapping[str, Any]) -> tuple[int, int]:
+    """Return the numbers of voters and observers that marker arguments ask for."""
+    require_trio()
+    from brokerdemo.harness.control.cluster_arguments import options_of
+
+    with _naming_the_marker(shape):
+        options = options_of({name: shape[name] for name in ("coordination", "observers") if name in shape})
+    return options.coordination, options.observers
+
+
+@pytest.fixture(scope="session")
+def session_zookeeper(request: pytest.FixtureRequest, brokers_arguments: Mapping[str, Any]) -> Iterator[ZooKeeper]:
+    """A `ZooKeeper` object for session-scoped fixtures. Its znodes stay between tests, and its faults are undone.
+
+    It is another service than that of `zookeeper`, and has no chroot. It is an ensemble if `brokers_arguments` has
+    `coordination`. With `pytest --zookeeper HOSTS`, it is one chroot of that ensemble.
+    """
+    with ExitStack() as stack:
+        given = request.config.getoption("--zookeeper")
+        if not given:
+            require_sockets(unix=False)
+        if not given and {"coordination", "observers"} & brokers_arguments.keys():
+            yield stack.enter_context(zookeeper_ensemble(*_members_of(brokers_arguments)))
+            return
+        server = ZooKeeper(hosts=given, external=True) if given else stack.enter_context(zookeeper_server())
+        server = server if monkey_patcher() else stack.enter_context(server.behind_proxy())
+        yield stack.enter_context(server.for_test()) if given else server
+
+
+@pytest.fixture(autouse=True)
+def _session_zookeeper_healed(request: pytest.FixtureRequest) -> Iterator[None]:
+    if "session_zookeeper" not in request.fixturenames:
+        yield
+        return
+    service = request.node.stash[ZOOKEEPER_IN_USE] = request.getfixturevalue("session_zookeeper")
+    service._begin_report()
+    yield
+    if not monkey_patcher():
+        service.heal()

@@ -1,14 +1,13 @@
 """The plugin's hooks: they collect `scenarios/` as tests, skip impossible tests, and add diagnostics to failed ones."""
 
-import warnings
-from collections.abc import Generator, Iterable
+from collections.abc import Callable, Generator, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from brokerdemo.pytest_plugin import summary
-from brokerdemo.pytest_plugin.plugin import IN_USE, VARIANT, chosen_like_kafka, external_options
+from brokerdemo.pytest_plugin.plugin import IN_USE, VARIANT, ZOOKEEPER_IN_USE, chosen_like_kafka, external_options
 
 if TYPE_CHECKING:
     from brokerdemo.scenario.declare import Scenario
@@ -133,32 +132,33 @@ def pytest_runtest_makereport(
         if found is not None:
             del item.stash[IN_USE]
         return report
+    if report.failed and (zookeeper := item.stash.get(ZOOKEEPER_IN_USE, None)) is not None:
+        _add_report(
+            item, report, "zookeeper", lambda test, reports: zookeeper._explain(test, report.longreprtext, reports)
+        )
     if found is None and "session_brokers" in getattr(item, "fixturenames", ()):
         found = item.session.stash.get(IN_USE, None)
     if found is not None and call.when == "call":
         crashes = [crash for service in found.services for crash in service._take_crashes()]
         if report.passed and not item.stash.get(VARIANT, ""):  # an explored fault may allow a service to exit
             for crash in crashes:
-                _warn(item, f"a service crashed during this test: {crash}")
-    if not report.failed or found is None:
-        return report
-    try:
-        reports = item.config.rootpath / item.config.getoption("--brokers-report")
-        text = found.explain(item.nodeid + item.stash.get(VARIANT, ""), reports, report.longreprtext)
-    except Exception as error:
-        text = f"the cluster state could not be read: {error!r}"
-    if item.config.getoption("--brokers-keep"):
-        text += f"\n{summary.kept(found.name)}"
-    report.sections.append(("brokers", text))
+                summary.warn_of_test(item, f"a service crashed during this test: {crash}")
+    if report.failed and found is not None:
+        kept = f"\n{summary.kept(found.name)}" if item.config.getoption("--brokers-keep") else ""
+        _add_report(
+            item, report, "brokers", lambda test, reports: found.explain(test, reports, report.longreprtext), kept
+        )
     return report
 
 
-def _warn(item: pytest.Item, text: str) -> None:
-    """Add a warning to pytest's summary. The test has already passed, so `-W error` only shows it."""
+def _add_report(
+    item: pytest.Item, report: pytest.TestReport, title: str, explain: Callable[[str, Path], str], ending: str = ""
+) -> None:
+    """Add a section to the report of a failed test. `explain` gets the test's id and the directory for reports."""
     try:
-        item.warn(pytest.PytestWarning(text))
-    except pytest.PytestWarning as warning:
-        message = warnings.WarningMessage(warning, type(warning), str(item.path), (item.location[1] or 0) + 1)
-        item.ihook.pytest_warning_recorded.call_historic(
-            kwargs={"warning_message": message, "when": "runtest", "nodeid": item.nodeid, "location": None}
-        )
+        reports = item.config.rootpath / item.config.getoption("--brokers-report")
+        text = explain(item.nodeid + item.stash.get(VARIANT, ""), reports)
+    except Exception as error:
+        text = f"the cluster state could not be read: {error!r}"
+    if text:
+        report.sections.append((title, text + ending))

@@ -13,6 +13,7 @@ import pytest
 if TYPE_CHECKING:
     from brokerdemo.external.commands import ExternalOptions
     from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
+    from brokerdemo.harness.zookeeper.fixture import ZooKeeper
 
 
 def _why_unsupported() -> str:
@@ -31,6 +32,8 @@ else:
     pytest_plugins = [f"brokerdemo.pytest_plugin.{name}" for name in ("summary", "hooks", "fixtures", "explore_marker")]
     IN_USE: "pytest.StashKey[Brokers]" = pytest.StashKey()
     """The cluster of a test, and in the session's stash that of `session_brokers`."""
+    ZOOKEEPER_IN_USE: "pytest.StashKey[ZooKeeper]" = pytest.StashKey()
+    """The coordination service of a test."""
     VARIANT = pytest.StashKey[str]()
     """A suffix for the report directory, which distinguishes the runs of a test under the `explore` marker."""
 

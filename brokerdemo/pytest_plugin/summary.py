@@ -1,6 +1,7 @@
 """The lines that the plugin adds to the end of pytest's output, also from xdist workers."""
 
 import sys
+import warnings
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
@@ -31,6 +32,17 @@ def warn_now(config: pytest.Config, text: str) -> None:
         add(config, line)
         with uncaptured(config):
             print(f"\n{line}", file=sys.stderr, flush=True)
+
+
+def warn_of_test(item: pytest.Item, text: str) -> None:
+    """Add a warning about a test to pytest's summary. The test has already passed, so `-W error` only shows it."""
+    try:
+        item.warn(pytest.PytestWarning(text))
+    except pytest.PytestWarning as warning:
+        message = warnings.WarningMessage(warning, type(warning), str(item.path), (item.location[1] or 0) + 1)
+        item.ihook.pytest_warning_recorded.call_historic(
+            kwargs={"warning_message": message, "when": "runtest", "nodeid": item.nodeid, "location": None}
+        )
 
 
 def uncaptured(config: pytest.Config) -> AbstractContextManager[object]:

@@ -22,3 +22,8 @@ def brokers() -> None:
 @pytest.fixture
 def zookeeper() -> None:
     pytest.fail(UNSUPPORTED, pytrace=False)
+
+
+@pytest.fixture(scope="session")
+def session_zookeeper() -> None:
+    pytest.fail(UNSUPPORTED, pytrace=False)

@@ -12,6 +12,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
+from pathlib import Path
 from typing import Generic, Self, TypeVar
 
 import trio
@@ -24,6 +25,7 @@ from brokerdemo.harness.zookeeper.history import Call, History
 from brokerdemo.harness.zookeeper.members import Members
 from brokerdemo.harness.zookeeper.points import ZooKeeperPoint, name_and_path
 from brokerdemo.harness.zookeeper.proxy import Lose, Proxy
+from brokerdemo.harness.zookeeper.recent_traffic import RecentTraffic, session_name
 from brokerdemo.kafka.request_faults import KILL_CLIENT_AFTER_MS, Action
 from brokerdemo.plurals import plural
 from coordination import connect_string
@@ -41,6 +43,9 @@ class Injector:
         self.chroot = ""
         """The chroot of the current test."""
         self.armed: list[ZooKeeperFault] = []
+        self.recent = RecentTraffic()
+        self.logs: dict[str, Path] = {}
+        """The log of each server that the fixture has started, by a name for its copy."""
         self._upstream = connect_string.parse(hosts)
         self._earlier_sessions: set[int] = set()
         self._known_sessions: set[int] = set()  # including those that have ended
@@ -64,7 +69,7 @@ class Injector:
             except Exception as error:
                 self._started.set_exception(error)
                 return
-            self._proxy.is_recording = False
+            self._proxy.is_recording, self._proxy.recent = False, self.recent
             self._proxy.before_request = self._before_request
             self._proxy.before_reply = self._before_reply
             self._started.set_result(trio.lowlevel.current_trio_token())
@@ -72,6 +77,7 @@ class Injector:
     def control(self, members: Members) -> None:
         """Make the processes behind the proxy available for faults."""
         self.members, self._proxy.responsive_hosts = members, members.responsive_hosts
+        members.note_fault, self.logs = self.recent.note_fault, members.logs()
 
     def _note_sessions(self) -> None:
         self._known_sessions.update(islice(reversed(self._proxy.history.sessions), 1))  # only the newest can be unknown
@@ -79,6 +85,19 @@ class Injector:
     def begin_test(self, chroot: str) -> None:
         """Exempt the clients that earlier tests have left running."""
         self.chroot, self._earlier_sessions = chroot, set(self._proxy.history.sessions)
+        self.recent.clear()
+
+    def describe_sessions(self) -> list[str]:
+        """Return a line for each session of the current test that the proxy has not seen end."""
+        ports = {one.session: one.server_port for one in set(self._proxy.connections) if one.server_port}
+        lines = []
+        for session_id, session in dict(self._proxy.history.sessions).items():
+            if session_id not in self._earlier_sessions:
+                member = self.members and self.members.at_port(ports.get(session_id))
+                state = "no connection" if session_id not in ports else f"at member {member}" if member else "connected"
+                cut = ", cut off" if self._proxy.is_cut(session_id) else ""
+                lines.append(f"{session_name(session_id)}: timeout {session.timeout_ms} ms, {state}{cut}")
+        return lines
 
     def _explain_missing_session(self, client: object) -> str:
         session_id = _session_id(client)
@@ -112,6 +131,7 @@ class Injector:
 
         async def interrupt_all() -> None:
             for session_id in sessions:
+                self.recent.note_fault(f"{'expire' if expire else 'disconnect'} {session_name(session_id)}")
                 if expire:
                     await self._proxy.expire(session_id)
                 else:
@@ -136,6 +156,7 @@ class Injector:
         session_id = None if client is None else self.session_of(client)
 
         async def cut() -> None:
+            self.recent.note_fault(f"cut {'all clients' if session_id is None else session_name(session_id)}")
             self._proxy.cut(session_id)
 
         self._run(cut)
@@ -145,6 +166,8 @@ class Injector:
         """End these cuts, or by default all."""
 
         async def heal() -> None:
+            if cuts:
+                self.recent.note_fault("end the cut")
             self._proxy.heal(*cuts)
 
         self._run(heal)
@@ -195,6 +218,7 @@ class Injector:
     async def _inject(self, fault: "ZooKeeperFault", call: Call) -> None:
         point = fault.point
         fault.struck += 1
+        self.recent.note_fault(f"{point} strikes {session_name(call.session)}")
         if point.action is Action.DELAY:
             await trio.sleep(point.ms / 1000)
             return

@@ -5,7 +5,8 @@ import os
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from brokerdemo.errors import ClusterError, Code
@@ -42,6 +43,9 @@ class ZooKeeper:
     """The connect string without the proxy, for clients that no fault may affect."""
     proxy_hosts: str = ""
     """The connect string of the proxy on the loopback interface. Faults affect only its clients."""
+    _logs: dict[str, Path] = field(default_factory=dict, repr=False, compare=False)
+    _outside: dict[str, int] = field(default_factory=dict, repr=False, compare=False)
+    """The last zxid that has changed each znode outside the tests' chroots."""
 
     def __post_init__(self) -> None:
         self.direct_hosts, self.proxy_hosts = self.direct_hosts or self.hosts, self.proxy_hosts or self.hosts
@@ -94,17 +98,20 @@ class ZooKeeper:
         injector = self._require_injector()
         return LastingFault(lambda: injector.cut(client), injector.heal, "cut")
 
-    def kill(self, target: object) -> int:
-        """Kill one member with SIGKILL, and return its id. Use `leader` to wait for the election."""
-        (member,) = self.kill_together(self._select_one(target))
+    def kill(self, target: object, *, lose_disk: bool = False) -> int:
+        """Kill one member with SIGKILL, and return its id. Use `leader` to wait for the election.
+
+        With `lose_disk`, its data is deleted too.
+        """
+        (member,) = self.kill_together(self._select_one(target), lose_disk=lose_disk)
         return member
 
-    def kill_together(self, *targets: object) -> tuple[int, ...]:
+    def kill_together(self, *targets: object, lose_disk: bool = False) -> tuple[int, ...]:
         """Kill several members, and return their ids. Without `"leader", "follower"`, three members have no quorum."""
         if not targets:
             raise ValueError("kill_together() needs targets, such as 'leader', 'follower' or 'all'")
         members = self._select(*targets)
-        self._require_members().kill(members)
+        self._require_members().kill(members, lose_disk=lose_disk)
         return tuple(members)
 
     def pause(self, target: object) -> int:
@@ -118,6 +125,7 @@ class ZooKeeper:
         if isinstance(target, str) and target.endswith(("leader", "follower", "observer")):
             raise ValueError(f"resume({target!r}): a paused member has no role; use the id that `pause` has returned")
         self._require_members().resume(self._select(target))
+        self._restore_chroot()
 
     def paused(self, target: object) -> "LastingFault[int]":
         """Return a context manager that pauses one member on entry, yields its id, and resumes it on exit."""
@@ -125,9 +133,22 @@ class ZooKeeper:
 
         return LastingFault(lambda: self.pause(target), self.resume, "paused")
 
-    def restart(self, target: object) -> None:
-        """Restart running members or start dead ones, with their data. If there is a quorum, wait until they serve."""
-        self._require_members().revive(list(self.kill_together(target)))
+    def restart(self, target: object, *, clean: bool = False) -> None:
+        """Restart running members or start dead ones. If there is a quorum, wait until they serve.
+
+        With `clean`, they start without their data. `restart("all", clean=True)` leaves only an empty chroot, and as
+        ZooKeeper does, the members then reject each client that has seen a later zxid than theirs.
+        """
+        self._require_members().revive(list(self.kill_together(target, lose_disk=clean)))
+        self._restore_chroot()
+
+    def _restore_chroot(self) -> None:
+        """Create the test's chroot again after a loss of data, so that new clients find an empty tree."""
+        injector = self._require_injector()
+        if injector.chroot and injector.members and injector.members.has_lost_data and injector.members.has_quorum:
+            with _connected(injector.members.responsive_hosts(), randomize_hosts=False) as client:
+                client.ensure_path(injector.chroot)
+            injector.members.has_lost_data = False
 
     def heal(self) -> None:
         """End all cuts and pauses, start the dead members, and wait until every member serves."""
@@ -135,6 +156,7 @@ class ZooKeeper:
         injector.heal()
         if injector.members:
             injector.members.revive(self._select("all"))
+            self._restore_chroot()
 
     def members(self) -> dict[int, str]:
         """Return each member's state by id: its role, or else `looking`, `read-only`, `paused` or `dead`."""
@@ -210,32 +232,20 @@ class ZooKeeper:
         is_local = all(is_loopback(host) for host, _port in connect_string.parse(self.hosts).addresses)
         with Injector(self.hosts) as injector:
             proxied = replace(self, hosts=injector.hosts if is_local else self.hosts, proxy_hosts=injector.hosts)
-            _INJECTORS[proxied._injector_key] = injector
+            _INJECTORS[proxied._injector_key], injector.logs = injector, self._logs
             try:
                 yield proxied
             finally:
                 del _INJECTORS[proxied._injector_key]
 
     @contextmanager
-    def for_test(self) -> Iterator["ZooKeeper"]:
+    def for_test(self, warn: Callable[[str], None] = lambda text: None) -> Iterator["ZooKeeper"]:
         """Create a chroot for one test, and yield a `ZooKeeper` that points to it.
 
         Afterwards the chroot is deleted as far as possible. ACLs or a client that is still writing may leave znodes
-        behind, but no later test sees them.
+        behind, but no later test sees them. `warn` is called if the test has changed znodes outside its chroot.
         """
-        from kazoo.client import KazooClient
-        from kazoo.exceptions import KazooException
-        from kazoo.handlers.threading import KazooTimeoutError
-
-        client: Any = KazooClient(self.direct_hosts)  # type: ignore[no-untyped-call]
-        try:
-            client.start()
-        except KazooTimeoutError:
-            why = "it is down, or clients that earlier tests did not stop have used up its maxClientCnxns"
-            do = "check the address, and call stop() on each client at the end of its test"
-            what = f"ZooKeeper at {self.direct_hosts} accepts no connection"
-            raise ClusterError(Code.NOT_FOUND, what, why, do) from None
-        try:
+        with _connected(self.direct_hosts) as client:
             self._tests += 1
             root = client.create(f"/pytest-{os.getpid()}-{self._tests}-", sequence=True)  # pids repeat across runs
             if injector := _INJECTORS.get(self._injector_key):
@@ -252,15 +262,68 @@ class ZooKeeper:
                 self.heal()
                 if injector.members:
                     client.start()
-            paths = [root]
-            for path in paths:  # one pass, so that a client that keeps writing cannot delay the end
-                with suppress(KazooException):
-                    paths += [f"{path}/{child}" for child in client.get_children(path)]
-            for deletion in [client.delete_async(path) for path in reversed(paths)]:
+            for deletion in [client.delete_async(path) for path in reversed(_tree(client, [root]))]:
                 deletion.wait()
-        finally:
-            client.stop()
-            client.close()
+            if not self.external and (changed := self._changes_outside_chroots(client)):
+                warn(
+                    f"a client has dropped the chroot of zookeeper.hosts, so later tests see its znodes: {changed[0]}; "
+                    "give it the chroot as its path or namespace, or share a server on purpose with `session_zookeeper`"
+                )
+
+    def _changes_outside_chroots(self, client: Any) -> list[str]:
+        """Return the znodes outside the tests' chroots that were created or changed since the last call."""
+        tops = [
+            f"/{name}" for name in client.get_children("/") if name != "zookeeper" and not name.startswith("pytest-")
+        ]
+        zxids = {path: stat.mzxid for path in _tree(client, tops) if (stat := client.exists(path))}
+        changed = sorted(path for path, _ in zxids.items() - self._outside.items())
+        self._outside.clear()
+        self._outside.update(zxids)
+        return changed
+
+    def _begin_report(self) -> None:
+        """Forget the faults and requests of earlier tests."""
+        if injector := _INJECTORS.get(self._injector_key):
+            injector.recent.clear()
+
+    def _explain(self, test: str, failure: str, reports: Path) -> str:
+        """Save and return the report of a failed test. Return "" if there is no proxy, as with gevent."""
+        if (injector := _INJECTORS.get(self._injector_key)) is None:
+            return ""
+        from brokerdemo.harness.zookeeper.failure_report import explain
+
+        return explain(injector, test, failure, reports)
+
+
+@contextmanager
+def _connected(hosts: str, **options: Any) -> Iterator[Any]:
+    """Yield a started kazoo client. Raise ClusterError if it cannot connect."""
+    from kazoo.client import KazooClient
+    from kazoo.handlers.threading import KazooTimeoutError
+
+    client: Any = KazooClient(hosts, **options)  # type: ignore[no-untyped-call]
+    try:
+        client.start()
+    except KazooTimeoutError:
+        why = "it is down, or clients that earlier tests did not stop have used up its maxClientCnxns"
+        do = "check the address, and call stop() on each client at the end of its test"
+        raise ClusterError(Code.NOT_FOUND, f"ZooKeeper at {hosts} accepts no connection", why, do) from None
+    try:
+        yield client
+    finally:
+        client.stop()
+        client.close()
+
+
+def _tree(client: Any, roots: list[str]) -> list[str]:
+    """Return these paths and their descendants, parents first."""
+    from kazoo.exceptions import KazooException
+
+    paths = list(roots)
+    for path in paths:  # one pass, so that a client that keeps writing cannot delay the end
+        with suppress(KazooException):
+            paths += [f"{path}/{child}" for child in client.get_children(path)]
+    return paths
 
 
 @contextmanager
@@ -274,7 +337,7 @@ def zookeeper_server(port: int = 0) -> Iterator[ZooKeeper]:
     with tempfile.NamedTemporaryFile("w", suffix=".properties") as properties:
         print("maxClientCnxns=0", file=properties, flush=True)
         with serve(options=["--props", properties.name], port=port) as server:
-            yield ZooKeeper(server.connect)
+            yield ZooKeeper(server.connect, _logs={"server": server.output})
 
 
 @contextmanager

@@ -1,7 +1,9 @@
 """The processes of the `zookeeper` fixture's ensemble: finds them by role, signals them, and waits for elections."""
 
+import shutil
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import TypeVar
 
 from brokerdemo.client import real_time as time
@@ -23,6 +25,13 @@ class Members:
         self._processes = dict(enumerate(processes, 1))
         self._voters = voters
         self._paused: set[int] = set()
+        self.note_fault: Callable[[str], None] = lambda text: None
+        self.has_lost_data = False
+        """True if a member has lost its disk, and the test's chroot may not have been created again yet."""
+
+    def logs(self) -> dict[str, Path]:
+        """Return the log of each member, by a name for its copy."""
+        return {f"member-{member}": process.output for member, process in self._processes.items()}
 
     def states(self) -> dict[int, str]:
         """Return each member's role, or else `dead`, `paused`, `looking` or `read-only`."""
@@ -85,20 +94,28 @@ class Members:
                 return [member]
         raise ValueError(f"there is no {'further ' if chosen else ''}{word} ({self.describe()})")
 
-    def kill(self, members: Iterable[int]) -> None:
+    def kill(self, members: Iterable[int], *, lose_disk: bool = False) -> None:
         for member in members:
-            self._processes[member].kill()
+            process = self._processes[member]
+            self.note_fault(f"kill member {member}{', and delete its data' if lose_disk else ''}")
+            process.kill()
             self._paused.discard(member)
+            if lose_disk:  # `myid` stays, because a deployment writes it with the configuration
+                shutil.rmtree(process.data_dir / "version-2", ignore_errors=True)
+                self.has_lost_data = True
 
     def pause(self, member: int) -> None:
         if self._fault_of(member) == "dead":
             raise ValueError(f"member {member} cannot be paused, because it is dead: restart it first")
+        self.note_fault(f"pause member {member}")
         self._processes[member].pause()
         self._paused.add(member)
 
     def resume(self, members: Iterable[int]) -> None:
         """Resume the members that are paused. If there is a quorum, wait until the ensemble serves."""
         for member in members:
+            if member in self._paused:
+                self.note_fault(f"resume member {member}")
             self._processes[member].resume()
             self._paused.discard(member)
         if self.has_quorum:
@@ -108,6 +125,7 @@ class Members:
         """Start the members that are dead, and then continue as `resume` does."""
         for member in members:
             if not self._processes[member].is_running:
+                self.note_fault(f"start member {member}")
                 self._processes[member].start()
         self.resume(members)
         for member in members:

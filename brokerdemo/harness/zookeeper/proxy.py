@@ -20,6 +20,7 @@ from typing import NamedTuple
 import trio
 
 from brokerdemo.harness.zookeeper.history import SERVER, Call, History, Session, operations_of
+from brokerdemo.harness.zookeeper.recent_traffic import RecentTraffic
 from coordination import connect_string
 from coordination.client.close_session import close_session
 from coordination.errors import RemoteProtocolError
@@ -54,6 +55,8 @@ class Proxy:
         """Called after a reply is recorded, and before it is forwarded to the program."""
         self.after_reply: Hook | None = None
         """Called after a reply has been forwarded."""
+        self.recent: RecentTraffic | None = None
+        """If set, gets every frame, even if `is_recording` is False."""
         self.is_recording = True
         """If False, only sessions are recorded, and requests are neither held nor passed to a hook."""
         self.held: set[str] = set()
@@ -342,6 +345,8 @@ class _Connection:
 
     async def _forward_request(self, request: _Piece) -> None:
         xid, opcode = request.header
+        if xid is not None and self._proxy.recent:
+            self._proxy.recent.add_frame(self.session, request.data, is_request=True)
         if xid is not None and opcode is not None and (call := self._decode(xid, opcode, request.data)):
             await self._server.flush()
             self._is_held = True  # other tasks see this only if a hook waits
@@ -382,11 +387,13 @@ class _Connection:
                         self._record_session(reply.data, port)
                     elif reply.is_frame:
                         call = self._record_reply(reply.data)
-                is_first = False
+                is_handshake, is_first = is_first, False
                 if call:
                     await self._client.flush()
                     await self._call_hook(self._proxy.before_reply, call)
                 self._proxy.on_change()
+                if reply.is_frame and not is_handshake and self._proxy.recent:
+                    self._proxy.recent.add_frame(self.session, reply.data, is_request=False)
                 self._client.write(reply)
                 if call and self._proxy.after_reply:
                     await self._client.flush()
@@ -395,6 +402,11 @@ class _Connection:
 
     def _record_session(self, reply: bytes, port: int) -> None:
         connected, sessions = decode_connect_response(reply, LENGTH_BYTES, len(reply)), self._history.sessions
+        if self._proxy.recent:
+            news = "has reconnected" if self.session else "has begun"
+            self._proxy.recent.note(
+                connected.session_id or self.session, news if connected.timeout_ms > 0 else "has expired"
+            )
         if connected.timeout_ms > 0:
             self.session = connected.session_id
             self.server_port = None if self._has_client_closed else port

@@ -154,3 +154,14 @@ def test_a_new_client_can_read_without_a_quorum(zookeeper, connect):
 def test_a_wrong_call_says_what_to_write(zookeeper, method, arguments, message):
     with pytest.raises((TypeError, ValueError), match=message):
         getattr(zookeeper, method)(*arguments)
+
+
+def test_the_ensemble_comes_back_empty(zookeeper, connect):
+    old = connect()
+    for _ in range(20):
+        old.create("/job-", sequence=True)
+    zookeeper.restart("follower", clean=True)
+    assert len(connect().get_children("/")) == 20, "one member gets its data back from the leader"
+    zookeeper.restart("all", clean=True)
+    assert connect().get_children("/") == []
+    assert not old.connected, "it has seen a later zxid than the members"

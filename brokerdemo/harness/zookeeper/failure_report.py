@@ -1,0 +1,45 @@
+"""The diagnostics for a failed test of the `zookeeper` fixture: a section in pytest's report, a page and the logs."""
+
+from contextlib import suppress
+from pathlib import Path
+
+from brokerdemo.harness.fixtures.evidence_folder import folder_for, keep_end
+from brokerdemo.harness.zookeeper.faults import Injector
+from brokerdemo.observe import sequence_diagram
+from brokerdemo.observe.sequence_diagram import Section
+from brokerdemo.observe.visible_text import visible_line
+
+REQUESTS = "The last requests"
+
+
+def explain(injector: Injector, test: str, failure: str, reports: Path) -> str:
+    """Save the report and the servers' logs in a subdirectory of `reports`, and return the report."""
+    members = injector.members.states() if injector.members else {}
+    texts = {
+        "The faults": injector.recent.faults or ["none were injected"],
+        "When the test failed": [
+            *(f"member {member}: {state}" for member, state in members.items()),
+            *(injector.describe_sessions() or ["no client had a session through zookeeper.hosts"]),
+        ],
+    }
+    requests = injector.recent.messages(injector.chroot)
+    diagram = sequence_diagram.render(requests, width=110, unicode=False)
+    report = "\n".join(
+        line
+        for title, body in (texts | {REQUESTS: diagram}).items()
+        if body
+        for line in (f"{title}:", *(f"  {visible_line(line)}" for line in body))
+    )
+    sections = [Section("The failure", failure), *(Section(title, "\n".join(body)) for title, body in texts.items())]
+    sections += [Section(REQUESTS, messages=requests)] if requests else []
+    try:
+        folder = folder_for(test, reports, failure)
+        page = sequence_diagram.page(test, sections, "failed")
+        (folder / "zookeeper.html").write_text(page, encoding="utf-8", errors="backslashreplace")
+        (folder / "zookeeper.txt").write_text(f"{report}\n", encoding="utf-8", errors="backslashreplace")
+    except OSError as error:
+        return f"{report}\nzookeeper.html and the logs could not be saved: {error}"
+    for name, log in injector.logs.items():
+        with suppress(OSError):
+            keep_end(log, folder / f"{name}.log")
+    return f"{report}\nzookeeper.html{' and logs' if injector.logs else ''}: {folder}"

@@ -1,0 +1,71 @@
+"""The report of a failed `zookeeper` test, clients that drop the chroot, and `session_zookeeper`."""
+
+import re
+
+from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
+
+TESTS = """
+import pytest
+from kazoo.client import KazooClient
+
+
+def connect(request, hosts):
+    client = KazooClient(hosts)
+    client.start()
+    request.addfinalizer(client.close)
+    request.addfinalizer(client.stop)
+    return client
+
+
+@pytest.mark.parametrize("path", ["/jobs/1", "/jobs/2"])
+def test_without_the_chroot(zookeeper, request, path):
+    connect(request, zookeeper.hosts.partition("/")[0]).ensure_path(path)
+
+
+def test_with_the_chroot(zookeeper, request):
+    connect(request, zookeeper.hosts).create("/mine")
+
+
+@pytest.mark.brokers(coordination=1)
+def test_fails(zookeeper, request):
+    client = connect(request, zookeeper.hosts)
+    client.create("/lock", b"s3cr" + b"et", ephemeral=True)
+    assert client.exists("/other") is None
+    zookeeper.kill(1)
+    assert 1 + 1 == 3
+
+
+@pytest.fixture(scope="session")
+def service(session_zookeeper, request):
+    assert "/" not in session_zookeeper.hosts
+    return connect(request, session_zookeeper.hosts)
+
+
+def test_the_service_is_cut_off(service, session_zookeeper):
+    service.create("/kept")
+    session_zookeeper.cut(service).__enter__()
+
+
+def test_the_service_is_healed_and_keeps_its_znodes(service):
+    assert service.exists_async("/kept").get(timeout=5)
+"""
+
+
+def test_the_fixtures_in_a_users_suite(project):
+    (project / "pyproject.toml").write_text("")
+    (project / "test_it.py").write_text(TESTS)
+    _, out = run(project, *PLAIN)
+    assert "1 failed, 5 passed, 2 warnings" in out
+    assert re.findall(r"dropped the chroot .* its znodes: (\S+);", out) == ["/jobs", "/jobs/2"]
+    section = out.partition("- zookeeper -")[2]
+    assert re.search(r"The faults:\n +[\d.]+ s  kill member 1\n", section)
+    assert "member 1: dead" in section
+    assert re.search(r"session 0x\w+: timeout \d+ ms, no connection", section)
+    assert "create /lock (ephemeral) -> ok" in section
+    assert "exists /other -> NoNode" in section
+    assert "/mine" not in section, "that was an earlier test"
+    assert "s3cret" not in out
+    folder = project / "brokers-report" / "test_it.py-test_fails"
+    assert (folder / "member-1.log").stat().st_size > 0
+    assert "kill member 1" in (folder / "zookeeper.html").read_text()
+    assert "assert (1 + 1) == 3" in (folder / "test.txt").read_text()
