@@ -170,6 +170,7 @@ class ClusterContext:
             coordination_leader=coordination_leader[0] if coordination_leader else None,
             coordinators=coordinators,
             remote=frozenset(self.remote_brokers.seen),
+            racks={b.broker_id: b.options["rack"] for b in brokers.values() if b.options["rack"]},
         )
 
     async def _coordinators(self, names: set[str]) -> dict[str, int]:

@@ -26,7 +26,7 @@ COORDINATION: Coordination = "coordination"
 
 Kind: TypeAlias = Literal[
     "ids", "controller", "leader", "follower", "random", "all", "dead",
-    "coordination", "coordination-leader", "coordination-follower", "coordinator",
+    "coordination", "coordination-leader", "coordination-follower", "coordinator", "rack",
 ]  # fmt: skip
 _WORDS: dict[str, Kind] = {
     "controller": "controller",
@@ -45,6 +45,7 @@ _WORDS: dict[str, Kind] = {
 _PARTITION = re.compile(r"(leader|follower):([A-Za-z0-9._-]{1,249})/(\d{1,6})")
 _MEMBER = re.compile(r"(?:coordination|zk):(\d{1,3})")
 _COORDINATOR = "coordinator:"
+_RACK = "rack:"
 _RANGE = re.compile(r"(\d{1,6})(?:-(\d{1,6}))?")
 ELECTION_S = 5.0
 
@@ -67,7 +68,7 @@ class Part:
     partition: int = -1
     excluded: bool = False
     name: str = ""
-    """For `coordinator:NAME`: the consumer group or the transactional id."""
+    """For `coordinator:NAME`: the consumer group or the transactional id. For `rack:NAME`: the rack."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +92,8 @@ class Candidates:
     """The brokers that the target `dead` selects: their process has exited, or is exiting."""
     remote: frozenset[int] = frozenset()
     """The brokers of other hosts, which no target can select."""
+    racks: Mapping[int, str] = field(default_factory=dict)
+    """The rack of each broker that has one."""
 
     def valid(self) -> list[str]:
         """Return every target that currently selects a process, for error messages and shell completion."""
@@ -103,6 +106,7 @@ class Candidates:
             names.append("dead")
         if self.leaders:
             names.append("leader")
+        names += [f"{_RACK}{rack}" for rack in sorted(set(self.racks.values()))]
         for (topic, partition), leader in sorted(self.leaders.items()):
             if topic in OWN_TOPICS:
                 continue
@@ -152,7 +156,7 @@ def _unreadable(piece: str) -> ClusterError:
         Code.NOT_FOUND,
         f"{piece!r} is not a target" + (f"; did you mean {near[0]}?" if near else ""),
         "a target is 3, 1-3, controller, leader, leader:TOPIC/0, follower:TOPIC/0,"
-        " coordinator:GROUP, random, coordination, dead or all;"
+        " coordinator:GROUP, rack:NAME, random, coordination, dead or all;"
         " !controller after it excludes one",
         "brokerdemo kill controller",
     )
@@ -165,6 +169,10 @@ def _part(piece: str) -> Part:
         return Part(_WORDS[piece])
     if piece.startswith(_COORDINATOR) and piece != _COORDINATOR:
         return Part("coordinator", name=piece.removeprefix(_COORDINATOR))
+    if piece.startswith(_RACK) and piece != _RACK:
+        return Part("rack", name=piece.removeprefix(_RACK))
+    if piece.startswith("client:"):
+        raise ClusterError(Code.NOT_FOUND, f"{piece!r} can only be the end of a link", "", f"brokerdemo cut {piece}")
     if parsed := _MEMBER.fullmatch(piece):
         return Part("coordination", ids=(int(parsed[1]),))
     if parsed := _PARTITION.fullmatch(piece):
@@ -226,6 +234,12 @@ def _resolve_part(part: Part, view: Candidates, rng: Chooser, taken: Sequence[Ta
             return part.ids
         case "all":
             return view.brokers
+        case "rack":
+            if members := [broker for broker in view.brokers if view.racks.get(broker) == part.name]:
+                return members
+            racks = ", ".join(sorted(set(view.racks.values())))
+            known = f"the racks are {racks}" if racks else "this cluster has none, see `up --racks`"
+            raise UnknownTargetError(f"no broker is in the rack {part.name!r}: {known}", view.valid())
         case "dead":
             return sorted(view.stopped)
         case "coordination":

@@ -141,6 +141,8 @@ class PageState:
         faults = [fault for fault in self._state.faults.values() if "peers" in fault]
         for fault in sorted(faults, key=lambda fault: fault.get("delay_ms", math.inf)):
             for peer in fault["peers"]:
+                if str(peer).startswith("client:"):
+                    continue  # the page draws one end for all clients
                 ends = " ".join(sorted(map(str, (fault["target"], peer))))
                 links[f"link {ends}"] = {"delay_ms": fault.get("delay_ms"), "one_way": fault["direction"] != "both"}
         for key, link in links.items():

@@ -249,6 +249,7 @@ class ExternalCluster:
             leaders={key: p.leader for key, p in partitions.items()},
             followers={key: tuple(b for b in p.isr if b != p.leader) for key, p in partitions.items()},
             coordination=(),
+            racks=self._metadata.racks,
             coordinators={name: broker for name, broker in coordinators.items() if broker is not None},
         )
         return [target for target in targets.find(wanted, view, self._rng) if isinstance(target, int)]

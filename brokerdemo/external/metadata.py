@@ -34,6 +34,7 @@ class StateFromMetadata:
     def __init__(self) -> None:
         self.state = ClusterState()
         self.addresses: dict[int, tuple[str, int]] = {}
+        self.racks: dict[int, str] = {}
         self.listed: set[int] = set()
         """The brokers in the latest response."""
         self.live: set[int] = set()
@@ -83,6 +84,7 @@ class StateFromMetadata:
 
     def _apply_brokers(self, response: MetadataResponse) -> Iterator[Event]:
         self.addresses |= {broker.node_id: (broker.host, broker.port) for broker in response.brokers}
+        self.racks |= {broker.node_id: broker.rack for broker in response.brokers if broker.rack}
         listed = {broker.node_id for broker in response.brokers}
         self.away -= listed - self.listed  # they are back, even if the restart command has not ended yet
         self.listed = listed

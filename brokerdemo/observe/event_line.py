@@ -208,6 +208,8 @@ def _about_brokers(e: "Event") -> str | None:
             return f"{e['znode']}: {_pairs(e['settings'])}"
         case "config_applied":
             return f"broker {e['broker']} {_changed(e)}"
+        case "login_rejected" | "connection_closed":
+            return f"broker {e['broker']}, client {e['client_id'] or 'without an id'}: {e['reason']}"
         case "config_rejected":
             return f"broker {e['broker']} {e['znode']}: {e['key']}={e['value']!r}: {e['reason']}"
     return None

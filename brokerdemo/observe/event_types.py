@@ -783,6 +783,25 @@ class ConfigApplied(Attributable):
     delay_ms: NotRequired[float]
 
 
+class LoginRejected(Attributable):
+    """A broker has rejected a client's SASL login. It reports the same client and reason at most once a second."""
+
+    event: Literal["login_rejected"]
+    broker: int
+    client_id: str
+    reason: str
+
+
+class ConnectionClosed(Attributable):
+    """A broker has closed a client's connection. It reports the same client and reason at most once a second."""
+
+    event: Literal["connection_closed"]
+    broker: int
+    client_id: str
+    """Empty if the client has not sent its id yet, as after a failed TLS handshake."""
+    reason: str
+
+
 class ConfigRejected(Attributable):
     """A broker has rejected an invalid value in a znode. A setting keeps its last valid value."""
 
@@ -1086,6 +1105,7 @@ BrokerEvent: TypeAlias = (
     | BrokerStopping | ControllerElected | ControllerResigned | LeaderStarted | FollowerStarted | IsrChanged
     | LogTruncated | LogDiscarded | SessionGivenUp
     | GroupResumed | GroupStoodStill | ConfigApplied | ConfigRejected | RequestFaultStruck
+    | LoginRejected | ConnectionClosed
 )  # fmt: skip
 ControllerEvent: TypeAlias = (
     BrokerLost | AssignmentPlanned | AssignmentWritten | ReplicaMovesScheduled | ReplicaMovesFinished

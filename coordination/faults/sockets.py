@@ -26,7 +26,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from functools import cache, lru_cache, partial
 from ipaddress import IPv4Address
 from typing import Any
@@ -36,6 +36,8 @@ import trio
 FOREVER = float("inf")
 """The delay that represents a cut link."""
 CLIENTS = ""
+ONE_CLIENT = "client:"
+"""The prefix of a peer that is an external client with a known id. The faults of `CLIENTS` apply to it too."""
 """The peer name for connections that do not come from one of the cluster's processes."""
 FULL_PAUSE_S = 0.005
 RECEIVE_BYTES = 65536
@@ -82,6 +84,11 @@ def source_of(host: str, port: int) -> str:
     if port in SOURCE_PORTS and _is_here(host):
         return str(port - port % SOURCE_PORTS_EACH)
     return CLIENTS
+
+
+def is_one_client(peer: object) -> bool:
+    """Return True for a peer such as `client:shop`."""
+    return isinstance(peer, str) and peer.startswith(ONE_CLIENT)
 
 
 def accept(listener: socket.socket) -> tuple[socket.socket, Any]:
@@ -177,7 +184,7 @@ class HeldOutput:
     def __init__(self, connection: TcpSocket, network: "Network") -> None:
         self._connection: socket.socket = connection
         self._network = network
-        self._peer = connection.peer
+        self.peer = connection.peer
         self._queue: deque[tuple[float, float, bytes | None]] = deque()
         """The held output, as (send time, jitter factor, data). None as the data marks the end of the stream."""
         self._closing = False
@@ -214,7 +221,7 @@ class HeldOutput:
 
         Returns 0 once the queue is empty and the fault is over or the socket is closed.
         """
-        link = self._network.link(self._peer)
+        link = self._network.link(self.peer)
         while self._queue:
             sent_s, jitter, data = self._queue[0]
             due_s = sent_s + link.send_s + jitter * link.jitter_s
@@ -263,7 +270,13 @@ class Network:
 
     def link(self, peer: int | str) -> Link:
         """Return the current faults of the link to `peer`."""
-        return self._links.get(peer, HEALTHY)
+        if not self._links:
+            return HEALTHY
+        link = self._links.get(peer, HEALTHY)
+        if is_one_client(peer):
+            shared = self._links.get(CLIENTS, HEALTHY)
+            return Link(*map(max, astuple(link), astuple(shared)))
+        return link
 
     def apply(self, faults: list[dict[str, Any]] | None) -> None:
         """Replace all network faults. Each entry has the affected `peers` and the fields of `Link`."""
@@ -401,8 +414,26 @@ class Network:
     async def wait_readable(self, connection: TcpSocket) -> None:
         """Wait until `connection` is readable. For an external client on a cut link, also wait until it heals."""
         await trio.lowlevel.wait_readable(connection)
-        if connection.peer == CLIENTS and self.link(CLIENTS).receive_s == FOREVER:
-            await self._until(lambda: self.link(CLIENTS).receive_s != FOREVER)
+        if self._links:
+            await self._wait_while_client_is_cut(connection)
+
+    async def identify(self, connection: TcpSocket, client_id: str) -> None:
+        """Apply the faults of the client with this id to an external client's connection. Wait while it is cut."""
+        if _is_external(connection.peer):
+            with self.changed:
+                connection.peer = ONE_CLIENT + client_id
+                if connection.held is not None:
+                    connection.held.peer = connection.peer
+                self._hold(connection)
+            await self._wait_while_client_is_cut(connection)
+
+    async def _wait_while_client_is_cut(self, connection: TcpSocket) -> None:
+        if _is_external(connection.peer) and self.link(connection.peer).receive_s == FOREVER:
+            await self._until(lambda: self.link(connection.peer).receive_s != FOREVER)
+
+
+def _is_external(peer: int | str) -> bool:
+    return peer == CLIENTS or is_one_client(peer)
 
 
 class TcpStream(trio.abc.Stream):

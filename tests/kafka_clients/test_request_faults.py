@@ -451,6 +451,7 @@ def test_a_broker_closes_an_idle_connection(brokers):
     topic = brokers.topic("idle", partitions=1)
     brokers.configure("cluster", {"connections.max.idle.ms": "300"})
     assert asyncio.run(seconds_until_closed()) >= 0.3
+    assert brokers.event("connection_closed")["reason"] == "idle for longer than connections.max.idle.ms=300"
     with brokers.on("Produce").delay("600ms"):  # a connection that awaits a response is not idle
         assert send(producer(brokers), topic, b"a") == [None]
     assert stored(brokers, topic) == [b"a"]

@@ -93,7 +93,7 @@ def test_commands_for_administrators_log_in(brokers: Brokers, tmp_path: Path, ru
     "wrong",
     [{"sasl.password": "guess"}, {"sasl.username": "nobody"}, {"sasl.mechanism": "PLAIN", "sasl.password": "?"}],
 )
-def test_a_wrong_password_is_rejected(brokers: Brokers, wrong: dict[str, str]) -> None:
+def test_a_wrong_password_is_rejected(brokers: Brokers, wrong: dict[str, str], tmp_path) -> None:
     errors: list[Any] = []
     settings: dict[str, Any] = {**brokers.secure_settings, **wrong, "group.id": "g", "log_level": 0}
     consumer = Consumer({**settings, "error_cb": errors.append})
@@ -101,6 +101,10 @@ def test_a_wrong_password_is_rejected(brokers: Brokers, wrong: dict[str, str]) -
         consumer.get_watermark_offsets(TopicPartition("demo", 0), timeout=1)
     consumer.close()
     assert "wrong user or password" in str(errors)
+    assert brokers.event("login_rejected", client_id="rdkafka")["reason"].endswith("wrong user or password")
+    report = brokers.explain("wrong password", tmp_path, "it has failed")
+    assert "rejected the login of client rdkafka: " in report
+    assert "no client had been rejected" not in report
 
 
 @pytest.mark.parametrize(("mechanism", "nth"), [("PLAIN", 1), ("SCRAM-SHA-256", 2)])

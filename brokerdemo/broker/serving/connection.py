@@ -20,6 +20,7 @@ from typing import Any, Protocol, TypeVar
 import trio
 
 from brokerdemo.broker.event_channel import Channel
+from brokerdemo.broker.serving.client_notices import ClientNotices
 from brokerdemo.broker.serving.request_log import RequestLog
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.client_ids import is_internal_client
@@ -128,6 +129,7 @@ class Apis(Protocol):
     """The part of `KafkaApis` that a connection uses."""
 
     channel: Channel
+    client_notices: ClientNotices
     request_log: RequestLog | None
 
 
@@ -193,9 +195,11 @@ class Connection:
             self._socket.close()
 
     def end(self, reason: str = "") -> None:
-        """Close the connection."""
+        """Close the connection. A `reason` is logged, and reported as an event."""
         if reason:
             self._apis.channel.log("info", "connection_ended", client=self._address, reason=reason)
+            if not self._is_broker:
+                self._apis.client_notices.connection_closed(self._client_id or "", reason)
         self.discard_requests()
         self._scope.cancel()
 
@@ -245,10 +249,17 @@ class Connection:
                 if monotonic() > yield_at_s:
                     await trio.lowlevel.checkpoint()
                     yield_at_s = monotonic() + TURN_MAX_S
+                if isinstance(event, Request) and event.client_id != self._client_id:
+                    await self._identify(event.client_id)
                 self._serve([event])
             while len(self._pending_responses) > UNANSWERED_MAX:
                 self._room = trio.Event()
                 await self._room.wait()
+
+    async def _identify(self, client_id: str | None) -> None:
+        """Learn the client id, which a network fault may name. Wait while this client is cut off."""
+        self._client_id = client_id
+        await network.identify(self._socket, client_id or "")
 
     def _receive(self) -> list[Event]:
         try:
@@ -295,7 +306,7 @@ class Connection:
 
     def _dispatch(self, request: Request, handler: Callable[[Request, PendingResponse], None]) -> None:
         """Call `handler`, or let the armed request faults decide whether and when it runs."""
-        pending, self._client_id = self._begin_response(request), request.client_id
+        pending = self._begin_response(request)
         if (serve := REQUEST_FAULTS.serve) is None:
             handler(request, pending)
         else:

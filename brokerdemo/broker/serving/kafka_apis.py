@@ -24,6 +24,7 @@ from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata.metadata_cache import MetadataCache
 from brokerdemo.broker.replicas.replica import Replica
 from brokerdemo.broker.replicas.replica_manager import ReplicaManager
+from brokerdemo.broker.serving.client_notices import ClientNotices
 from brokerdemo.broker.serving.connection import PendingResponse
 from brokerdemo.broker.serving.producer_activity import ProducerActivity
 from brokerdemo.broker.serving.request_log import RequestLog
@@ -102,9 +103,11 @@ class KafkaApis:
     commits: InOrder = field(default_factory=InOrder)
     sasl_users: Collection[str] = ()
     may_serve: Callable[[], bool] = field(init=False)
+    client_notices: ClientNotices = field(init=False)
 
     def __post_init__(self) -> None:
         self.may_serve = self.replica_manager.may_serve
+        self.client_notices = ClientNotices(self.channel)
 
     def features(self) -> Features:
         """Return the settings that ApiVersions reports. Their epoch rises with each change and with each restart."""

@@ -184,6 +184,8 @@ class SecureConnection(Connection):
         elif error is ErrorCode.NONE:
             nonce = secrets.token_urlsafe(24)
             self._exchange = Exchange(mechanism, self._security.password, nonce, self._security.salt_key)
+        else:
+            self._apis.client_notices.login_rejected(request.client_id or "", f"{mechanism[:40]}: {error.message}")
         self._begin_response(request).answer(SaslHandshakeResponse(error_code=error, mechanisms=MECHANISMS))
 
     def _authenticate(self, request: Request, pending: PendingResponse) -> None:
@@ -198,7 +200,9 @@ class SecureConnection(Connection):
             error = ErrorCode.SASL_AUTHENTICATION_FAILED
             message = f"{exchange.mechanism}: {failure}"
             pending.answer(SaslAuthenticateResponse(error_code=error, error_message=message, auth_bytes=b""))
-            self.end(message)
+            self._apis.channel.log("info", "connection_ended", client=self._address, reason=message)
+            self._apis.client_notices.login_rejected(request.client_id or "", message)
+            self.end()
             return
         if exchange.user:
             self._known, self._exchange = True, None

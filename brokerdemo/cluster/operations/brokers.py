@@ -69,6 +69,12 @@ async def restart(context: ClusterContext, request: Request) -> RestartReply:
         targets, _state = await context.find_targets(request.targets())
     except NoDeadBrokerError:
         return {"restarted": []}
+    if request.flag("clean") and any(isinstance(target, str) for target in targets):
+        raise ClusterError(
+            Code.USAGE, "the coordination service of a running cluster cannot be restarted without its data",
+            "the brokers' logs would belong to topics that no longer exist; nothing was restarted",
+            'zookeeper.restart("all", clean=True) in a test of the `zookeeper` fixture',
+        )  # fmt: skip
     restart = _Restart(context, request, request.ms("within_ms"))
     for server in context.coordination_servers:
         if server.name in targets:

@@ -22,11 +22,12 @@ from brokerdemo.cluster.lost_records import reporting_losses
 from brokerdemo.cluster.operations.conditions import not_recovered, wait_recovered
 from brokerdemo.cluster.operations.status import degraded
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
-from brokerdemo.cluster.processes.fault_table import BOTH, CLIENTS, IN, OUT
+from brokerdemo.cluster.processes.fault_table import BOTH, CLIENTS, IN, OUT, is_client_end
 from brokerdemo.cluster.replies import FaultsReply, HealReply, Reregistered, ResumeReply, TargetsReply
 from brokerdemo.cluster.targets import ELECTION_S, Target, VacantRoleError, brokers_among
 from brokerdemo.cluster.waiting import Timeout, retry, wait_until
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.observe.event_types import FaultCause
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import KINDS, LOSE_DISK, POWER_CUT
@@ -278,7 +279,7 @@ async def _begin_on_links(context: ClusterContext, request: Request, fields: Fau
     peers = await _find_ends(context, request.targets("peers")) if request.get("peers") is not None else []
     direction = OUT if request.flag("one_way") else BOTH
     brokers = sorted(context.brokers.by_id)
-    if targets == [CLIENTS] or (peers and not brokers_among(targets) and brokers_among(peers)):
+    if all(map(is_client_end, targets)) or (peers and not brokers_among(targets) and brokers_among(peers)):
         # Record the fault against the brokers at either end, because it is brokers that fail over.
         targets, peers = peers or list(brokers), targets
         direction = IN if direction == OUT else direction
@@ -295,7 +296,7 @@ async def _begin_on_links(context: ClusterContext, request: Request, fields: Fau
         peers = [other for other in everybody if other not in targets]
     links: dict[Target, FaultCause] = {}
     for target in targets:
-        known = [peer for peer in peers if peer != target and (peer != CLIENTS or not isinstance(target, str))]
+        known = [peer for peer in peers if peer != target and not (is_client_end(peer) and isinstance(target, str))]
         if not known:
             raise ClusterError(
                 Code.USAGE, f"there is no link between {target} and {_text(peers)}", "", f"brokerdemo {kind} 1 2"
@@ -306,11 +307,16 @@ async def _begin_on_links(context: ClusterContext, request: Request, fields: Fau
 
 
 async def _find_ends(context: ClusterContext, texts: list[str | int]) -> list[Target]:
-    """Resolve one end of a network fault. In addition to target expressions, it may name `clients`."""
+    """Resolve one end of a network fault. In addition to target expressions, it may name `clients` or `client:ID`."""
     pieces = [piece.strip() for text in texts for piece in str(text).split(",")]
-    rest: list[str | int] = [piece for piece in pieces if piece != CLIENTS]
-    targets = (await _find_targets(context, rest))[0] if rest else []
-    return [*targets, CLIENTS] if CLIENTS in pieces else targets
+    clients = list(dict.fromkeys(filter(is_client_end, pieces)))
+    for client in clients:
+        client_id = client.partition(":")[2]
+        if client != CLIENTS and (not client_id or is_internal_client(client_id)):
+            why = "it belongs to the cluster itself" if client_id else "write the client.id of its configuration"
+            raise ClusterError(Code.USAGE, f"{client!r} names none of your clients", why, "brokerdemo cut client:shop")
+    rest: list[str | int] = [piece for piece in pieces if piece not in clients]
+    return [*((await _find_targets(context, rest))[0] if rest else []), *clients]
 
 
 def _text(targets: list[Target]) -> str:

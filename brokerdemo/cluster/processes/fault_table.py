@@ -38,6 +38,11 @@ _Delay: TypeAlias = tuple[float, float]
 _NONE: Final = (0.0, 0.0)
 
 
+def is_client_end(end: Target) -> bool:
+    """Return True if the end of a link is `clients`, or one of them, such as `client:shop`."""
+    return end == CLIENTS or network.is_one_client(end)
+
+
 def network_rows(faults: Iterable[FaultInjected], ports: Mapping[Target, Sequence[int]]) -> dict[Target, Any]:
     """Compute the `network` part of the fault table from the active network faults.
 
@@ -55,14 +60,18 @@ def network_rows(faults: Iterable[FaultInjected], ports: Mapping[Target, Sequenc
     rows: dict[Target, list[dict[str, Any]]] = {}
     for process, peer in {pair for a, b in delays for pair in ((a, b), (b, a))}:
         (send_s, jitter_s), (receive_s, _) = delays.get((process, peer), _NONE), delays.get((peer, process), _NONE)
+        if network.is_one_client(process):
+            continue
         if process == CLIENTS:
             # The broker delays both directions for all clients. The prober only has to stop sending on a cut link.
             if network.FOREVER not in (send_s, receive_s):
                 continue
             send_s = send_s if send_s == network.FOREVER else 0.0
-        elif peer == CLIENTS and receive_s != network.FOREVER:
+        elif is_client_end(peer) and receive_s != network.FOREVER:
             send_s += receive_s  # external clients cannot delay requests, so delay the response by both
-        names = [network.CLIENTS] if peer == CLIENTS else [network.source(peer), *ports.get(peer, ())]
+        names: list[Target] = [network.CLIENTS if peer == CLIENTS else peer]
+        if not is_client_end(peer):
+            names = [network.source(peer), *ports.get(peer, ())]
         link_faults = {"peers": names, "send_s": send_s, "receive_s": receive_s, "jitter_s": jitter_s}
         rows.setdefault(PROBER if process == CLIENTS else process, []).append(link_faults)
     return dict(rows)

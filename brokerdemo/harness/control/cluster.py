@@ -60,7 +60,7 @@ class Cluster(ClusterObserver):
     Each scenario receives a `Cluster`. In pytest it is available as `brokers.aio`.
 
     A `target` is a broker id, or a string such as `"controller"`, `"leader:orders/0"`, `"follower:orders/0"`,
-    `"coordinator:GROUP"`, `"random"` or `"coordination"`. A duration is a string such as `"500ms"` or `"2s"`.
+    `"coordinator:GROUP"`, `"rack:NAME"`, `"random"` or `"coordination"`. A duration is a string such as `"500ms"`.
 
     Methods raise `ClusterError` if the cluster rejects the request, for example because the target does not exist.
     They raise `NotInTime` if the timeout `within` expires.
@@ -170,7 +170,7 @@ class Cluster(ClusterObserver):
         """Return a context manager that cuts network links on entry, yields the `Fault`, and heals them on exit.
 
         Args:
-            target: One end of the link: a target, or `"clients"` for all external Kafka clients.
+            target: One end of the link: a target, `"clients"` for all Kafka clients, or `"client:ID"` for one.
             peer: The other end. By default, all links of `target` are cut.
             one_way: Block only the traffic that `target` sends.
         """
@@ -182,7 +182,7 @@ class Cluster(ClusterObserver):
         """Return a context manager that adds latency to network links, yields the `Fault`, and heals them on exit.
 
         Args:
-            target: One end of the link: a target, or `"clients"` for all external Kafka clients.
+            target: One end of the link: a target, `"clients"` for all Kafka clients, or `"client:ID"` for one.
             peer: The other end, or None for all links of `target`.
             delay: The added latency in each direction, such as `"50ms"`.
             jitter: The maximum random variation of the latency. Must not exceed `delay`.
@@ -653,7 +653,7 @@ class Cluster(ClusterObserver):
 def _check_names_one(verb: str, target: int | str) -> None:
     """Raise ClusterError if `target` can match several processes, for methods that return a single `Fault`."""
     parts = [part for part in targets.parse(target) if not part.excluded]
-    if len(parts) > 1 or parts[0].kind == "all" or len(parts[0].ids) > 1:
+    if len(parts) > 1 or parts[0].kind in ("all", "rack") or len(parts[0].ids) > 1:
         do = f'kill_together("{target}")' if verb == "kill" else f"{verb} them one by one"
         raise ClusterError(Code.USAGE, f"{verb}({target!r}): the target must be a single process", "", do)
 

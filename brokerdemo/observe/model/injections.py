@@ -29,7 +29,7 @@ def concerns_heartbeats(injected: FaultInjected) -> bool:
     """Return False for a fault of a broker's links that spares its links to the coordination service."""
     if injected["kind"] not in ("cut", "slow") or isinstance(injected["target"], str):
         return True
-    return any(isinstance(peer, str) and peer != "clients" for peer in injected["peers"])
+    return any(str(peer).startswith("coordination") for peer in injected["peers"])
 
 
 def may_end_sessions(injected: FaultInjected) -> bool:

@@ -218,7 +218,9 @@ class FakeKafka:
             return Message(name=name, topic_id=self.topic_ids.get(name), partitions=partitions, error_code=error)
 
         names = self.topics if request.topics is None else [topic.name for topic in request.topics]
-        brokers = [Message(node_id=b, host="kafka", port=b) for b, node in self.nodes.items() if node.is_listed]
+        brokers = [
+            Message(node_id=b, host="kafka", port=b, rack=f"r{b}") for b, node in self.nodes.items() if node.is_listed
+        ]
         return Message(brokers=brokers, controller_id=self.controller, topics=[described(name) for name in names])
 
     def _quorum(self, _request):

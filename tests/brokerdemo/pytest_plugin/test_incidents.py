@@ -1,8 +1,10 @@
 """Incidents that change a cluster's members, staged with the `brokers` fixture and noticed by stock clients."""
 
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import KafkaException, Producer
 from kazoo.client import KazooClient
+
+from brokerdemo.errors import ClusterError
 
 
 def write(producer):
@@ -49,3 +51,43 @@ def test_a_wrongly_staged_incident_says_what_to_write(brokers):
         brokers.on("CreateTopics").error(41)
     with pytest.warns(UserWarning, match="racks="):
         brokers.configure("cluster", {"broker.rack": "a"})
+
+
+IN_RACKS = pytest.mark.brokers(n=3, racks="east,east,west", session_timeout="8s", topics={"orders": (1, 2)})
+
+
+@IN_RACKS
+def test_a_rack_fails(brokers):
+    producer = Producer({"bootstrap.servers": brokers.bootstrap, "enable.idempotence": True})
+    assert write(producer) == [0]
+    brokers.configure("topic:orders", {"min.insync.replicas": "1"})
+    faults = brokers.kill_together("rack:east")
+    assert [fault.target for fault in faults] == [1, 2]
+    assert write(producer) == [1], "one replica is in the other rack"
+    assert brokers.leader("orders", 0) == 3
+    with pytest.raises(ClusterError, match="no broker is in the rack 'north': the racks are east, west"):
+        brokers.kill_together("rack:north")
+
+
+@IN_RACKS
+def test_one_client_is_cut_off(brokers):
+    def connect(name):
+        return Producer({"bootstrap.servers": brokers.bootstrap, "client.id": name, "enable.idempotence": True})
+
+    shop, mailer, offsets = connect("shop"), connect("mailer"), []
+    assert write(shop) == [0]
+    with brokers.cut("client:shop"):
+        shop.produce("orders", b"late", on_delivery=lambda error, record: offsets.append(error or record.offset()))
+        with pytest.raises(KafkaException):
+            connect("shop").list_topics(timeout=0.3)  # a new connection
+        assert write(mailer) == [1], "the record of `shop` has not reached the leader"
+        assert shop.flush(0) == 1
+    assert shop.flush(30) == 0
+    assert offsets == [2]
+    for end in ("client:", "client:prober"):
+        with pytest.raises(ClusterError, match=f"'{end}' names none of your clients"):
+            brokers.begin("cut", end)
+    with pytest.raises(ClusterError, match="'client:shop' can only be the end of a link"):
+        brokers.kill("client:shop")
+    with pytest.raises(ClusterError, match="cannot be restarted without its data"):
+        brokers.restart("coordination", clean=True)

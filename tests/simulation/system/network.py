@@ -327,6 +327,9 @@ class Network:
         connection.has_small_buffer = self.has_small_buffers
         return connection
 
+    async def identify(self, connection: Socket, client_id: str) -> None:
+        """Do nothing: here each client has a host of its own, whose links can be cut."""
+
     async def wait_readable(self, connection: Socket) -> None:
         await trio.lowlevel.wait_readable(connection)
 
