@@ -136,6 +136,12 @@ async def test_the_broker_that_is_really_down_is_named_and_restored(drill, autoj
     assert set(drill.ran[1:]) == repairs
 
 
+async def test_a_pause_of_the_wrong_broker_is_noticed_even_if_no_controller_reports_it(drill, autojump_clock):
+    drill.kafka._fence = lambda broker: None
+    await drill.begin(pause="pause 3 # {broker}")
+    assert (await drill.fails("pause", 2)).what.endswith("it has stopped broker 3")
+
+
 @pytest.mark.parametrize("verb", ["kill", "pause"])
 async def test_a_fault_that_hits_no_broker_is_reported(drill, autojump_clock, verb):
     await drill.begin(**{verb: "nothing {broker}"})
@@ -253,6 +259,18 @@ async def test_the_worst_warning_comes_first_and_covers_a_topic_that_a_target_na
     await drill("restart", "leader:audit/0")
     await drill("restart", 3)
     assert [sentence.rpartition(" ")[2] for sentence in (await drill("status"))["harm"]] == ["scratch", "audit"]
+
+
+async def test_a_rolling_restart_waits_for_the_replicas_of_other_topics(drill, autojump_clock, nursery):
+    lagging, unfence = drill.kafka.topics["payments"][1], drill.kafka._unfence
+    drill.kafka._unfence = lambda broker: (unfence(broker), lagging.isr.remove(broker))
+    await drill.begin()
+    nursery.start_soon(lambda: drill("restart", "all", rolling=True))
+    await trio.sleep(15)
+    assert drill.ran == ["restart 1"]
+    lagging.isr.append(1)
+    await trio.sleep(2)
+    assert drill.ran == ["restart 1", "restart 2"]
 
 
 async def test_a_fault_waits_until_a_restarted_broker_has_caught_up_in_other_topics(drill, autojump_clock, nursery):
