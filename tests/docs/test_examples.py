@@ -26,6 +26,7 @@ RUN_ELSEWHERE = {
     "scenarios.md": "tests/brokerdemo/scenario/test_runs.py",
     "discovery.md": "tests/coordination/recipes/test_docs.py",
     "guarantees.md": "tests/docs/test_examples.py",
+    "containers.md": "tests/docs/test_containers.py",
     "docker.md": "tests/deploy/test_testcontainers.py",
     "external.md": "tests/peers/test_external.py",
     "recipes.md": "tests/coordination/recipes/test_docs.py",
