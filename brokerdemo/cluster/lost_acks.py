@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from brokerdemo.broker.ack_table import AckedOffsets, AckTableReader
 from brokerdemo.cluster.event_log import EventLog
+from brokerdemo.cluster.processes.fault_table import is_client_end
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.event_types import Event, GivenUp, LeaderStarted, LogTruncated, Lost
 from brokerdemo.observe.model.cluster_model import Update
@@ -152,7 +153,8 @@ class LostAcks:
 
         Example: after `cut 1 clients --one-way`, broker 1 still appends and responds, but no response arrives.
         """
-        return broker is not None and any("clients" in f.get("peers", ()) for f in self._state.faults_of(broker))
+        faults = [] if broker is None else self._state.faults_of(broker)
+        return any(is_client_end(peer) for fault in faults for peer in fault.get("peers", ()))
 
     def _report(self, lost: list[Lost]) -> None:
         if lost:
