@@ -43,7 +43,8 @@ class ZooKeeper:
     """The connect string without the proxy, for clients that no fault may affect."""
     proxy_hosts: str = ""
     """The connect string of the proxy on the loopback interface. Faults affect only its clients."""
-    _logs: dict[str, Path] = field(default_factory=dict, repr=False, compare=False)
+    _log: str = field(default="", repr=False, compare=False)
+    """The path of the log, if this is a single server that the fixture has started."""
     _outside: dict[str, int] = field(default_factory=dict, repr=False, compare=False)
     """The last zxid that has changed each znode outside the tests' chroots."""
 
@@ -232,7 +233,8 @@ class ZooKeeper:
         is_local = all(is_loopback(host) for host, _port in connect_string.parse(self.hosts).addresses)
         with Injector(self.hosts) as injector:
             proxied = replace(self, hosts=injector.hosts if is_local else self.hosts, proxy_hosts=injector.hosts)
-            _INJECTORS[proxied._injector_key], injector.logs = injector, self._logs
+            injector.logs = {"server": Path(self._log)} if self._log else {}
+            _INJECTORS[proxied._injector_key] = injector
             try:
                 yield proxied
             finally:
@@ -337,7 +339,7 @@ def zookeeper_server(port: int = 0) -> Iterator[ZooKeeper]:
     with tempfile.NamedTemporaryFile("w", suffix=".properties") as properties:
         print("maxClientCnxns=0", file=properties, flush=True)
         with serve(options=["--props", properties.name], port=port) as server:
-            yield ZooKeeper(server.connect, _logs={"server": server.output})
+            yield ZooKeeper(server.connect, _log=str(server.output))
 
 
 @contextmanager
