@@ -46,7 +46,7 @@ from brokerdemo.observe.events import partition_name, some
 from brokerdemo.observe.model.entities import Leadership
 from brokerdemo.plurals import plural
 from brokerdemo.settings.assignments import as_texts
-from brokerdemo.settings.definitions import MIN_INSYNC_REPLICAS
+from brokerdemo.settings.definitions import MIN_INSYNC_REPLICAS, TRANSACTIONS_TOPIC_MIN_ISR
 from brokerdemo.settings.like_kafka import LIKE_KAFKA_SETTINGS
 from coordination.connect_string import host_and_port
 from coordination.exception_groups import first_leaf
@@ -130,6 +130,7 @@ class Startup:
         )
         if options.like_kafka:
             starting["min_insync_replicas"] = LIKE_KAFKA_SETTINGS[MIN_INSYNC_REPLICAS.name]
+            starting["transactions_min_isr"] = LIKE_KAFKA_SETTINGS[TRANSACTIONS_TOPIC_MIN_ISR.name]
         context.log.emit(starting)
         since = context.log.last_seq
         await self._start_coordination()

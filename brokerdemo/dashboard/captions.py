@@ -104,6 +104,8 @@ def _final_answers(reports: Sequence[FaultReport], events: Sequence[Event]) -> I
     later = (event for event in events if event["event"] == "brokers_sampled" and event["t_ns"] >= final_ns)
     # Without such a sample they come last, but before a fault that overlaps.
     last = next((event for event in reversed(events) if event["event"] != "fault_injected"), events[-1])
+    if last["t_ns"] + BURST_NS < final_ns:
+        return  # the replay ends with the next fault, and the outage goes on in the replay of that one
     event = next((sample for sample in later if _has_gap(sample, gap)), last)
     yield from ((event, answer) for answer in (*answers.partitions_out(reports)[:1], gap, lost) if answer is not None)
 

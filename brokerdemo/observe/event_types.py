@@ -243,6 +243,8 @@ class ClusterStarting(Attributable):
     """The safety mechanism that `up --unsafe` has disabled."""
     min_insync_replicas: NotRequired[int]
     """The default that the options of `up` have chosen for `min.insync.replicas`, if it is not 2."""
+    transactions_min_isr: NotRequired[int]
+    """The value that those options have chosen for `transaction.state.log.min.isr`, if any."""
 
 
 class ClusterReady(Attributable):

@@ -154,11 +154,12 @@ class State:
     def min_isr(self, key: TopicPartition, partition: Partition) -> int:
         """Return the number of in-sync replicas that a partition's leader requires for a write with `acks=all`."""
         default = self.started.get("min_insync_replicas", DEFAULT_MIN_ISR) if self.started else DEFAULT_MIN_ISR
+        for_transactions = self.started.get("transactions_min_isr") if self.started else None
         cluster = self.applied.get(CLUSTER_CONFIG, {})
         configured = configured_min_isr(
             key.topic,
             of_topic=self.applied.get(TOPIC_CONFIGS + key.topic, {}).get(MIN_ISR),
-            of_transactions=cluster.get(TRANSACTIONS_MIN_ISR),
+            of_transactions=cluster.get(TRANSACTIONS_MIN_ISR, for_transactions),
             of_cluster=cluster.get(MIN_ISR, default),
         )
         return effective_min_isr(int(configured), partition.original or partition.replicas, partition.target)

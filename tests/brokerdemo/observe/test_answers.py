@@ -186,3 +186,14 @@ def test_a_timer_in_a_replay_counts_from_when_it_is_shown():
     plan = {"controller_epoch": 1, "moves": 1, "lower_bound": 1, "partitions": ["t/0"], "brokers": [1]}
     log.add(10_015, "assignment_planned", 4, reason="broker_lost", **plan)
     assert "move to other brokers in 4 s" in log.captions()
+
+
+def test_a_replay_that_ends_with_the_next_fault_does_not_state_a_later_outage():
+    log = Log()
+    log.inject(0, "cut", 1, peers=["clients"], **COUNTED)
+    sample(log, 900, shop={"fault": "f1", "partition": "t/0", "ms": 900, "is_ongoing": True})
+    log.inject(1_000, "kill", 4, **COUNTED)
+    log.heal(15_000, "f1")
+    sample(log, 15_200, shop={"fault": "f2", "partition": "t/0", "ms": 15_100})
+    assert "15.0 s" not in log.captions("f1")
+    assert "15.0 s" in log.captions("f2")

@@ -238,3 +238,10 @@ def test_the_transaction_log_has_its_own_minimum_of_in_sync_replicas() -> None:
     assert not log.model.outages.is_writable
     log.add(20, "config_applied", 1, znode="/config/cluster", version=1, changed={"transaction.state.log.min.isr": 1})
     assert log.model.outages.is_writable
+
+
+def test_the_options_of_up_can_choose_both_minimums() -> None:
+    log, chosen = Log(), {"min_insync_replicas": 1, "transactions_min_isr": 2}
+    log.add(0, "cluster_starting", cluster="c", wall_time="", connect="", session_timeout_ms=1, **chosen)
+    state, partition = log.model.state, log.model.state.partitions["t", 0]
+    assert [state.min_isr(TopicPartition(topic, 0), partition) for topic in ("t", "__transaction_state")] == [1, 2]
