@@ -126,6 +126,7 @@ def steps(faults: Sequence[Fault], frames: Iterable[Frame]) -> list[dict[str, An
                 "title": title,
                 "detail": detail,
                 "label": label,
+                "is_loss": caption is not None and isinstance(caption.statement, t.RecordsLost),
                 "event": event["event"],
                 "changes": changes,
             }

@@ -60,6 +60,7 @@ class SampleValues:
         self.values: Values = {}
         self._letters = letters or Letters()
         self._sampled_ns = 0
+        self._brokers: list[int] = []
         self._exact_ns: dict[str, int] = {}
         """The times of the values that events have set. An earlier sample does not replace them."""
 
@@ -117,6 +118,7 @@ class SampleValues:
         new |= {f"group {name}": self._with_letters(name, group) for name, group in sorted(sample["groups"].items())}
         new |= {f"producer {name}": producer for name, producer in sample["producers"].items()}
         new |= {f"demo {name}": client for name, client in (demo_clients or {}).items()}
+        self._brokers = [logs["broker"] for logs in sample["logs"]]
         old, self.values, self._sampled_ns = self.values, new, t_ns
         return dict.fromkeys(old.keys() - new.keys()) | {key: one for key, one in new.items() if old.get(key) != one}
 
@@ -124,14 +126,16 @@ class SampleValues:
         if event["topic"] in OWN_TOPICS:
             return {}
         replica = f"{partition_of(event)} {event['broker']}"
-        start, _end, _high_watermark, epochs = self.values.get(f"log {replica}", (None, 0, 0, []))
+        start, known_end, _high_watermark, epochs = self.values.get(f"log {replica}", (None, 0, 0, []))
         epochs = [entry for entry in epochs if entry[1] < end]
         if event["event"] == "leader_started":
             epochs = [*(entry for entry in epochs if entry[0] < event["leader_epoch"]), [event["leader_epoch"], end]]
         changes: Values = {f"log {replica}": [start and min(start, end), end, event["high_watermark"], epochs]}
         if event["event"] == "log_truncated":
             changes[f"truncated {replica}"] = [end, event["to_offset"]]
-        return self._set_exactly(changes, replica, event["t_ns"])
+        # If this log has grown since the sample, it may have the records that were only on another broker then.
+        outdated = self._brokers if end > known_end else [event["broker"]]
+        return self._set_exactly(changes, event["t_ns"], partition_of(event), outdated)
 
     def _move_high_watermark(self, event: IsrChanged) -> Values:
         """Apply the leader's offsets after a change of the ISR. Each member has the log up to the high watermark."""
@@ -144,14 +148,14 @@ class SampleValues:
             if key in self.values and self.values[key][1] < high_watermark:
                 follower_start, _end, follower_high_watermark, _epochs = self.values[key]
                 changes[key] = [follower_start, high_watermark, follower_high_watermark, epochs]
-        return self._set_exactly(changes, f"{name} {leader}", event["t_ns"])
+        return self._set_exactly(changes, event["t_ns"], name, [leader])
 
-    def _set_exactly(self, changes: Values, replica: str, t_ns: int) -> Values:
-        """Store the offsets of an event. They outdate the sampled counts of the `replica` that has reported them."""
+    def _set_exactly(self, changes: Values, t_ns: int, partition: str, outdated: Sequence[int]) -> Values:
+        """Store the offsets of an event, and delete the partition's sampled `writes` on the `outdated` brokers."""
         self.values |= changes
         self._exact_ns |= dict.fromkeys(changes, t_ns)
-        had_writes = self.values.pop(f"writes {replica}", None) is not None
-        return changes | {f"writes {replica}": None} if had_writes else changes
+        keys = (f"writes {partition} {broker}" for broker in outdated)
+        return changes | {key: None for key in keys if self.values.pop(key, None) is not None}
 
     def _with_letters(self, name: str, group: GroupSample) -> Values:
         members = sorted(group["members"], key=lambda member: member["client_id"])

@@ -137,7 +137,8 @@ def _unreplicated_writes(values: Values, waiting: set[str]) -> Iterator[t.AckedO
         is_held_up = name in waiting or values.get(f"problems {name}", {}).get("outage")
         if not writes or not is_held_up or values[f"broker {leader}"]["state"] in ("dead", "paused"):
             continue
-        if writes["only_here"]:
+        are_all_sampled = all(f"log {name} {broker}" in values for broker in partition["replicas"])
+        if writes["only_here"] and are_all_sampled:
             only_on[leader][name] = writes["only_here"]
         if writes["waiting"]:
             unanswered[name] = writes["waiting"]

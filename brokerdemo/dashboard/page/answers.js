@@ -14,22 +14,25 @@ class Answers {
     banner.append(this.text, button({ "aria-label": "Close the banner", onclick: close }, "✕"));
   }
 
-  /** Draw the answers for these `faults`, oldest first. Pass none to keep the outcome of a replay secret. */
-  draw(faults) {
+  /** Draw the banner for these `faults`, oldest first. */
+  drawBanner(faults) {
     this.harmful = faults.filter((fault) => fault.harm && !this.closed.has(harmKey(fault)));
     const alarm = this.harmful.findLast(({ lost }) => lost) ?? this.harmful.at(-1);
-    const after = (fault) => `${fault.name} (${fault.faults[0]})`;
     this.banner.hidden = !alarm;
-    if (alarm) setFittedText(this.text, `${alarm.harm}, after ${after(alarm)}`);
-    const latest = faults.at(-1);
+    if (alarm) setFittedText(this.text, `${alarm.harm}, after ${nameWithId(alarm)}`);
     // The grid counts the lost records of the latest fault, for as long as the banner reports them.
-    this.lostSinceMs = this.harmful.includes(latest) ? latest.t_ms : Infinity;
-    const parts = (latest?.answers ?? []).map(([text, role]) => element("span", { class: role }, `${text} `));
-    const content = element("span", {}, parts.length > 0 && element("i", {}, `After ${after(latest)}: `), parts);
+    this.lostSinceMs = this.harmful.includes(faults.at(-1)) ? faults.at(-1).t_ms : Infinity;
+  }
+
+  /** Draw the line for a `fault`, or leave it empty without one. */
+  drawLine(fault) {
+    const parts = (fault?.answers ?? []).map(([text, role]) => element("span", { class: role }, `${text} `));
+    const content = element("span", {}, parts.length > 0 && element("i", {}, `After ${nameWithId(fault)}: `), parts);
     if (this.line.textContent === content.textContent) return;
     this.line.replaceChildren(content);
     fit(this.line);
   }
 }
 
+const nameWithId = (fault) => `${fault.name} (${fault.faults[0]})`;
 const harmKey = (fault) => `${fault.t_ms} ${fault.harm}`;

@@ -118,7 +118,9 @@ function drawPresent(causes) {
   if (live) drawName(name);
   at("unsafe").hidden = !unsafe;
   setText(at("unsafe"), unsafe ?? "");
-  drawAnswers();
+  const faults = scheduler.isReplayDue ? [] : faultsInOrder().map(faultOf);
+  answers.drawBanner(faults);
+  answers.drawLine(faults.at(-1));
   drawCluster(values, nowMs());
   znodes.draw(values, values, causes);
   waterfall.draw(values, null);
@@ -172,10 +174,6 @@ function fitHeadline() {
 }
 addEventListener("resize", fitHeadline);
 
-function drawAnswers() {
-  answers.draw(scheduler.keepsOutcomeSecret ? [] : faultsInOrder().map(faultOf));
-}
-
 function drawName(name = "default") {
   setText(at("name"), name === "default" ? "brokerdemo" : name);
 }
@@ -221,7 +219,10 @@ function announce(text, forMs) {
 
 function drawReplayed(causes) {
   const { values, replay, moved, index } = player;
-  drawAnswers();
+  // Nothing tells how the fault ends before the replay does.
+  const isAtEnd = index >= replay.steps.indexOf(player.captioned.at(-1));
+  answers.drawBanner([]);
+  answers.drawLine(isAtEnd ? faultOf(replay.fault) : undefined);
   drawCluster(values, replay.t0_ms + player.msAt(index), { moves: moved });
   znodes.draw(values, present.values, causes);
   waterfall.draw(present.values, replay.fault);

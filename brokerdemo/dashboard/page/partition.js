@@ -79,6 +79,7 @@ function epochCell(log, logs, offset) {
   if (epoch === undefined) return element("td", {}, "older");
   const diverges = has(leader) && epoch < epochOf(leader);
   const text = `${wasRemoved ? "✂ " : ""}${diverges ? "≠ " : ""}epoch ${epoch}`;
-  const marks = diverges ? (isLost ? " diverges was-acked" : " diverges") : "";
-  return element("td", { class: `epoch-${epoch % EPOCH_COLOURS}${marks}` }, text, diverges && isLost && ", lost");
+  const holdsLost = isLost && offset >= divergesAt(log, logs); // the new leader has other records at these offsets
+  const marks = `${diverges ? " diverges" : ""}${holdsLost ? " was-acked" : ""}`;
+  return element("td", { class: `epoch-${epoch % EPOCH_COLOURS}${marks}` }, text, holdsLost && ", lost");
 }

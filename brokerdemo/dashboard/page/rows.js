@@ -117,7 +117,8 @@ function fateOfWrites(name, values, lostSinceMs) {
   const isRunning = (id) => !["dead", "paused"].includes(values[`broker ${id}`]?.state);
   const writesOn = (id) => (isRunning(id) && values[`writes ${name} ${id}`]) || {};
   const { leader, replicas } = values[`partition ${name}`];
-  const alone = replicas.find((id) => writesOn(id).only_here);
+  const areAllSampled = replicas.every((id) => values[`log ${name} ${id}`]); // those on other hosts are not
+  const alone = replicas.find((id) => areAllSampled && writesOn(id).only_here);
   if (alone !== undefined) return ["acked", `${writesOn(alone).only_here} acked`, `only on broker ${alone}`];
   const { waiting, acked } = writesOn(leader);
   if (waiting) return ["waiting", `${waiting} waiting`, "for an ack"];

@@ -29,9 +29,9 @@ class ReplayScheduler {
     this.wasPlayed = null; // by known fault: true once its replay must no longer start by itself
   }
 
-  /** True while a replay is open or about to begin. The page then does not tell how the fault ends. */
-  get keepsOutcomeSecret() {
-    return this.player.open || [ANNOUNCED, ASKING, LOADING].includes(this.state.name);
+  /** True while a replay is about to begin. The page then does not tell how the fault ends. */
+  get isReplayDue() {
+    return [ANNOUNCED, ASKING, LOADING].includes(this.state.name);
   }
 
   /** Note the faults that the page finds when it opens. Those that are complete are not played by themselves. */

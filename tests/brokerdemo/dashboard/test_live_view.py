@@ -109,6 +109,12 @@ def test_acknowledged_records_are_followed_until_they_are_lost():
     assert summary["questions"][-1]["was"] == "4"
 
 
+def test_records_are_not_said_to_be_only_on_the_leader_if_a_replica_is_not_sampled():
+    page = Page()
+    page.inject(0, "cut", 1, peers=[2])
+    assert "only on" not in page.title(800, (9, 5), acked=9)
+
+
 def test_a_truncation_of_unacknowledged_records_raises_no_alarm():
     page = cut_leader(waiting=4)
     assert "4 records of t/0 wait for an acknowledgement." in page.captions()

@@ -182,7 +182,7 @@ def test_the_page_tells_a_loss_from_a_harmless_truncation(acks, lesson, page):
     assert page.locator("#harm").is_hidden()
     assert page.locator("#answers").inner_text() == ""
     fate = {"1": "are acknowledged, but only on broker 1", "all": "wait for an acknowledgement"}[acks]
-    page.keyboard.press(" ")
+    page.get_by_role("button", name="Stop", exact=True).click()
     page.evaluate("(text) => player.seek(player.captioned.find((step) => step.title.includes(text)).at_s)", fate)
     row = lesson.row(re.search(r"demo/(\d)", page.locator("#title").inner_text())[1])
     assert re.fullmatch(r"\d+ acked only on broker 1" if acks == "1" else r"\d+ waiting for an ack", row["producer"])
@@ -271,11 +271,14 @@ def test_a_loss_with_acks_1(lesson, page, tmp_path):
     page.emulate_media(reduced_motion="reduce")
     page.goto(report.as_uri())
     lesson.until(lambda: page.locator("#title").inner_text().startswith(f"Broker {old_leader} is cut"))
+    assert page.locator("#answers").inner_text() == ""
     assert all(int(end) > 0 for end in lesson.row()["ends"])
     caption = f"/Broker {old_leader} truncates.*demo.0/"  # a follower may have truncated before
     page.evaluate(f"player.seek(player.captioned.find((step) => {caption}.test(step.title)).at_s)")
     assert chip.inner_text() == f"✂ {lost}"
     lesson.screenshots("loss")
+    page.evaluate("player.seek(player.endS)")
+    assert "acknowledged records of demo/0" in page.locator("#answers").inner_text()
 
 
 @pytest.mark.long

@@ -76,6 +76,16 @@ def test_acknowledged_records_are_compared_with_the_other_replicas(other_log, on
     assert values.replace(one, t_ns(0))["writes t/0 1"] == {"waiting": 0, "acked": 4, "only_here": only_here}
 
 
+@pytest.mark.parametrize(("end", "is_kept"), [(5, True), (9, False)])
+def test_records_stay_only_on_the_old_leader_unless_the_new_one_has_copied_more(end, is_kept):
+    values, one = SampleValues(), sample(0, {1: 9, 2: 5})
+    one["logs"][0]["acked"] = {"t/0": 9}
+    values.replace(one, t_ns(0))
+    offsets = {"topic": "t", "partition": 0, "log_end_offset": end, "high_watermark": 5}
+    values.apply({"event": "leader_started", "t_ns": t_ns(9), "broker": 2, "leader_epoch": 1, **offsets})
+    assert ("writes t/0 1" in values.values) == is_kept
+
+
 def test_the_high_watermark_jumps_when_the_leader_shrinks_the_isr():
     values, one = SampleValues(), sample(0, {1: 9, 2: 5, 3: 9})
     one["logs"][0]["waiting"] = {"t/0": 4}
