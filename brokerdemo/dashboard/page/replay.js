@@ -57,7 +57,7 @@ class Player {
         const isCrowded = (step.at_s - labelledS) / this.endS < 0.075;
         if (step.label && !isCrowded) labelledS = step.at_s;
         const mark = button({
-          class: `${isCrowded ? "crowded" : ""} ${step.is_loss ? "loss" : ""}`, // a loss gets its label once it has passed
+          class: `${isCrowded ? "crowded" : ""} ${step.is_loss ? "loss" : ""}`,
           tabindex: -1,
           title: step.title,
           "aria-label": `${duration(step.ms)}: ${step.title}`,
