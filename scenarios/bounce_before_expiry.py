@@ -26,7 +26,8 @@ async def bounce_before_expiry(cluster: Cluster) -> None:
     """
     fault = await cluster.kill("leader:__prober/0")
     (restarted,) = await cluster.restart(fault.target)
-    if not cluster.external:  # an external cluster does not report why a broker was lost
+    # An external cluster does not report why a broker was lost. Like Kafka, a restart waits for the session's end.
+    if not (cluster.external or cluster.like_kafka):
         await cluster.event("broker_lost", broker=fault.target, by="bounced", since=fault.seq)
     await cluster.steady()
     assert restarted.in_sync_ms is not None

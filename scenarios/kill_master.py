@@ -27,7 +27,8 @@ async def kill_master(cluster: Cluster) -> None:
     fault = await cluster.kill("controller")
     recovery = await cluster.writable(fault)
 
-    assert recovery.detected_by == "certificate" or cluster.external, "nobody waited for the session timeout"
+    if not (cluster.external or cluster.like_kafka):
+        assert recovery.detected_by == "certificate", "nobody waited for the session timeout"
     assert recovery.new_controller not in (None, old)
     assert cluster.controller == recovery.new_controller
     assert cluster.controller_epoch == epoch + 1 or cluster.external, "one death, one election"

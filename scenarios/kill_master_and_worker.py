@@ -30,7 +30,8 @@ async def kill_master_and_worker(cluster: Cluster) -> None:
     recoveries = [await cluster.recovered(fault) for fault in faults]
 
     detections = {recovery.detected_by for recovery in recoveries}
-    assert detections == {"certificate"} or cluster.external, "nobody waited for a session timeout"
+    if not (cluster.external or cluster.like_kafka):
+        assert detections == {"certificate"}, "nobody waited for a session timeout"
     assert len({recovery.new_controller for recovery in recoveries}) == 1
     assert cluster.controller not in (master, worker)
     leaders = {cluster.leader("demo", p) for p in range(12)}

@@ -30,7 +30,7 @@ async def kill_worker(cluster: Cluster) -> None:
     fault = await cluster.kill(victim)
     recovery = await cluster.writable(fault)
 
-    assert recovery.detected_by == "certificate" or cluster.external
+    assert recovery.detected_by == "certificate" or cluster.external or cluster.like_kafka
     assert (cluster.controller, cluster.controller_epoch) == (controller, epoch), (
         "the controller had no reason to change"
     )

@@ -173,12 +173,6 @@ def chosen_behaviour(**flags: str | bool | list[str] | None) -> dict[str, Settin
     return chosen
 
 
-def chosen_kafka_version(flag: str) -> str:
-    """Return the Kafka version that the user has chosen, "3" or "4", or "" if none is set."""
-    version = chosen_behaviour(kafka_version=flag).get("kafka-version")
-    return version.value if version else ""
-
-
 def _read_files() -> dict[Path, dict[str, str]]:
     """Return the options in ./brokerdemo.toml and in the user's config file, in the order of their precedence."""
     config_home = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))

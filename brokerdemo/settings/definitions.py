@@ -15,6 +15,7 @@ from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, TRANSACTI
 from brokerdemo.kafka.api.configs import ConfigType
 from brokerdemo.kafka.compression import Compression
 from brokerdemo.kafka.frames import FRAME_BYTES_MAX
+from brokerdemo.kafka.min_isr import configured_min_isr
 from brokerdemo.kafka.schema import INT32_MAX, INT64_MAX
 from brokerdemo.listeners import PLAINTEXT, SECURE_LISTENERS, added_listeners, format_endpoints, parse_endpoints
 from brokerdemo.observe.events import UNCLEAN_ELECTIONS
@@ -520,9 +521,14 @@ def log_settings(settings: Settings, topic: str) -> LogSettings:
 
 def replication_settings(settings: Settings, topic: str) -> ReplicationSettings:
     """Extract the settings that a topic's leaders use for replication."""
-    min_isr, source = settings.find(MIN_INSYNC_REPLICAS, topic)
-    if topic == TRANSACTIONS_TOPIC and source != TOPIC and settings.is_set(TRANSACTIONS_TOPIC_MIN_ISR):
-        min_isr = settings.get(TRANSACTIONS_TOPIC_MIN_ISR)
+    value, source = settings.find(MIN_INSYNC_REPLICAS, topic)
+    has_own_value = settings.is_set(TRANSACTIONS_TOPIC_MIN_ISR)
+    min_isr = configured_min_isr(
+        topic,
+        of_topic=value if source == TOPIC else None,
+        of_transactions=settings.get(TRANSACTIONS_TOPIC_MIN_ISR) if has_own_value else None,
+        of_cluster=value,
+    )
     return ReplicationSettings(min_isr, settings.get(REPLICA_LAG_TIME_MAX_MS))
 
 

@@ -55,3 +55,11 @@ def test_a_quick_restart_does_not_shorten_the_outage(brokers):
     fault = brokers.kill("leader:orders/0")
     brokers.heal()
     assert not brokers.event("broker_registered", since=fault.seq, broker=fault.target)["replaced"]
+
+
+def test_the_cleanup_does_not_wait_for_a_session(brokers, _broker_clusters):  # noqa: PT019
+    brokers.configure("cluster", {"session.timeout.ms": "30000"})
+    brokers.event("session_timeout_changed", broker=brokers.controller)
+    fault = brokers.kill("controller")
+    assert _broker_clusters.clean_up(brokers) == ""
+    assert brokers.event("broker_registered", since=fault.seq, broker=fault.target)["replaced"]

@@ -347,7 +347,7 @@ class Cluster(ClusterObserver):
             if gone := [b["id"] for b in rows if b.get("pid") is None and b.get("local", True)]:
                 step_ms = min(within_ms / 2, HEAL_STEP_MS)
                 with suppress(NotInTime):
-                    await self._ask(verbs.restart(targets=gone, within_ms=step_ms))
+                    await self._ask(verbs.restart(targets=gone, at_once=self._is_cleaning_up, within_ms=step_ms))
             return (await self.refresh()).not_steady()
 
         # Repeat after every event, because the last signal may not have taken effect yet.
@@ -414,7 +414,7 @@ class Cluster(ClusterObserver):
         Raises:
             NotRecovered: If the timeout expires. The message says which partitions take no writes, and why.
         """
-        return await self._reach(fault, "writable_ms", View.not_led, within)
+        return await self._reach(fault, "writable_ms", View.not_writable, within)
 
     async def replicated(self, fault: Fault, *, within: str = "20s") -> Recovery:
         """Wait until all replicas are in sync again, because the broker has returned or its replicas have moved.

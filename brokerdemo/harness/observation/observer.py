@@ -59,6 +59,11 @@ class ClusterObserver:
         """True if this is an external cluster, such as Apache Kafka, that brokerdemo did not start."""
         return bool(self.view.status.get("external"))
 
+    @property
+    def like_kafka(self) -> bool:
+        """True if this cluster was started with `like_kafka`, the defaults of Apache Kafka 4."""
+        return self.view.status.get("like_kafka", False)
+
     @cached_property
     def place(self) -> state_dir.StateDir:
         """The cluster's state directory, which holds the brokers' logs. Available after the first `refresh()`.

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.cli.up_settings import chosen_kafka_version
+from brokerdemo.cli.up_settings import chosen_behaviour
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.scenario import runner
 from tests.brokerdemo.cli.conftest import Cli, Fake
@@ -55,8 +55,8 @@ def test_the_error_names_the_file_that_has_an_unknown_version(cli: Cli) -> None:
 
 def test_a_file_that_up_rejects_is_ignored_with_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
     Path("brokerdemo.toml").write_text("kafka-version = 4\ncolour = 1")
-    assert (chosen_kafka_version("4"), capsys.readouterr().err) == ("4", "")
-    assert (chosen_kafka_version(""), "'colour'" in capsys.readouterr().err) == ("", True)
+    assert (chosen_behaviour(kafka_version="4")["kafka-version"].value, capsys.readouterr().err) == ("4", "")
+    assert (chosen_behaviour(), "'colour'" in capsys.readouterr().err) == ({}, True)
 
 
 def test_only_the_option_overrides_the_version_of_a_scenario(passed: Passed) -> None:

@@ -79,9 +79,6 @@ CLUSTER = {
     "--base-port 21000": {"base_port": 21000},
     "--data /data": {"data": "/data"},
     "--seed 7": {"seed": 7},
-    "--no-certificates": {"certificates": False},
-    "--like-kafka": {"like_kafka": True, "session_timeout_ms": 9000, "certificates": False, "kafka_version": 4},
-    "--set num.partitions=3": {"settings": (("num.partitions", "3"),)},
     "--racks a,b": {"racks": ("a", "b")},
     "--broker-ids 4-6": {"ids": (4, 5, 6)},
     "--unsafe no-fence": {"unsafe": "no-fence"},
@@ -92,6 +89,10 @@ LISTENERS = {
     "--tls": {"tls": True},
     "--sasl me:secret": {"sasl": "me:secret"},
     "--kafka-version 4": {"kafka_version": 4},
+    "--like-kafka": {"like_kafka": True, "session_timeout_ms": 9000, "certificates": False, "kafka_version": 4},
+    "--session-timeout 7s": {"session_timeout_ms": 7000},
+    "--no-certificates": {"certificates": False},
+    "--set num.partitions=3": {"settings": (("num.partitions", "3"),)},
 }
 
 

@@ -129,13 +129,17 @@ def test_no_process_is_left_after_a_signal(victim: str, number: int, code: int) 
 
 @pytest.mark.long
 def test_a_successful_run_leaves_nothing_and_reset_spares_kept_data(cli: Cli) -> None:
-    with start_suite("-n", "1", "--data", "data", script=f"sleep 600 & {SUITE}") as suite:
+    with start_suite("-n", "1", "--data", "data", "--set", "num.partitions=3", script=f"sleep 600 & {SUITE}") as suite:
         assert suite.stdout.readline()
         assert cli("produce demo", b"order\n").code == 0
         refused = cli("reset")
         assert (refused.code, "reset would delete data" in refused.err) == (4, True)
         assert cli("reset --heal-only").code == 0
         assert cli("consume demo --exit").out == "order\n"
+        assert cli("config get cluster num.partitions").out == "3\n"
+        assert cli("config set cluster num.partitions=4").code == 0
+        assert cli("reset --yes").code == 0
+        assert cli("config get cluster num.partitions").out == "3\n", "`reset` restores the settings of --set"
         _, err = suite.communicate("0\n")  # returns only if `sleep` is killed, because it holds the pipes open
     assert suite.returncode == 0, err
     assert not Path("brokers-report").exists()

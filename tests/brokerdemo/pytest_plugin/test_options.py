@@ -87,7 +87,7 @@ def test_a_marker_overrides_the_choice_of_the_suite(unstarted: Clusters) -> None
 
 KILLS = """
 def test_kill(brokers):
-    print("like Kafka:", brokers.view().status["like_kafka"])
+    print("like Kafka:", brokers.like_kafka)
     brokers.kill(1{})
 """
 
