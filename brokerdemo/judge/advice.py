@@ -219,7 +219,7 @@ def _skipped(findings: Findings, history: ProgramHistory) -> Iterator[Advice]:
         elif partition in latest and cursor.had_no_offset:
             why = f"the group {name} had no committed offset for {where}, and asked for the end of the log"
             yield Advice("auto.offset.reset=earliest", why)
-        elif partition in latest and cursor.had_offset:
+        elif partition in latest and (cursor.had_offset or cursor.commits):
             why = f"the group {name} had a committed offset for {where}, but asked for the end of the log"
             yield Advice("", f"{why}: do not seek to the end when partitions are assigned")
     for comparison in findings.comparisons:

@@ -67,6 +67,20 @@ def test_a_group_that_auto_offset_reset_has_sent_to_the_end_is_not_told_not_to_s
     assert clients.settings == ["retention.ms", "auto.offset.reset=earliest"]
 
 
+def test_a_group_that_goes_to_the_end_without_asking_for_its_committed_offset_has_sought():
+    clients = Clients()
+    clients.feed(100, 101)
+    clients.step("join")
+    clients.read(0, 1)
+    clients.commit(1)
+    clients.ask("ListOffsets", latest=[("orders", 0)])
+    clients.feed(102)
+    clients.read(2, 3)
+    clients.commit(3)
+    assert offsets(clients.findings().gone) == [1]
+    assert "do not seek to the end" in clients.advice
+
+
 def test_an_expired_marker_or_aborted_record_is_not_lost(clients):
     clients.write("orders", 103, header=TRANSACTION)
     clients.end_transaction(commits=False)
