@@ -46,6 +46,7 @@ def add(app: typer.Typer) -> None:
             "brokerdemo cut leader:demo/0 coordination   # its session will expire",
             "brokerdemo cut controller --for 3s          # isolate it for 3 seconds",
             "brokerdemo cut 2 clients --one-way          # block only its responses",
+            "brokerdemo cut client:shop                  # isolate one Kafka client",
         )
     )(cut)
     app.command(
@@ -73,7 +74,8 @@ def add(app: typer.Typer) -> None:
 
 def cut(
     a: Annotated[
-        str, _target("A", "One end of the link: a target (see `kill --help`), or `clients` for all Kafka clients.")
+        str,
+        _target("A", "One end of the link: a target (see `kill --help`), `clients`, or `client:ID` for one client id."),
     ],
     b: Annotated[
         str,
