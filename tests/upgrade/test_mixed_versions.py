@@ -18,7 +18,7 @@ from coordination.testing.process import Process
 
 from .stored_data import ROOT, check_out
 
-RELEASES = ["32000754", pytest.param("6fd3b7f9", marks=pytest.mark.long)]
+RELEASES = ["543e532f", pytest.param("32000754", marks=pytest.mark.long)]
 PATIENCE_S = 60
 
 

@@ -1,6 +1,6 @@
 """Runs the tests, documentation examples and exercises of earlier releases against the current code.
 
-    pytest -m long tests/upgrade/test_releases.py -k "32000754 and fixtures"
+    pytest -m long tests/upgrade/test_releases.py -k "543e532f and fixtures"
 
 Each release is checked out, and its two packages are replaced by the current ones. Whatever then fails must be listed
 in expected_differences.toml, and whatever is listed must fail.
@@ -28,21 +28,23 @@ def files(directory: str, names: str) -> list[str]:
     return [f"tests/{directory}/test_{name}.py" for name in names.split()]
 
 
+PARTS_SINCE_0_4 = {
+    "commands": files("brokerdemo/cli", "any_machine data_survives kafka_client real run up_settings"),
+    "fixtures": files("brokerdemo/pytest_plugin", "environment failure_report isolation plugin")
+    + files("brokerdemo/harness/fixtures", "brokers")
+    + files("brokerdemo/harness/programs", "service")
+    + files("brokerdemo/harness/zookeeper", "faults"),
+    "scenarios": files("brokerdemo/scenario", "runs"),
+    "verdicts": files("brokerdemo/certify", "certify") + files("brokerdemo/explore", "explore services zookeeper"),
+    "kafka": files("kafka_clients", "admin broker_settings request_faults secure topics_made_again transactions"),
+    "client": files("coordination/client", "client watches") + files("coordination/tools", "recipe_commands"),
+    "recipes": files("coordination/recipes", "barrier cache lock queue shared_paths stock_clients"),
+    "discovery": files("coordination/discovery", "discovery"),
+    "docs": files("docs", "examples") + files("coordination/recipes", "docs"),
+}
 PARTS = {
-    "32000754": {
-        "commands": files("brokerdemo/cli", "any_machine data_survives kafka_client real run up_settings"),
-        "fixtures": files("brokerdemo/pytest_plugin", "environment failure_report isolation plugin")
-        + files("brokerdemo/harness/fixtures", "brokers")
-        + files("brokerdemo/harness/programs", "service")
-        + files("brokerdemo/harness/zookeeper", "faults"),
-        "scenarios": files("brokerdemo/scenario", "runs"),
-        "verdicts": files("brokerdemo/certify", "certify") + files("brokerdemo/explore", "explore services zookeeper"),
-        "kafka": files("kafka_clients", "admin broker_settings request_faults secure topics_made_again transactions"),
-        "client": files("coordination/client", "client watches") + files("coordination/tools", "recipe_commands"),
-        "recipes": files("coordination/recipes", "barrier cache lock queue shared_paths stock_clients"),
-        "discovery": files("coordination/discovery", "discovery"),
-        "docs": files("docs", "examples") + files("coordination/recipes", "docs"),
-    },
+    "543e532f": PARTS_SINCE_0_4,
+    "32000754": PARTS_SINCE_0_4,
     "6fd3b7f9": {
         "commands": files("brokerdemo/cli", "any_machine data_survives kafka_client real run up_settings"),
         "fixtures": files("brokerdemo/pytest_plugin", "environment failure_report isolation plugin")
@@ -94,7 +96,8 @@ PARTS = {
 }
 """For each release, its test modules that check public behaviour, in parts that can be selected with `-k`."""
 EXERCISES = {
-    "32000754": range(1, 16),
+    "543e532f": range(1, 16),
+    "32000754": (1, 5, 7, 13, 15),
     "6fd3b7f9": (1, 5, 7, 13, 15),
     "9cb20d55": (1, 5, 7, 13, 15),
     "c7aea2b5": (1, 5, 7, 13, 15),

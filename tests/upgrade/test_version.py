@@ -29,7 +29,7 @@ def test_an_archive_gets_the_time_and_id_of_its_commit(copy: Path) -> None:
     assert source.count("$Format:%ct %h$") == 1
     assert "brokerdemo/version.py export-subst" in (ROOT / ".gitattributes").read_text()
     copy.write_text(source.replace("$Format:%ct %h$", "1782160839 d5367be"))
-    assert version_of(copy) == "0.5.20260622204039+d5367be"
+    assert version_of(copy) == f"{version.SERIES}.20260622204039+d5367be"
 
 
 def test_a_checkout_gets_the_time_and_id_of_its_latest_commit(copy: Path) -> None:
@@ -42,4 +42,4 @@ def test_a_checkout_gets_the_time_and_id_of_its_latest_commit(copy: Path) -> Non
         subprocess.run([*git, "commit", "-q", "--allow-empty", "-m", "one"], check=True, env=when)
         found.append(Version(version_of(copy)))
     assert Version("0.2.20261227095639+9cb20d55") < found[0] < found[1]
-    assert str(found[1]).startswith("0.5.20261231235952+")
+    assert str(found[1]).startswith(f"{version.SERIES}.20261231235952+")
