@@ -103,7 +103,7 @@ class Parameters:
             "log.retention.check.interval.ms": rng.choice((500, 2000)),
             "log.segment.bytes": rng.choice((1500, 1500, 4000, 1 << 30)),
             "offsets.topic.num.partitions": rng.randint(1, 2),
-            "reassign.delay.ms": rng.choice((0, 1000, 10_000, 10_000)),
+            "reassign.delay.ms": rng.choice((0, 1000, 10_000, -1)),
             "replica.lag.time.max.ms": rng.choice((800, 1500, 1500, 5000)),
             "transaction.state.log.num.partitions": rng.randint(1, 2),
             "transaction.version": rng.choice((1, 2, 2)),
