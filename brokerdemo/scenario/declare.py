@@ -11,6 +11,7 @@ import unicodedata
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from types import EllipsisType
 from typing import TYPE_CHECKING, Any
 
 from brokerdemo.cluster.up_options import KAFKA_VERSIONS, TopicSpec, UpOptions, parse_load
@@ -135,7 +136,7 @@ def scenario(
     brokers: int = 5,
     topics: Mapping[str, tuple[int, int]] | None = None,
     session_timeout: str | None = None,
-    certificates: bool | None = None,
+    certificates: bool | EllipsisType = ...,
     load: str = "0",
     coordination: int = 1,
     thresholds: Mapping[str, str | Sequence[str]] | None = None,
@@ -222,7 +223,7 @@ def scenario(
         behaviour = {
             "like_kafka": like_kafka,
             "session_timeout_ms": None if session_timeout is None else parse_ms(session_timeout),
-            "certificates": certificates,
+            "certificates": None if certificates is ... else bool(certificates),
             "kafka_version": kafka_version,
         }
         declared = {name: value for name, value in behaviour.items() if value is not None}
@@ -233,7 +234,7 @@ def scenario(
             brokers=brokers,
             topics=specs,
             session_timeout_ms=declared.get("session_timeout_ms", usual.session_timeout_ms),
-            certificates=usual.certificates if certificates is None else certificates,
+            certificates=declared.get("certificates", usual.certificates),
             load_per_s=parse_load(str(load)),
             coordination=coordination,
             thresholds=parse_all(thresholds or {}, metrics=own),

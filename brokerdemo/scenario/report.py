@@ -39,7 +39,7 @@ from coordination.durable_file import replace_file
 
 SCHEMA = "brokerdemo.result/1"
 _NO_MESSAGE = "assertion failed"
-_SKIPPED = "not a limit for an external cluster"
+_SKIPPED = "not a limit for Kafka's timing"
 _SIGNATURES = {
     "result.json": rb'"schema": "brokerdemo\.result/',
     "junit.xml": rb'<testsuites( />|><testsuite name="brokerdemo\.)',

@@ -83,7 +83,7 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
     extra = parse_all({}, options.thresholds, metrics=scenario.metrics)
     scenario = replace(scenario, thresholds=(*declared, *extra))
     if options.self_test and not scenario.thresholds:
-        where = " for an external cluster" if skipped else ""
+        where = " for an external cluster or --like-kafka" if skipped else ""
         raise ThresholdError(f"{scenario.name} has no thresholds{where}: there is no gate to test")
     repeat = 1 if options.self_test else options.repeat or scenario.repeat
     seed = scenario.seed if options.seed is None else options.seed

@@ -73,10 +73,10 @@ def _combine(values: Mapping[str, Any]) -> UpOptions | str:
 def _parse(name: str, value: Any) -> Any:
     field = _WITH_ALIASES[name]
     option = _OPTIONS[field]
-    if value is None and option.name in LIKE_KAFKA_OPTIONS:
-        return None  # the default depends on `like_kafka`
     if option.is_flag and not (value and isinstance(value, str)):
         return bool(value)
+    if value is None and option.name in LIKE_KAFKA_OPTIONS:
+        return None  # the default depends on `like_kafka`
     if value is None or value is False:
         return getattr(UpOptions(), field)
     if field == "seed" and isinstance(value, int | float | str):

@@ -7,7 +7,8 @@ import pytest
 
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.scenario import runner
+from brokerdemo.harness.control.cluster_arguments import options_of
+from brokerdemo.scenario import runner, scenario
 from brokerdemo.settings.definitions import SETTINGS
 from brokerdemo.settings.like_kafka import LIKE_KAFKA_SETTINGS
 from brokerdemo.settings.model import CLUSTER, as_text
@@ -43,6 +44,13 @@ def test_our_defaults_can_be_asked_for_together_with_the_switch(passed: Passed) 
     assert timing(options) == OURS
     assert options.kafka_version == 3
     assert UpOptions.from_json(json.loads(json.dumps(options.to_json()))) == options
+
+
+def test_none_turns_certificates_off_as_it_did_before_the_switch() -> None:
+    async def story(cluster: object) -> None: ...
+
+    assert scenario()(story).certificates is options_of({}).certificates is True
+    assert scenario(certificates=None)(story).certificates is options_of({"certificates": None}).certificates is False
 
 
 def test_each_default_of_the_switch_is_a_valid_cluster_setting() -> None:
