@@ -11,6 +11,7 @@ from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.timers import monotonic_ms
 from brokerdemo.coordinator.group.group_metadata_manager import AnyGroup, GroupMetadataManager
 from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.observe.events import partition_name
 from brokerdemo.observe.samples import EPOCHS_MAX
 
@@ -59,6 +60,7 @@ def sample_of(apis: KafkaApis, logs_max: int | None = None) -> "BrokerSample":
         "groups": groups if apis.may_serve() else None,
         "writes": apis.producer_activity.collect(),
         "connected": apis.producer_activity.connected(),
+        "client_ids": [one for one in set(apis.client_ids.values()) if one and not is_internal_client(one)],
     }  # fmt: skip
 
 

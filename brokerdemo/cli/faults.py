@@ -201,7 +201,10 @@ def on(
 
 
 def _inject(call: "verbs.Call[FaultsReply]", as_json: bool) -> None:
-    faults = opt.client().call(call)["faults"]
+    reply = opt.client().call(call)
+    faults = reply["faults"]
+    if "warning" in reply:
+        screen.warn(reply["warning"])
     if as_json:
         screen.emit({"faults": faults}, schema="brokerdemo.faults/1")
         return
@@ -224,6 +227,8 @@ def heal(
     Killed and paused brokers are not affected; use `restart dead` or `resume all` for them.
     """
     found = opt.client().call(verbs.heal(faults=faults or None))
+    if "warning" in found:
+        screen.warn(found["warning"])
     if as_json:
         screen.emit(found, schema="brokerdemo.heal/1")
         return

@@ -46,7 +46,7 @@ def run(
     ],
     *,
     report: Annotated[
-        str, typer.Option("--report", metavar="DIR", help="Directory for the report and logs if the command fails.")
+        str, typer.Option("--report", metavar="DIR", help="Directory for the brokers' report if the command fails.")
     ] = "brokers-report",
     yes: opt.ManyBrokers = False,
     **given: str | bool | list[str] | None,

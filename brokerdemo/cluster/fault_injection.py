@@ -253,10 +253,12 @@ class FaultInjector:
         """
         if names is None:
             return await self._end(self._model.state.faults)
-        # The report of a long-lasting fault may have been evicted already.
-        return await self._end(
-            [name if name in self._model.state.faults else self._model.fault(name).id for name in names]
-        )
+        active = self._model.state.faults
+        try:  # the report of a long-lasting fault may have been evicted already
+            return await self._end([name if name in active else self._model.fault(name).id for name in names])
+        except ClusterError as error:
+            why = f"heal takes the ids of faults, and the active ones are: {', '.join(active) or 'none'}"
+            raise ClusterError(error.code, error.what, why, "brokerdemo heal") from None
 
     async def _end(self, names: Collection[str]) -> list[str]:
         events = [event for event in self.present if event["fault"] in names]

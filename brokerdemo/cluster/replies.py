@@ -327,6 +327,8 @@ class FaultsReply(TypedDict):
     """A report for each fault that a command such as `brokerdemo kill` has injected."""
 
     faults: list[FaultReport]
+    warning: NotRequired[str]
+    """Present if a client that the fault names has no connection."""
 
 
 class Reregistered(TypedDict):
@@ -349,6 +351,8 @@ class HealReply(TypedDict):
     """The ids of the faults that `brokerdemo heal` has ended."""
 
     healed: list[str]
+    warning: NotRequired[str]
+    """Present if a client that a fault has named was connected neither at its beginning nor at its end."""
 
 
 class TargetsReply(TypedDict):

@@ -6,6 +6,7 @@ failover is under way, and none at all in a cluster without faults.
 """
 
 import time
+from collections.abc import Collection
 from typing import Final
 
 import trio
@@ -15,6 +16,7 @@ from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.cluster.processes.child import Child
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.observe.event_types import BrokersSampled, Event
+from brokerdemo.observe.events import some
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import BrokerChange
 from brokerdemo.observe.model.producers import Producers
@@ -55,6 +57,8 @@ class Sampler:
         self._writes: list[Writes] = []
         self._connected: dict[int, list[str]] = {}
         """The producers that have a connection, by broker."""
+        self._client_ids: dict[int, list[str]] = {}
+        self._confirmed_ids: set[str] = set()
         self._producers = Producers(self._model.outages)
         self._lost_acks = LostAcks(self._log, brokers.forks.ack_tables.by_broker)
         self._has_ongoing_gap = False
@@ -81,6 +85,18 @@ class Sampler:
         groups = {name: group for name, (_, group) in self._groups.items()}
         return {"logs": list(self._logs.values()), "groups": groups, "producers": self._producers.sample(now_ns)}
 
+    async def explain_absence(self, client_ids: Collection[str]) -> str:
+        """Return a warning if one of these clients has no connection, and had none when it was asked for before."""
+        if self._confirmed_ids.issuperset(client_ids):
+            return ""
+        await self.take(RECORDED_PARTITIONS_MAX)
+        connected = {client_id for of_broker in self._client_ids.values() for client_id in of_broker}
+        self._confirmed_ids |= connected.intersection(client_ids)
+        if not (absent := sorted(set(client_ids) - self._confirmed_ids)):
+            return ""
+        others = f"the connected clients are {some(map(repr, sorted(connected)))}" if connected else "nor is any other"
+        return f"no client with the id {absent[0]!r} is connected; {others}"
+
     async def _ask(self, logs_max: int | None) -> None:
         asked = []
         for broker in self._brokers.by_id.values():
@@ -98,7 +114,7 @@ class Sampler:
         if sample is None:
             return  # the broker is still starting
         self._logs[broker] = sample["logs"]
-        self._connected[broker] = sample["connected"]
+        self._connected[broker], self._client_ids[broker] = sample["connected"], sample["client_ids"]
         if not self._model.state.are_cut(broker, "clients"):  # otherwise its responses do not arrive
             self._writes += sample["writes"]
         if (groups := sample["groups"]) is not None:

@@ -412,7 +412,11 @@ class UpOptions:
             )
         for user in self.sasl.split(",") if self.sasl else ():
             if not re.fullmatch(r"[^:\s]+:.+", user):
-                yield ("--sasl needs a user and a password", "", "brokerdemo up --sasl alice:secret")
+                yield (
+                    "--sasl needs a user and a password",
+                    "write them as USER:PASSWORD",
+                    "brokerdemo up --sasl alice:secret",
+                )
         if self.connect is not None and not re.fullmatch(r"[^,\s/:]+(:\d+)?(,[^,\s/:]+(:\d+)?)*(/\S*)?", self.connect):
             yield (f"{self.connect!r} is not a connect string", "", "brokerdemo up --connect host1:2181,host2:2181")
         try:

@@ -121,6 +121,8 @@ class BrokerSample(TypedDict):
     writes: list[Writes]
     connected: list[str]
     """The client ids of the producers that have a connection to it."""
+    client_ids: list[str]
+    """Those of all users' clients that have one."""
 
 
 DemoClientState: TypeAlias = Literal["live", "paused", "dead"]

@@ -130,6 +130,7 @@ class Apis(Protocol):
 
     channel: Channel
     client_notices: ClientNotices
+    client_ids: dict[object, str | None]
     request_log: RequestLog | None
 
 
@@ -190,6 +191,7 @@ class Connection:
             pass  # the client is gone
         finally:
             self._blocked, self.is_open = True, False
+            self._apis.client_ids.pop(self, None)
             self._unsent.clear()
             trio.lowlevel.notify_closing(self._socket)
             self._socket.close()
@@ -258,7 +260,7 @@ class Connection:
 
     async def _identify(self, client_id: str | None) -> None:
         """Learn the client id, which a network fault may name. Wait while this client is cut off."""
-        self._client_id = client_id
+        self._client_id = self._apis.client_ids[self] = client_id
         await network.identify(self._socket, client_id or "")
 
     def _receive(self) -> list[Event]:

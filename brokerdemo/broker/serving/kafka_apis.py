@@ -104,6 +104,8 @@ class KafkaApis:
     sasl_users: Collection[str] = ()
     may_serve: Callable[[], bool] = field(init=False)
     client_notices: ClientNotices = field(init=False)
+    client_ids: dict[object, str | None] = field(init=False, default_factory=dict)
+    """The client id of each open connection."""
 
     def __post_init__(self) -> None:
         self.may_serve = self.replica_manager.may_serve

@@ -270,7 +270,18 @@ async def disk(context: ClusterContext, request: Request) -> FaultsReply:
 async def heal(context: ClusterContext, request: Request) -> HealReply:
     names = [str(name) for name in request.targets("faults")] if request.get("faults") is not None else None
     others = None if names is None else [name for name in names if name not in context.request_faults]
-    return {"healed": await context.faults.heal(others) + await context.request_faults.heal(names)}
+    ending = (fault for fault in context.faults.present if names is None or fault["fault"] in names)
+    ends = [peer for fault in ending for peer in fault.get("peers", ())]
+    warning = await context.sampler.explain_absence(_client_ids(ends))
+    reply: HealReply = {"healed": await context.faults.heal(others) + await context.request_faults.heal(names)}
+    if warning:
+        reply["warning"] = f"the fault may have had no effect: {warning}"
+    return reply
+
+
+def _client_ids(ends: list[Target]) -> list[str]:
+    """Return the id in each `client:ID` among the ends of some links."""
+    return [str(end).partition(":")[2] for end in ends if is_client_end(end) and end != CLIENTS]
 
 
 async def _begin_on_links(context: ClusterContext, request: Request, fields: FaultCause) -> FaultsReply:
@@ -298,12 +309,15 @@ async def _begin_on_links(context: ClusterContext, request: Request, fields: Fau
     for target in targets:
         known = [peer for peer in peers if peer != target and not (is_client_end(peer) and isinstance(target, str))]
         if not known:
-            raise ClusterError(
-                Code.USAGE, f"there is no link between {target} and {_text(peers)}", "", f"brokerdemo {kind} 1 2"
-            )
+            why = "Kafka clients connect only to brokers" if any(map(is_client_end, peers)) else ""
+            what = f"there is no link between {target} and {_text(peers)}"
+            raise ClusterError(Code.USAGE, what, why, f"brokerdemo {kind} 1 2")
         links[target] = {"peers": known, "direction": direction, **fields}
-    faults = await context.faults.begin(kind, links, for_ms)
-    return {"faults": _reports(context, faults)}
+    warning = await context.sampler.explain_absence(_client_ids([*targets, *peers]))
+    reply: FaultsReply = {"faults": _reports(context, await context.faults.begin(kind, links, for_ms))}
+    if warning:
+        reply["warning"] = warning
+    return reply
 
 
 async def _find_ends(context: ClusterContext, texts: list[str | int]) -> list[Target]:

@@ -11,6 +11,7 @@ waiting when the new leaders are already serving.
 
 import random
 import uuid
+import warnings
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -267,8 +268,10 @@ class Cluster(ClusterObserver):
         return await self._inject(verbs.Call(verb, {"targets": await self._choose(target), **args}))
 
     async def end(self, faults: tuple[Fault, ...]) -> None:
-        """Heal the faults that `begin` returned."""
-        await self._do(verbs.heal(faults=[fault.id for fault in faults]))
+        """Heal the faults that `begin` returned. Warn if one names a client that has not connected."""
+        healed = await self._do(verbs.heal(faults=[fault.id for fault in faults]))
+        if "warning" in healed:
+            warnings.warn(healed["warning"], stacklevel=2)
 
     async def restart(
         self, target: int | str, *, rolling: bool = False, clean: bool = False, within: str = "20s"
@@ -654,8 +657,9 @@ def _check_names_one(verb: str, target: int | str) -> None:
     """Raise ClusterError if `target` can match several processes, for methods that return a single `Fault`."""
     parts = [part for part in targets.parse(target) if not part.excluded]
     if len(parts) > 1 or parts[0].kind in ("all", "rack") or len(parts[0].ids) > 1:
+        why = "a rack can have several brokers" if parts[0].kind == "rack" else ""
         do = f'kill_together("{target}")' if verb == "kill" else f"{verb} them one by one"
-        raise ClusterError(Code.USAGE, f"{verb}({target!r}): the target must be a single process", "", do)
+        raise ClusterError(Code.USAGE, f"{verb}({target!r}): the target must be a single process", why, do)
 
 
 class Config:

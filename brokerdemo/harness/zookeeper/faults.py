@@ -25,7 +25,7 @@ from brokerdemo.harness.zookeeper.history import Call, History
 from brokerdemo.harness.zookeeper.members import Members
 from brokerdemo.harness.zookeeper.points import ZooKeeperPoint, name_and_path
 from brokerdemo.harness.zookeeper.proxy import Lose, Proxy
-from brokerdemo.harness.zookeeper.recent_traffic import RecentTraffic, session_name
+from brokerdemo.harness.zookeeper.recent_traffic import RecentTraffic
 from brokerdemo.kafka.request_faults import KILL_CLIENT_AFTER_MS, Action
 from brokerdemo.plurals import plural
 from coordination import connect_string
@@ -96,7 +96,8 @@ class Injector:
                 member = self.members and self.members.at_port(ports.get(session_id))
                 state = "no connection" if session_id not in ports else f"at member {member}" if member else "connected"
                 cut = ", cut off" if self._proxy.is_cut(session_id) else ""
-                lines.append(f"{session_name(session_id)}: timeout {session.timeout_ms} ms, {state}{cut}")
+                name = f"{self.recent.name(session_id)} (0x{session_id:x})"
+                lines.append(f"{name}: timeout {session.timeout_ms} ms, {state}{cut}")
         return lines
 
     def _explain_missing_session(self, client: object) -> str:
@@ -106,6 +107,8 @@ class Injector:
                 "no client has a session through zookeeper.proxy_hosts at the moment; "
                 "connect to that address, or wait until a client whose session has ended has reconnected"
             )
+        if isinstance(session_id, str):
+            return f"{client!r} is not a client: pass a client object, or the id of its session as an integer"
         if not session_id:
             return f"{client!r} has no session at the moment; wait until it has connected or reconnected"
         if session_id in self._known_sessions:
@@ -131,7 +134,7 @@ class Injector:
 
         async def interrupt_all() -> None:
             for session_id in sessions:
-                self.recent.note_fault(f"{'expire' if expire else 'disconnect'} {session_name(session_id)}")
+                self.recent.note_fault(f"{'expire' if expire else 'disconnect'} {self.recent.name(session_id)}")
                 if expire:
                     await self._proxy.expire(session_id)
                 else:
@@ -156,7 +159,7 @@ class Injector:
         session_id = None if client is None else self.session_of(client)
 
         async def cut() -> None:
-            self.recent.note_fault(f"cut {'all clients' if session_id is None else session_name(session_id)}")
+            self.recent.note_fault(f"cut {'all clients' if session_id is None else self.recent.name(session_id)}")
             self._proxy.cut(session_id)
 
         self._run(cut)
@@ -218,7 +221,7 @@ class Injector:
     async def _inject(self, fault: "ZooKeeperFault", call: Call) -> None:
         point = fault.point
         fault.struck += 1
-        self.recent.note_fault(f"{point} strikes {session_name(call.session)}")
+        self.recent.note_fault(f"{point} strikes {self.recent.name(call.session)}")
         if point.action is Action.DELAY:
             await trio.sleep(point.ms / 1000)
             return

@@ -39,6 +39,11 @@ class RecentTraffic:
         """A line for each fault, with its time."""
         self._entries = deque[_Entry](maxlen=FRAMES_KEPT)
         self._began_s = time.monotonic()
+        self._numbers: dict[int, int] = {}
+
+    def name(self, session: int) -> str:
+        """Return `session N`, numbered in the order of appearance. An id would not fit above a diagram's column."""
+        return f"session {self._numbers.setdefault(session, len(self._numbers) + 1)}"
 
     def note_fault(self, text: str) -> None:
         self.faults.append(f"{time.monotonic() - self._began_s:6.2f} s  {text}")
@@ -46,6 +51,8 @@ class RecentTraffic:
 
     def note(self, session: int, text: str) -> None:
         """Add a note about a session, or for 0 about the service."""
+        if session:
+            self.name(session)
         self._entries.append(_Entry(time.monotonic(), session, text))
 
     def add_frame(self, session: int, frame: bytes, is_request: bool) -> None:
@@ -55,23 +62,23 @@ class RecentTraffic:
     def messages(self, chroot: str) -> list[Message]:
         """Return the rows of a sequence diagram, in which each request has its result. Paths omit `chroot`."""
         return [
-            Message(one.sender, one.receiver, one.text.replace(f"{chroot}/", "/"), one.kind, one.ms, one.marked)
+            Message(one.sender, one.receiver, _without(chroot, one.text), one.kind, one.ms, one.marked)
             for one in self._messages(list(self._entries))
         ]
 
     def _messages(self, entries: list[_Entry]) -> Iterator[Message]:
         for index, (t_s, session, content, is_request) in enumerate(entries):
-            client, ms = session_name(session), (t_s - self._began_s) * 1000
+            client, ms = self.name(session) if session else SERVER, (t_s - self._began_s) * 1000
             if isinstance(content, str):
-                yield Message(client if session else SERVER, "", content, Kind.NOTE, ms, marked=not session)
+                yield Message(client, "", content, Kind.NOTE, ms, marked=not session)
             elif is_request and (request := _request_text(content)):
                 yield Message(client, SERVER, f"{request} -> {_result(entries[index], entries[index + 1 :])}", ms=ms)
             elif not is_request and (path := _watched_path(content)):
                 yield Message(SERVER, client, f"watch event: {path}", Kind.RESPONSE, ms)
 
 
-def session_name(session: int) -> str:
-    return f"session 0x{session:x}"
+def _without(chroot: str, text: str) -> str:
+    return text.replace(f"{chroot}/", "/").replace(chroot, "/") if chroot else text
 
 
 def _xid(frame: bytes) -> bytes:

@@ -115,12 +115,13 @@ def _has_slow_fault(reports: Reports) -> bool:
 def gaps(reports: Reports) -> list[t.ProducerGap]:
     """Return the longest gap of each of the users' producers, the longest first. There is none if none was writing."""
     longest: dict[str, t.ProducerGap] = {}
+    may_grow = any(out.is_ongoing for out in partitions_out(reports))  # the next write to one may not be due yet
     for report in reports:
         for producer, gap in report["users"]["gaps"].items() if "users" in report else ():
             if producer not in longest or gap["ms"] >= longest[producer].ms:
                 # Otherwise `partitions_out` names them.
                 others = tuple(gap.get("others", ())) if _has_slow_fault(reports) else ()
-                is_ongoing = gap.get("is_ongoing", False)
+                is_ongoing = may_grow or gap.get("is_ongoing", False)
                 longest[producer] = t.ProducerGap(producer, gap["partition"], gap["ms"], is_ongoing, others)
     return sorted(longest.values(), key=lambda gap: (-gap.ms, gap.producer))
 

@@ -94,7 +94,8 @@ def assert_last_fault_agrees(page):
     captions = " ".join(f"{step['title']} {step['detail']}" for step in replay["steps"])
     is_proven = any(one["certificate_ms"] is not None for one in reports)
     assert ("proves" in captions) == (is_proven and report.get("damage") != "power-cut"), captions
-    assert ("Records are lost." in captions) == bool(report.get("given_up")), captions
+    says_lost = re.search(r"acknowledged records? of [^.]* (is|are) lost", captions)
+    assert bool(says_lost) == any(one["users"]["lost"] for one in reports), captions
     counts = re.findall(r"\b([1-9]\d*) of \d+ acknowledged records? lost", captions)
     assert counts[-1:] == ([str(lost)] if lost else []), captions
     assert set(re.findall(r"wait of the prober: \D*([\d.]+ m?s)", captions)) <= {readable_ms(wait.ms if wait else 0)}

@@ -73,6 +73,13 @@ def test_no_loss_is_not_final_while_the_fault_lasts():
     assert "lost no acknowledged record so far t/0 has taken no writes with acks=all for 2.00 s so far" in results(log)
 
 
+def test_a_gap_is_not_final_while_a_partition_is_out():
+    log = Log()
+    log.inject(0, "cut", 1, peers=[2], **COUNTED)
+    sample(log, 200, shop={"fault": "f1", "partition": "t/1", "ms": 17})
+    assert "longest gap of shop: 17.0 ms so far, on t/1" in results(log)
+
+
 def test_losses_are_not_judged_if_a_broker_runs_on_another_host():
     log = Log()
     log.register(-100, 9)

@@ -1,5 +1,8 @@
 """Incidents that change a cluster's members, staged with the `brokers` fixture and noticed by stock clients."""
 
+import warnings
+from dataclasses import replace
+
 import pytest
 from confluent_kafka import KafkaException, Producer
 from kazoo.client import KazooClient
@@ -76,7 +79,7 @@ def test_one_client_is_cut_off(brokers):
 
     shop, mailer, offsets = connect("shop"), connect("mailer"), []
     assert write(shop) == [0]
-    with brokers.cut("client:shop"):
+    with warnings.catch_warnings(action="error"), brokers.cut("client:shop") as fault:
         shop.produce("orders", b"late", on_delivery=lambda error, record: offsets.append(error or record.offset()))
         with pytest.raises(KafkaException):
             connect("shop").list_topics(timeout=0.3)  # a new connection
@@ -84,6 +87,10 @@ def test_one_client_is_cut_off(brokers):
         assert shop.flush(0) == 1
     assert shop.flush(30) == 0
     assert offsets == [2]
+    with pytest.warns(UserWarning, match="no client with the id 'shpo' is connected; .* 'shop'"):
+        brokers.end(brokers.begin("cut", "client:shpo"))
+    with pytest.raises(ClusterError, match="heal takes the ids of faults, and the active ones are: none"):
+        brokers.end([replace(fault, id="client:shop")])
     for end in ("client:", "client:prober"):
         with pytest.raises(ClusterError, match=f"'{end}' names none of your clients"):
             brokers.begin("cut", end)

@@ -60,7 +60,7 @@ def test_the_fixtures_in_a_users_suite(project):
     section = out.partition("- zookeeper -")[2]
     assert re.search(r"The faults:\n +[\d.]+ s  kill member 1\n", section)
     assert "member 1: dead" in section
-    assert re.search(r"session 0x\w+: timeout \d+ ms, no connection", section)
+    assert re.search(r"session \d \(0x\w+\): timeout \d+ ms, no connection", section)
     assert "create /lock (ephemeral) -> ok" in section
     assert "exists /other -> NoNode" in section
     assert "/mine" not in section, "that was an earlier test"
