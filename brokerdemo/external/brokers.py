@@ -17,7 +17,7 @@ from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.replies import RestartedBroker
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import notices
-from brokerdemo.external.commands import ExternalOptions
+from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
 from brokerdemo.external.effects import DEFAULT_SESSION_S, PAUSED_AFTER_S, Effect, WrongEffect
 from brokerdemo.external.guards import Guards
 from brokerdemo.external.metadata import SOURCE
@@ -53,6 +53,7 @@ class BrokerControl:
         self._starting: set[int] = set()
         """Those of `_stopped` that a restart command is bringing back, so that it must not run again."""
         self._returned: set[int] = set()
+        self._timed_out: dict[int, ClusterError] = {}
         self._wrong_effects: dict[str, WrongEffect] = {}
         """What has gone wrong with each of the user's commands, by its name."""
         self._expected: list[set[int]] = []
@@ -189,6 +190,7 @@ class BrokerControl:
     def _note_running(self, broker: int) -> None:
         """End the fault of a broker that runs again."""
         self._returned.add(broker)
+        self._timed_out.pop(broker, None)
         self._stopped.discard(broker)
         self._starting.discard(broker)
         was_away = broker in self._metadata.away
@@ -196,7 +198,7 @@ class BrokerControl:
         if (pause := self.paused.pop(broker, None)) is not None:
             self._log.emit(healed_event(pause))
             self._nursery.start_soon(self._report_if_unnoticed, pause["fault"])
-        elif was_away:
+        elif was_away and not self._log.model.state.broker(broker).is_running:
             # The metadata has listed it all along. The model needs the next response to count as a registration.
             for event in self._metadata.lose(broker):
                 self._log.emit(event, SOURCE)
@@ -288,7 +290,7 @@ class BrokerControl:
                 self._warnings.add(
                     f"broker {broker} did not respond within {SLOW_START_S} s of this command: {command}"
                 )
-                await self._observer.await_response(broker, within_ms, effect.check_bystanders)
+                await self._await_slow_start(effect, broker, within_ms)
             effect.check_bystanders()
         except ClusterError as error:
             self._starting.discard(broker)
@@ -298,6 +300,19 @@ class BrokerControl:
         self._note_running(broker)
         await self._observer.refresh()
         await self._observer.until(lambda: broker in self._metadata.live, f"broker {broker} to be back", within_ms)
+
+    async def _await_slow_start(self, effect: Effect, broker: int, within_ms: float) -> None:
+        """Wait for a broker that its command may not have started. After a timeout, do not wait again."""
+        if (timed_out := self._timed_out.get(broker)) is not None:
+            raise timed_out
+        timeout_s = max(within_ms, PATIENCE_MS) / 1000
+        notices.say(f"if that command does not start it, start it yourself; the run waits for {timeout_s:g} s more")
+        try:
+            await self._observer.await_response(broker, within_ms, effect.check_bystanders)
+        except ClusterError as error:
+            if error.code == Code.TIMED_OUT:
+                self._timed_out[broker] = error
+            raise
 
     async def _await_in_sync(self, broker: int, within_ms: float) -> None:
         def is_in_sync() -> bool:

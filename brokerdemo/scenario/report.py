@@ -212,6 +212,8 @@ class Result:
 
     def changes(self) -> list[str]:
         """Return the lines of a table that compares each metric's median with that of the previous result."""
+        if self.trouble and self.trouble.kind == "could_not_run":
+            return []  # its metrics are those of a part of the scenario
         before, now = self.last.get("metrics", {}), self.as_json()["metrics"]
         rows = [
             f"  {name:<18}{_short(before[name]['med']):>9}{_short(row['med']):>9}"

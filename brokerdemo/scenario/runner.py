@@ -185,8 +185,10 @@ async def _run_story(result: Result, one: Run, cluster: ScenarioCluster, patienc
     finally:
         one.story_ms = round((trio.current_time() - began) * 1000, 1)
         if cluster.external and sys.exception() is not None:
-            notices.say(notices.INTERRUPTED)
-        await measurement.finish(patience_ms)
+            notices.say(notices.INTERRUPTED)  # its supervisor does that, and a measurement could take minutes
+            one.trouble = Trouble("could_not_run", "story", "interrupted")
+        else:
+            await measurement.finish(patience_ms)
         with _shielded(), suppress(ClusterError, AssertionError):
             status = "failed" if one.trouble else "passed"
             await cluster.emit({"event": "scenario_ended", "status": status, **fields})

@@ -95,6 +95,16 @@ async def test_a_restart_without_an_effect_ends_the_run(drill, autojump_clock, c
     assert (await drill.fails("kill", 2)).what.startswith("no further broker is stopped")
     await drill.leaves_it_healthy()
     assert drill.ran == ["start 1"]
+    assert drill.log.model.state.broker(1).is_registered
+    assert "broker_lost" not in [event["event"] for event in drill.log.kept(0)]
+
+
+async def test_a_broker_that_does_not_start_is_awaited_once(drill, autojump_clock, capsys):
+    await drill.begin(stop="stop {broker}", restart="start 2 # {broker}")
+    assert (await drill.fails("restart", 1)).what == "waited 180 s for a response from broker 1"
+    assert "start it yourself; the run waits for 180 s more" in capsys.readouterr().err
+    with trio.fail_after(60):
+        assert (await drill.cluster.leave())[0].startswith("broker 1 is not back")
 
 
 async def test_a_restart_of_the_wrong_broker_is_awaited_and_not_repeated(drill, autojump_clock, capsys):
