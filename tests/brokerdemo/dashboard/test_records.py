@@ -234,13 +234,13 @@ def test_the_headlines_tell_of_a_reassignment(lesson, page):
 
 
 def test_a_loss_with_acks_1(lesson, page, tmp_path):
+    page.emulate_media(reduced_motion="reduce")  # a replay that starts by itself would hide the outcome
     with lesson.producing("1"):
         old_leader = next(broker for broker, role in lesson.row()["roles"].items() if role == "leader")
         with lesson.start("A loss with acks=1") as shell:  # on a busy machine, the cut may heal before this exits
             lesson.until(lambda: page.locator("col.divided").count())
         assert shell.returncode == 0
         lesson.until(lambda: page.evaluate("keysOf(present.values, 'truncated ').length"))
-        page.keyboard.press("Escape")  # the replay that starts by itself hides the outcome
     lesson.until(lesson.agrees_with_the_admin_api)
     lost = lesson.acked - lesson.high_watermarks()[0]
     cell = f"td:nth-child({old_leader} of [data-role])"
@@ -268,7 +268,6 @@ def test_a_loss_with_acks_1(lesson, page, tmp_path):
     # A saved replay has the same truncation, without the live page's samples.
     report = tmp_path / "report.html"
     subprocess.run([sys.executable, "-m", "brokerdemo", "timeline", "--html", report], check=True, capture_output=True)
-    page.emulate_media(reduced_motion="reduce")
     page.goto(report.as_uri())
     lesson.until(lambda: page.locator("#title").inner_text().startswith(f"Broker {old_leader} is cut"))
     assert page.locator("#answers").inner_text() == ""

@@ -5,6 +5,8 @@ from collections.abc import Callable
 import pytest
 import trio
 
+from brokerdemo import znodes
+from brokerdemo.broker.config.config_znodes import change_config
 from brokerdemo.broker.serving import hanging_transactions
 from brokerdemo.broker.timers import wall_ms
 from brokerdemo.coordinator.transaction import Producer
@@ -62,6 +64,8 @@ async def until(condition: Callable[[], bool]) -> None:
 async def scene(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Scene:
     monkeypatch.setattr(hanging_transactions, "INTERVAL_S", 0.02)
     await cluster.up(1, 2)
+    # Otherwise the controller moves a partition to the empty broker 2, a second after that has joined.
+    await change_config(cluster.zk, znodes.CONFIG_CLUSTER, lambda _: {"auto.replica.rebalance.enable": "false"})
     await cluster.topic("orders", (1,), (1,))
     await cluster.topic(TRANSACTIONS_TOPIC, (2, 1))
     return Scene(cluster)
