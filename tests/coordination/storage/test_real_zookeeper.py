@@ -192,7 +192,8 @@ def its_directory(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, dict[
     directory = tmp_path_factory.mktemp("apache")
     settings = {"dataDir": str(directory), "snapCount": "40"}
     with apache.standalone(settings=settings) as zoo:
-        keeper = KazooClient(hosts=zoo.connect, timeout=30)
+        # A starting ZooKeeper may accept a connection and never answer. kazoo divides its timeout among the hosts.
+        keeper = KazooClient(hosts=",".join([zoo.connect] * 5), timeout=30)
         keeper.start(timeout=20)
         other = KazooClient(hosts=zoo.connect)
         other.start(timeout=20)
