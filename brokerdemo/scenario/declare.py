@@ -234,7 +234,7 @@ def scenario(
             brokers=brokers,
             topics=specs,
             session_timeout_ms=declared.get("session_timeout_ms", usual.session_timeout_ms),
-            certificates=declared.get("certificates", usual.certificates),
+            certificates=usual.certificates if certificates is ... else bool(certificates),
             load_per_s=parse_load(str(load)),
             coordination=coordination,
             thresholds=parse_all(thresholds or {}, metrics=own),
