@@ -30,6 +30,7 @@ class ProcessGuard:
         self._shell = subprocess.Popen(
             ["/bin/sh", "-c", _SCRIPT],
             stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True,
+            bufsize=0,  # a buffered pipe has a lock, on which `_close_pipes` would hang if another thread held it
         )  # fmt: skip
         assert self._shell.stdin is not None
         pipe = self._shell.stdin.fileno()
