@@ -190,7 +190,7 @@ class Connections:
             self._addresses.append(address)
 
     def login_failure(self, broker_id: int | None = None) -> str:
-        """Return why the latest login at a broker, or at any for None, has failed. Return "" if it has not."""
+        """Return why the latest login at this broker has failed, or "". Without `broker_id`, look at all brokers."""
         addresses = self._addresses if broker_id is None else [self._by_broker.get(broker_id)]
         reason = next((why for address, why in self._login_failures.items() if address in addresses), "")
         return reason and f"the login{'' if broker_id is None else f' at broker {broker_id}'} fails: {reason}"

@@ -41,7 +41,7 @@ class OutageWarning(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outage:
-    """The outage of one broker, as a program has met it."""
+    """The outage of one broker, with the requests and the output of the program under test."""
 
     history: ProgramHistory
     broker: int

@@ -185,7 +185,7 @@ class Clusters:
 
 
 def _has_killed_or_paused(brokers: "Brokers") -> bool:
-    """Return True if the current test has killed or paused a broker. A controlled shutdown is as quick on Kafka."""
+    """Return True if the current test has killed or paused a broker, which takes Kafka 9 s to notice."""
     try:
         events = brokers.events(since=brokers._begin.seq)
     except (ClusterError, OSError):

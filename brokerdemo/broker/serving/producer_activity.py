@@ -43,7 +43,7 @@ class ProducerActivity:
             writes["errors"][name] = writes["errors"].get(name, 0) + 1
 
     def note_ack(self, producer: Producer, key: PartitionKey, records: int, timestamp_ms: int) -> None:
-        """Count the acknowledgement of a batch. `timestamp_ms` is what the producer has given its first record."""
+        """Count the acknowledgement of a batch. `timestamp_ms` is the timestamp of its first record."""
         if (writes := self._answered(producer, key)) is None:
             return
         writes["records"] += records

@@ -24,8 +24,8 @@ Entry: TypeAlias = Change | OutageChange | Stall | Occurrence
 
 
 def time_of(entry: Entry) -> int:
-    """Return the time of an entry's evidence. mypy needs seconds for each place that spells this out."""
-    evidence: Event = entry.evidence
+    """Return the time of an entry's event."""
+    evidence: Event = entry.evidence  # indexing the union of all event types is slow in mypy, so it is done only here
     return evidence["t_ns"]
 
 
