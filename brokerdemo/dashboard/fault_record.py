@@ -116,7 +116,7 @@ class FaultRecord:
             gap = longest_gap(producers, self.id) or gap
         self.is_ongoing = any(one.is_ongoing for one in (*outages, gap) if one)
         # The prober is the subject only while nobody else writes.
-        answered: list[t.Statement | None] = [loss, *outages, gap or answers.prober(reports)]
+        answered: list[t.Statement | None] = [loss, *outages, gap or answers.prober(reports, recovery.overlapping)]
         losses = self._losses(reports, loss)
         stages = _stages(reports, recovery)
         outcome = _OUTCOMES.get(recovery.verdict) or readable_ms(recovery.ms or 0)

@@ -107,7 +107,8 @@ def _listed(rows: Sequence[Row], incident: Incident, t0_ns: int) -> list[Line]:
 
 def _with_results(timeline: Timeline, reports: Sequence[FaultReport], incident: Incident | None) -> Timeline:
     """Add the verdict, the two answers, what is still pending, and the prober's line."""
-    results: list[t.Statement | None] = [_recovery(reports, incident), *answers.answers(reports)]
+    recovery = _recovery(reports, incident)
+    results: list[t.Statement | None] = [recovery, *answers.answers(reports)]
     if not timeline.lines:  # otherwise the list has these
         results += [measurements.given_up(reports), *answers.new_coordinators(reports)]
         if "strike" in timeline.fault:
@@ -115,7 +116,7 @@ def _with_results(timeline: Timeline, reports: Sequence[FaultReport], incident: 
     has_writers = bool(answers.gaps(reports))
     pending = measurements.pending(reports)
     results += [one for one in pending if not (has_writers and t.variant_of(one) is t.PartitionState.PROBER_WAITS)]
-    results.append(answers.prober(reports))
+    results.append(answers.prober(reports, recovery.overlapping))
     return timeline._replace(results=[result for result in results if result])
 
 

@@ -134,7 +134,15 @@ def new_coordinators(reports: Reports) -> list[t.CoordinatorChanged]:
     ]
 
 
-def prober(reports: Reports) -> t.Probed | None:
-    """Return what the prober has found, for its one line."""
+def prober(reports: Reports, overlapping: t.Names = ()) -> t.Probed | None:
+    """Return what the prober has found, for its one line. `overlapping` is that field of the `Recovery`.
+
+    A check covers the time since its own fault, so among overlapping faults the line names the first that was checked.
+    Example: f2 cuts a leader from its clients for 9.4 s, and f3 kills another broker 2.4 s into that. `kill` reports a
+    wait of 7.08 s since f3, and `timeline` one of 9.46 s since f2.
+    """
     check = measurements.records(reports)
-    return None if check is None else t.Probed(check, measurements.longest_wait(reports))
+    if check is None:
+        return None
+    checked = [report["fault"] for report in reports if "last_check" in report] if overlapping else []
+    return t.Probed(check, measurements.longest_wait(reports), since=checked[0] if checked else "")

@@ -270,6 +270,8 @@ class Probed(NamedTuple):
 
     check: RecordsChecked
     wait: LongestWait | None
+    since: str = ""
+    """If faults overlap: the id of the fault from which the wait counts."""
 
 
 class MachineBusy(NamedTuple):

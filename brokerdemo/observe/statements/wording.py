@@ -323,9 +323,11 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
         case t.RecordsChecked(acks=acks):
             whose = f"acks={acks} client" if acks else "the prober's"
             return f"{_checked(measurement)} ({whose})"
-        case t.Probed(check, longest):
-            waited = f", longest wait {_waited(longest)}" if longest else ""
-            return f"the prober: {_checked(check)}{waited}"
+        case t.Probed(check, longest, since) if longest is not None:
+            period = f" since {since}" if since else ""
+            return f"the prober: {_checked(check)}, longest wait {_waited(longest)}{period}"
+        case t.Probed(check):
+            return f"the prober: {_checked(check)}"
         case t.MachineBusy(load, cpus):
             return f"the machine was busy, with a load of {load:.1f} on {cpus} CPUs"
         case Method() | NoLoss():
