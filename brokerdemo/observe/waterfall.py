@@ -4,6 +4,7 @@ In the chart, a bar's length is proportional to its stage's duration. A bar that
 """
 
 import math
+import re
 import textwrap
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from html import escape
@@ -22,6 +23,7 @@ MARGIN = "  "
 STAMP_W, LABEL_W = 10, 11
 BAR_MIN_W, BAR_MAX_W = 14, 44
 
+_NO_BREAK = "\N{NO-BREAK SPACE}"
 _ROLES = {"detected": "warn", "controller": "accent", "reassigned": "accent", "writable": "warn"}
 
 
@@ -60,7 +62,10 @@ def render_lines(lines: Sequence[Line], width: int, paint: Paint = _plain) -> It
 
 
 def _wrap(text: str, width: int) -> list[str]:
-    return textwrap.wrap(text, width, subsequent_indent=MARGIN, break_on_hyphens=False, break_long_words=False)
+    """Break a text into lines at its spaces, but not between a number and its unit, as in `146 ms`."""
+    joined = re.sub(r"(?<=\d) (?=m?s\b)", _NO_BREAK, text)
+    lines = textwrap.wrap(joined, width, subsequent_indent=MARGIN, break_on_hyphens=False, break_long_words=False)
+    return [re.sub(rf"(?<=\d){_NO_BREAK}(?=m?s\b)", " ", line) for line in lines]
 
 
 def _total_ms(stages: Iterable[Stage]) -> float:

@@ -84,10 +84,23 @@ def partitions_out(reports: Reports) -> list[t.PartitionsOut]:
         return [t.PartitionsOut((), 0.0, is_ongoing=False)]
     is_slowed = _has_slow_fault(reports)
     total = max((report["users"]["partitions"] for report in reports if "users" in report), default=0)
+    led = {name for report in reports for name in report.get("led", ())}
     return [
-        t.PartitionsOut(tuple(in_display_order(names)), one["ms"], one["is_ongoing"], len(names) == total, is_slowed)
+        t.PartitionsOut(_important_first(names, led), one["ms"], one["is_ongoing"], len(names) == total, is_slowed)
         for one, names in groups
     ]
+
+
+def _important_first(longest_first: list[str], led: set[str]) -> t.Names:
+    """Order partitions so that a shortened list names one that a fault's target `led`, and the longest outage.
+
+    Example: of t/0 to t/9, the target led t/8 and t/9, and t/7 was out longest. The order is t/8, t/7, t/9, t/0, ...
+    """
+    names = in_display_order(longest_first)
+    of_target = [name for name in names if name in led]
+    longest = longest_first[0]
+    first = [longest] if longest in led else [*of_target[:1], longest]
+    return tuple(dict.fromkeys([*first, *of_target, *names]))
 
 
 def _order(outage: PartitionOutage) -> tuple[bool, float]:

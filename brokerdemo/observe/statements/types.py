@@ -179,7 +179,10 @@ class NoLoss(Enum):
 
 
 class PartitionsOut(NamedTuple):
-    """By the supervisor: the longest outage of these partitions of users. Without `subjects`: none had an outage."""
+    """By the supervisor: the longest outage of these partitions of users. Without `subjects`: none had an outage.
+
+    `subjects` has the most important partitions first, for a sentence that cannot name them all.
+    """
 
     subjects: Names
     ms: float

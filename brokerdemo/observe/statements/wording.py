@@ -300,7 +300,8 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
             apart = ", not counting slow writes" if omits_slow_writes else ""
             took = _inflect("[has|have] taken" if is_ongoing else "took", names)
             length = f"{_inflect('[|up to ]', names)}{readable_ms(ms)}{' so far' if is_ongoing else ''}"
-            return f"{partitions(names, most)} {took} no writes with acks=all for {length}{apart}"
+            named = some(names, most) if len(names) > most + 1 else partitions(names, most)
+            return f"{named} {took} no writes with acks=all for {length}{apart}"
         case t.ProducerGap(producer, partition, ms, is_ongoing, others):
             gap = f"longest gap of {producer}: {readable_ms(ms)}{' so far' if is_ongoing else ''}, on {partition}"
             return gap + (f"; over 1 s also on {partitions(others, most)}" if others else "")
