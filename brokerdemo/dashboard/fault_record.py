@@ -17,7 +17,7 @@ from brokerdemo.durations import NS_PER_S, readable_ms
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.event_types import Event
 from brokerdemo.observe.events import some
-from brokerdemo.observe.fault_kinds import GRACEFUL, kind_of, processes_name
+from brokerdemo.observe.fault_kinds import GRACEFUL, kind_of, named_clients, processes_name
 from brokerdemo.observe.fault_report import STAGES, FaultReport
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.fault import Fault
@@ -186,7 +186,7 @@ def _count_of(loss: t.Statement) -> int:
 def _name(reports: Sequence[FaultReport]) -> str:
     """Return the fault's name in the list of faults, such as `kill broker 3` or `power cut of broker 3`."""
     report = reports[0]
-    kind, target = kind_of(report), processes_name([one["target"] for one in reports])
+    kind, target = kind_of(report), named_clients(report) or processes_name([one["target"] for one in reports])
     if "znode" in report:
         return f"delete {report['znode']}"
     if report["signal"] in GRACEFUL and report["kind"] == "kill":

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from brokerdemo import znodes
 from brokerdemo.observe.events import in_display_order, is_internal, partition_name, some
-from brokerdemo.observe.fault_kinds import POWER_CUT, kind_of, processes_name
+from brokerdemo.observe.fault_kinds import POWER_CUT, kind_of, named_clients, processes_name
 from brokerdemo.observe.fault_report import LABELS, STAGES, FaultReport
 from brokerdemo.observe.moments import WRITABLE
 from brokerdemo.observe.statements.types import Recovery, Verdict
@@ -43,8 +43,11 @@ def headline(reports: Sequence[FaultReport]) -> str:
     if "znode" in fault:
         return f"deletion -> {fault['znode']} (of broker {fault['target']})"
     did = f"SIG{fault['signal']}" if fault.get("signal") and "damage" not in fault else kind_of(fault).name
+    targets = processes_name([report.get("target") for report in reports])
+    if clients := named_clients(fault):
+        return f"{did} -> {clients} (its links to {targets})"
     roles = roles_of(reports)
-    return f"{did} -> {processes_name([report.get('target') for report in reports])}" + (f" ({roles})" if roles else "")
+    return f"{did} -> {targets}" + (f" ({roles})" if roles else "")
 
 
 def roles_of(reports: Sequence[FaultReport]) -> str:

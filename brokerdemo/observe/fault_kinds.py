@@ -175,6 +175,15 @@ def processes_name(targets: Collection[object]) -> str:
     return listed(names)
 
 
+def named_clients(fault: JSON) -> str:
+    """Name the clients if a fault affects only the links of single clients, and otherwise return an empty string.
+
+    Example: `cut client:shop` is recorded as a fault of each broker, with the peer `client:shop`.
+    """
+    peers = fault.get("peers", ())
+    return listed(peers) if all(str(peer).startswith("client:") for peer in peers) else ""
+
+
 def processes_are(targets: Collection[object]) -> str:
     """Return the subject and the verb of a sentence about these processes, such as `brokers 1,2 are`."""
     return f"{processes_name(targets)} {noun_for(len(targets), 'is', 'are')}"
