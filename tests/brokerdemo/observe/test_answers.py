@@ -2,9 +2,13 @@
 
 import pytest
 
+from brokerdemo.observe import waterfall
+from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.statements import answers
 from brokerdemo.observe.statements.wording import say
-from tests.brokerdemo.observe.recorded import Log
+from brokerdemo.observe.timeline import Line
+from tests.brokerdemo.observe.recorded import Log, text_of
+from tests.brokerdemo.observe.test_transcripts import load
 
 COUNTED = {"counts_acks": True}
 
@@ -204,3 +208,33 @@ def test_a_replay_that_ends_with_the_next_fault_does_not_state_a_later_outage():
     sample(log, 15_200, shop={"fault": "f2", "partition": "t/0", "ms": 15_100})
     assert "15.0 s" not in log.captions("f1")
     assert "15.0 s" in log.captions("f2")
+
+
+def test_after_overlapping_faults_the_probers_wait_names_the_fault_from_which_it_counts():
+    model = ClusterModel(load("cut_clients")["events"])  # f2 cuts broker 1 from its clients, and f3 kills broker 4
+    assert "longest wait 7.08 s since f3" in text_of(model, "f3", brief=True)
+    assert "longest wait 9.46 s since f2" in text_of(model, "f3")
+    assert "longest wait 2.88 s\n" in text_of(model, "f1")
+
+
+def test_a_shortened_list_of_outages_begins_with_the_targets_partition_and_the_longest():
+    report = killed_leader().report()
+    lengths_ms = {f"t/{number}": 100 for number in range(10)} | {"t/7": 120}
+    outages = {name: {"began_ms": 0, "ms": ms, "is_ongoing": False} for name, ms in lengths_ms.items()}
+    [out] = answers.partitions_out([report | {"led": ["t/8", "t/9"], "users": report["users"] | {"outages": outages}}])
+    assert say(out, most=5).startswith("t/8, t/7, t/9, t/0, t/1 and 5 more took no writes")
+    assert say(out, most=9).startswith("t/0, t/1, t/2, ")
+
+
+@pytest.mark.parametrize("time", ["146 ms", "9.40 s"])
+def test_no_line_ends_between_a_number_and_its_unit(time):
+    line = Line("", "", f"demo/1, demo/2 took no writes with acks=all for up to {time} so far")
+    for width in range(40, 100):
+        assert time in "\n".join(waterfall.render_lines([line], width))
+
+
+def test_the_heading_of_a_cut_client_names_the_client():
+    log = Log()
+    log.inject(0, "cut", 1, 2, 3, 4, peers=["client:shop"])
+    assert log.text().startswith("cut -> client:shop (its links to brokers 1-4) ")
+    assert log.summary()["name"] == "cut client:shop"
