@@ -12,6 +12,12 @@ from brokerdemo.observe.junit import Case
 
 CHECK = "check"
 """The name of the outcome of `--check`, which follows those of the faults."""
+_FAILURES = {
+    "lost": "it lost records",
+    "stuck": "it did not resume its work",
+    "crashed": "it did not run or end properly",
+}
+"""The words for each symptom of `judge/verdict.py` that a fault of `certify` can show."""
 
 
 @dataclass(slots=True)
@@ -47,12 +53,16 @@ class Outcome:
         return self.findings.lost_records
 
     @property
-    def verdict(self) -> Verdict:
+    def evidence(self) -> Evidence:
         is_excused = self.outage_warning is not None
         return Evidence(
             is_triggered=not self.skipped, is_finished=not self.missing or is_excused, is_compared=not self.not_judged,
             lost=self.lost, has_crashed=bool(self.ended) and not is_excused, check_failed=bool(self.check_failure),
-        ).verdict  # fmt: skip
+        )  # fmt: skip
+
+    @property
+    def verdict(self) -> Verdict:
+        return self.evidence.verdict
 
     @property
     def failed(self) -> bool:
@@ -114,6 +124,19 @@ def on_outages(outcomes: Sequence[Outcome]) -> str:
     """Return what the verdict's line says about the warnings of outages, or an empty string."""
     warnings = [outcome.outage_warning for outcome in outcomes if outcome.outage_warning]
     return headline(warnings) if warnings else ""
+
+
+def on_failures(outcomes: Sequence[Outcome]) -> str:
+    """Return what the verdict's line says about the failures, such as `it lost records in kill_leader, cut_leader`."""
+    faults: dict[str, list[str]] = {}
+    for outcome in outcomes:
+        if outcome.failed and not outcome.skipped and outcome.fault != CHECK:
+            most_serious = outcome.evidence.failures[0]
+            faults.setdefault(_FAILURES[most_serious], []).append(outcome.fault)
+    clauses = [f"{failure} in {', '.join(names)}" for failure, names in faults.items()]
+    if any(outcome.check_failure for outcome in outcomes):
+        clauses.append("the check failed")
+    return "; ".join(clauses)
 
 
 def verdict_on(outcomes: Sequence[Outcome]) -> tuple[Verdict, str]:

@@ -83,7 +83,7 @@ def certify(
     """Run your Kafka client under load through broker failures."""
     from brokerdemo.certify import certification
     from brokerdemo.certify.faults import OUTAGES
-    from brokerdemo.certify.outcome import on_outages, verdict_on
+    from brokerdemo.certify.outcome import on_failures, on_outages, verdict_on
     from brokerdemo.harness.clients.watch import expectations, parse_expect
     from brokerdemo.observe.junit import junit_xml
 
@@ -151,6 +151,8 @@ def certify(
         verdict, (verdict, "warn")
     )
     remark = f": {doubt}" if doubt else ""
+    if verdict is Verdict.FAILED:
+        remark = f": {on_failures(outcomes)}"
     if verdict is Verdict.PASSED and (warning := on_outages(outcomes)):
         remark = f", with a warning: {warning}"
     print_line(f"verdict  {screen.look().paint(label, role)}{remark}")

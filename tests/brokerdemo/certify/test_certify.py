@@ -128,7 +128,13 @@ for number in itertools.count():
     ("style", "options", "code", "line"),
     [
         ("exits", [], 0, "passed, with a warning: it exits if a failover takes 4s; check delivery.timeout.ms"),
-        pytest.param("exits", ["--like-kafka"], 10, "verdict  FAILED", marks=pytest.mark.long),
+        pytest.param(
+            "exits",
+            ["--like-kafka"],
+            10,
+            "verdict  FAILED: it did not run or end properly in output_outage",
+            marks=pytest.mark.long,
+        ),
         pytest.param("ignores", [], 10, "given up by the producer", marks=pytest.mark.long),
     ],
 )

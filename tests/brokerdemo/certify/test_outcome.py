@@ -2,7 +2,7 @@
 
 import pytest
 
-from brokerdemo.certify.outcome import Outcome, verdict_on
+from brokerdemo.certify.outcome import Outcome, on_failures, verdict_on
 from brokerdemo.judge.advice import Advice
 from tests.brokerdemo.judge.clients import MESSAGE_TOO_LARGE, Clients
 
@@ -54,6 +54,17 @@ def test_a_certification_passes_only_with_evidence_for_every_fault_that_applies(
     assert verdict_on([OUTCOMES[name] for name in names.split()]) == (verdict, reason)
 
 
+@pytest.mark.parametrize(
+    ("names", "reason"),
+    [
+        ("kill stuck blind", "it did not resume its work in stuck"),
+        ("crashed silent wrong", "it did not run or end properly in crashed, silent; the check failed"),
+    ],
+)
+def test_the_verdict_says_how_the_program_failed_and_in_which_faults(names, reason):
+    assert on_failures([OUTCOMES[name] for name in names.split()]) == reason
+
+
 def test_the_report_counts_each_kind_of_loss():
     clients = Clients()
     clients.expect()
@@ -68,6 +79,7 @@ def test_the_report_counts_each_kind_of_loss():
     outcome = Outcome("kill", clients.findings(), exit_code=3, advice=[Advice("acks=all", "it is safer")])
     report = outcome.as_json()
     assert outcome.failed
+    assert on_failures([outcome]) == "it lost records in kill"
     counts = {"lost": 1, "given_up": 2, "skipped": 3, "not_copied": 5, "gone": 7, "at_risk": 1, "written": 3, "read": 7}
     rest = {"stored_twice": 0, "read_twice": 0, "still_waits": False, "missing": [], "exit_code": 3}
     assert {name: report[name] for name in counts | rest} == counts | rest
