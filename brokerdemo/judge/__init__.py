@@ -14,5 +14,6 @@ It does no I/O. `explore`, its marker, `certify`, `watch()` and the report of a 
     libraries.py     which client library sent the requests
     known_bugs.py    the bugs of client libraries
     advice.py        what would have helped, with the evidence
+    unsent_records.py  whether missing outputs have expired in the producer's queue
     outages.py       which setting is too low for a failover as long as Apache Kafka's
 """

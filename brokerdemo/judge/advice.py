@@ -19,6 +19,7 @@ from brokerdemo.judge.libraries import Library
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reads import Group
 from brokerdemo.judge.records import SentBatch
+from brokerdemo.judge.unsent_records import Downtime, explain_expiry
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.request_log_entry import LogEntry
@@ -68,13 +69,15 @@ class Advice(NamedTuple):
 
 def advise(findings: Findings, history: ProgramHistory, events: Iterable[Event]) -> list[Advice]:
     """Return advice for the findings of one fault. `events` are the cluster's events since the fault began."""
-    advice = [*_on_missing_records(findings, history), *_on_retries(findings)]
+    events = list(events)
+    advice = _on_missing_records(findings, history) or _on_unsent_records(findings, history, events)
+    advice += _on_retries(findings)
     advice += _read_again(findings.activity.read_twice, history)
     if (wait := findings.activity.longest_wait) is not None:
         advice += [
             *_open_transaction(wait, history),
             *_dead_member(wait, history),
-            *_late_failover(wait, history, list(events)),
+            *_late_failover(wait, history, events),
         ][:1]
     return for_their_libraries(advice, history)
 
@@ -96,6 +99,27 @@ def _on_missing_records(findings: Findings, history: ProgramHistory) -> list[Adv
     for comparison in findings.comparisons:
         advice += _commits(comparison, history, is_explained=bool(advice))
     return advice
+
+
+def _on_unsent_records(findings: Findings, history: ProgramHistory, events: Sequence[Event]) -> list[Advice]:
+    """Blame `delivery.timeout.ms` if one outage explains all missing outputs of an expectation."""
+    if findings.lost or findings.given_up:
+        return []  # these outputs were sent
+    for downtime in _downtimes(events):
+        for comparison in findings.comparisons:
+            if why := explain_expiry(comparison, history, downtime):
+                return [Advice("delivery.timeout.ms", why)]
+    return []
+
+
+def _downtimes(events: Sequence[Event]) -> Iterator[Downtime]:
+    """Yield the time from each fault of a broker until the end of that broker's registration."""
+    failed_ns: dict[int, int] = {}
+    for event in events:
+        if event["event"] == "fault_injected" and "broker" in event:
+            failed_ns[event["broker"]] = event["t_ns"]
+        elif event["event"] == "registration_ended" and event["broker"] in failed_ns:
+            yield Downtime(event["broker"], failed_ns.pop(event["broker"]), event["t_ns"])
 
 
 def _on_wrong_results(findings: Findings, history: ProgramHistory) -> Iterator[Advice]:
@@ -179,7 +203,8 @@ def _given_up(batches: list[SentBatch], history: ProgramHistory) -> Iterator[Adv
         else:
             yield Advice("", f"{_were(batches)} not retried after a timeout: check retries and delivery.timeout.ms")
         return
-    why = f"{_were(batches)} given up after up to {plural(max(attempts), 'attempt')}, with {response}"
+    at_most = "at most " if len(attempts) > 1 else ""
+    why = f"{_were(batches)} given up after {at_most}{plural(max(attempts), 'attempt')}, with {response}"
     # A limit on retries gives each record the same number of attempts. A timeout leaves fewer to those that queued.
     is_limited = attempts[max(attempts)] > 0.8 * attempts.total()
     is_quick = failed_ns - history.wanted_ns(most) < TIMEOUT_NS_MIN

@@ -6,7 +6,7 @@ decides. If none applies, no setting is named.
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from math import inf
@@ -14,8 +14,10 @@ from typing import Final, NamedTuple
 
 from brokerdemo.durations import NS_PER_S, format_ms
 from brokerdemo.judge.advice import TIMEOUT_NS_MIN, Advice, for_their_libraries
+from brokerdemo.judge.expectations import Comparison
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.records import RETRY_NS
+from brokerdemo.judge.unsent_records import Downtime, explain_expiry
 from brokerdemo.kafka.request_faults import KAFKA_OUTAGE_MS
 
 _BUFFER_ERROR: Final = re.compile(r"BufferError|_QUEUE_FULL|ErrQueueFull|BufferExhaustedException|ErrMaxBuffered")
@@ -51,6 +53,8 @@ class Outage:
     """When the program exited, or None if it kept running."""
     output: str
     """The end of the program's output."""
+    comparisons: Sequence[Comparison] = ()
+    """The comparisons of the program's commits with its outputs, which name the inputs that it has lost."""
 
 
 def headline(warnings: Iterable[OutageWarning]) -> str:
@@ -67,7 +71,7 @@ def headline(warnings: Iterable[OutageWarning]) -> str:
 
 
 def advise_on_outage(outage: Outage) -> Advice | None:
-    """Return the setting that made a program exit or stall in an outage, with the evidence, or None."""
+    """Return the setting that made a program exit, stall or lose records in an outage, with the evidence, or None."""
     if advice := advise_on_full_buffer(outage.history, outage.output):
         return advice
     advice = next(filter(None, (rule(outage) for rule in _RULES)), None)
@@ -118,6 +122,20 @@ def _write_was_abandoned(outage: Outage) -> Advice | None:
     return Advice("delivery.timeout.ms", f"{why}; a short timeout of flush() or of a future has the same effect")
 
 
+def _output_expired_unsent(outage: Outage) -> Advice | None:
+    """Blame `delivery.timeout.ms` if the program kept running, and never sent the outputs of the inputs that it held.
+
+    `unsent_records.py` has the example.
+    """
+    if outage.exited_ns is not None:
+        return None
+    downtime = Downtime(outage.broker, outage.began_ns, outage.ended_ns)
+    for comparison in outage.comparisons:
+        if why := explain_expiry(comparison, outage.history, downtime):
+            return Advice("delivery.timeout.ms", why)
+    return None
+
+
 def _session_timeout_is_shorter(outage: Outage) -> Advice | None:
     """Blame `session.timeout.ms` if the group's coordinator was dead for longer, and the program lasted that long.
 
@@ -135,4 +153,9 @@ def _session_timeout_is_shorter(outage: Outage) -> Advice | None:
     return Advice("session.timeout.ms", f"{why}: raise it, or handle a failed commit and lost partitions")
 
 
-_RULES: Final = (_transaction_timeout_is_shorter, _write_was_abandoned, _session_timeout_is_shorter)
+_RULES: Final = (
+    _transaction_timeout_is_shorter,
+    _write_was_abandoned,
+    _output_expired_unsent,
+    _session_timeout_is_shorter,
+)

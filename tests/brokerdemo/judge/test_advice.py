@@ -70,9 +70,7 @@ def test_the_attempts_at_an_abandoned_write_are_quoted(clients, software, errors
     for error in errors:
         clients.now_ms += pause_ms
         clients.write("invoices", "a", made_ms=100_000, error=error, header=header)
-    assert advice(clients) == expected.format(
-        "1 record was given up after up to", "a low value of ", " has the same effect"
-    )
+    assert advice(clients) == expected.format("1 record was given up after", "a low value of ", " has the same effect")
 
 
 @pytest.mark.parametrize(
@@ -112,7 +110,7 @@ def test_retries_are_not_blamed_if_the_producer_has_sent_another_batch_more_ofte
         clients.write("invoices", "a", made_ms=100_000, error=error, client_id=other)
     for error in (NOT_LEADER, NOT_LEADER):
         clients.write("invoices", "b", made_ms=100_000, error=error)
-    assert advice(clients).startswith(f"{setting}: 1 record was given up after up to 2 attempts")
+    assert advice(clients).startswith(f"{setting}: 1 record was given up after 2 attempts")
 
 
 def test_a_reused_sequence_number_has_no_setting(clients):

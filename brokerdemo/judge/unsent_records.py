@@ -1,0 +1,93 @@
+"""Recognises outputs that expired in a producer's queue during an outage, so that no request has ever carried them.
+
+Example: a service with `delivery.timeout.ms=4000` fetches an order just after the leader of its output has died. The
+invoice waits for a new leader, which takes 10 s. After 4 s the producer drops the invoice, and the service ignores that
+error and commits the order. The brokers see only the fetch and the commit, so all evidence is indirect.
+"""
+
+from typing import NamedTuple
+
+from brokerdemo.durations import NS_PER_S
+from brokerdemo.judge.expectations import Comparison
+from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.judge.records import SentBatch
+from brokerdemo.plurals import plural
+
+QUEUED_NS_MIN = NS_PER_S
+"""An output that had to wait for less than this is not taken to have expired."""
+
+
+class Downtime(NamedTuple):
+    """The time from the failure of a broker until the cluster has given it up."""
+
+    broker: int
+    began_ns: int
+    ended_ns: int
+
+    def includes(self, t_ns: int) -> bool:
+        return self.began_ns < t_ns < self.ended_ns
+
+
+def explain_expiry(comparison: Comparison, history: ProgramHistory, downtime: Downtime) -> str | None:
+    """Return the evidence that the missing outputs have expired unsent, or None if the requests do not support that."""
+    if not comparison.gone or _has_lost_its_memory(comparison, history, downtime):
+        return None
+    fetches_ns = []
+    for violation in comparison.gone:
+        fetched_ns = _first_fetched_ns(violation.record, history)
+        if fetched_ns is None or fetched_ns > downtime.ended_ns - QUEUED_NS_MIN:
+            return None  # this input did not have to wait for the failover, so something else loses records
+        if violation.committed_ns < downtime.began_ns:
+            return None  # this input was lost before the outage
+        fetches_ns.append(fetched_ns)
+    topics = comparison.expectation.output_topics
+    outputs = [batch for batch in history.writes.batches if batch.partition[0] in topics]
+    if _has_written_everywhere(outputs, downtime) or _has_kept_older_record(
+        outputs, history, min(fetches_ns), downtime
+    ):
+        return None
+    down_s = (downtime.ended_ns - downtime.began_ns) / NS_PER_S
+    return (
+        f"no output was sent for {plural(len(fetches_ns), 'input')} that the program held while broker "
+        f"{downtime.broker} was down for {down_s:.1f} s, probably because it expired in the producer's queue: "
+        "allow more time, and check delivery errors before committing; a full buffer has the same effect"
+    )
+
+
+def _first_fetched_ns(record: TopicRecord, history: ProgramHistory) -> int | None:
+    """Return when a Fetch response first contained a record, or None if none has."""
+    for entry in history.requests:
+        if any(one.key == record[:2] and one.offset <= record.offset < one.next_offset for one in entry.fetched):
+            return entry.t_ns
+    return None
+
+
+def _has_lost_its_memory(comparison: Comparison, history: ProgramHistory, downtime: Downtime) -> bool:
+    """Return whether the program ended or rebalanced, which can lose the records that it holds without any timeout.
+
+    Example: a service commits first, and is restarted during the outage. Its queue has ended with its process.
+    """
+    if max(history.killed_ns, history.stopped_ns) > downtime.began_ns:
+        return True
+    group = comparison.group
+    return group is not None and any(map(downtime.includes, [*group.rebalances_ns, *group.leaves_ns]))
+
+
+def _has_written_everywhere(outputs: list[SentBatch], downtime: Downtime) -> bool:
+    """Return whether every output partition in use has accepted a write during the outage, so none had to wait."""
+    accepting = {
+        one.partition for one in outputs if downtime.includes(one.sent_ns[0]) and downtime.includes(one.acked_ns)
+    }
+    return bool(outputs) and accepting == {one.partition for one in outputs}
+
+
+def _has_kept_older_record(
+    outputs: list[SentBatch], history: ProgramHistory, fetched_ns: int, downtime: Downtime
+) -> bool:
+    """Return whether a record from before `fetched_ns` was still sent after the outage, so the timeout is long enough.
+
+    Example: a producer's buffer fills up. It keeps its oldest records and rejects the new ones, whereas a timeout drops
+    the oldest ones first.
+    """
+    return any(history.wanted_ns(one) < fetched_ns and one.sent_ns[-1] > downtime.ended_ns for one in outputs)

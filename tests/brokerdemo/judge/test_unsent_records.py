@@ -1,0 +1,125 @@
+"""An output that no request has carried is blamed on the delivery timeout only if an outage explains its loss."""
+
+import pytest
+
+from brokerdemo.judge.outages import Outage, advise_on_outage
+from tests.brokerdemo.judge.clients import Clients
+from tests.brokerdemo.judge.test_judge import invoices
+
+
+class Billing(Clients):
+    """A service that has billed order 0 of ten. Broker 1 leads its output."""
+
+    def __init__(self):
+        super().__init__()
+        self.expect()
+        self.feed(*range(100, 110))
+        self.join()
+        self.read(0, 1)
+        self.write("invoices", *invoices([0]))
+        self.commit(1)
+
+    def event(self, name, **fields):
+        self.now_ms += 1
+        self.events.append({"event": name, "t_ns": self.now_ns, "broker": 1, **fields})
+
+    def kill_broker(self):
+        self.event("fault_injected", fault="f1", kind="kill")
+
+    def drop_order_1(self):
+        self.read(1, 2)
+        self.commit(2)
+
+    def replace_broker(self, after_ms=10_000):
+        self.now_ms += after_ms
+        self.event("registration_ended")
+        self.now_ms += 100
+
+
+@pytest.fixture
+def billing():
+    return Billing()
+
+
+def assert_loss_without_advice(billing):
+    assert billing.findings().gone
+    assert billing.settings == []
+
+
+def test_an_output_that_expired_without_a_leader_blames_the_delivery_timeout(billing):
+    billing.kill_broker()
+    billing.drop_order_1()
+    billing.replace_broker()
+    billing.findings()
+    assert billing.advice.startswith(
+        "delivery.timeout.ms: no output was sent for 1 input that the program held while broker 1 was down for 10.0 s"
+    )
+
+
+@pytest.mark.parametrize(("has_exited", "setting"), [(False, "delivery.timeout.ms"), (True, None)])
+def test_the_outage_of_an_exploration_gets_that_advice_unless_the_program_has_exited(billing, has_exited, setting):
+    billing.now_ms += 1000
+    billing.kill_broker()
+    billing.drop_order_1()
+    billing.replace_broker()
+    began_ns, ended_ns = (event["t_ns"] for event in billing.events)
+    outage = Outage(
+        history=billing.history, broker=1, began_ns=began_ns, ended_ns=ended_ns, output="",
+        exited_ns=ended_ns if has_exited else None, comparisons=billing.findings().comparisons,
+    )  # fmt: skip
+    advice = advise_on_outage(outage)
+    assert (advice and advice.setting) == setting
+
+
+def test_nothing_expires_in_a_fast_failover(billing):
+    billing.kill_broker()
+    billing.drop_order_1()
+    billing.replace_broker(after_ms=100)
+    assert_loss_without_advice(billing)
+
+
+def test_a_loss_before_the_outage_has_another_cause(billing):
+    billing.drop_order_1()
+    billing.kill_broker()
+    billing.replace_broker()
+    assert_loss_without_advice(billing)
+
+
+def test_a_program_that_also_loses_records_after_the_outage_has_another_bug(billing):
+    billing.kill_broker()
+    billing.drop_order_1()
+    billing.replace_broker()
+    billing.read(2, 3)
+    billing.commit(3)
+    assert_loss_without_advice(billing)
+
+
+def test_no_output_had_to_wait_if_its_partition_accepted_writes(billing):
+    billing.kill_broker()
+    billing.drop_order_1()
+    billing.write("invoices", *invoices([2]))
+    billing.replace_broker()
+    assert_loss_without_advice(billing)
+
+
+def test_an_older_record_that_outlasted_the_outage_shows_that_the_timeout_is_long_enough(billing):
+    billing.kill_broker()
+    made_ms = billing.now_ms
+    billing.now_ms += 3000
+    billing.drop_order_1()
+    billing.replace_broker()
+    billing.write("invoices", *invoices([0]), made_ms=made_ms)
+    assert_loss_without_advice(billing)
+
+
+@pytest.mark.parametrize("is_kill_known", [True, False])
+def test_a_restart_loses_the_queue_without_a_timeout(billing, is_kill_known):
+    billing.kill_broker()
+    billing.drop_order_1()
+    billing.now_ms += 2000
+    if is_kill_known:
+        billing.history.killed(billing.now_ns)
+    else:
+        billing.join(member="m2", offset=2)
+    billing.replace_broker()
+    assert_loss_without_advice(billing)
