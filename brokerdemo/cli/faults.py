@@ -25,16 +25,21 @@ For = Annotated[
 
 FAULTS_AT_A_REQUEST = """\b
 WHEN:FAULT (WHEN is before or after the request takes effect):
-  before|after:drop          close the connection
-  before|after:ERROR_NAME    respond with this Kafka error code
-  after:delay=3s             delay the response
-  after:throttle=3s          throttle the client, as a quota does
-  before|after:kill_broker   kill the broker that received the request
-  after:kill_broker=10s      the same, and its failover takes that long
-  after:kill_leader_ahead    kill the leader before its followers fetch
-  before|after:kill_client   hold the request or response, and kill --pid
-  before:expel               remove the member from its group
-  before:expire              time out the open transaction
+  before|after:drop             close the connection
+  before|after:ERROR_NAME       respond with this Kafka error code
+  before:ERROR_NAME=5s          the same, and to all retries for that long
+  before|after:delay=3s         delay the request or the response
+  before|after:hold             hold the request or response until `heal`
+  after:disconnect              close the connection once it is idle
+  after:throttle=3s             throttle the client, as a quota does
+  before|after:kill_broker      kill the broker that received the request
+  before|after:kill_broker=10s  the same, and its failover takes that long
+  after:kill_leader_ahead       kill the leader before its followers fetch
+  before|after:kill_client      hold the request or response, and kill --pid
+  before|after:stop_client      the same, with SIGTERM instead of SIGKILL
+  before|after:pause_client=9s  the same, but pause --pid for that long
+  before:expel                  remove the member from its group
+  before:expire                 time out the open transaction
 
 """
 

@@ -2,6 +2,7 @@
 
 import importlib.util
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -15,6 +16,7 @@ from brokerdemo.cli import COMMANDS, dashboard
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.dashboard import server
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.kafka import request_faults
 from tests.brokerdemo.cli.conftest import STATUS, Cli, Fake, Rejection, in_a_process
 
 
@@ -314,6 +316,14 @@ def test_help_lists_every_exit_code(cli: Cli) -> None:
     out = cli("--help").out
     for code in (0, 1, 2, 3, 4, 5, 6, 7, 10, 11, 130):
         assert f"\n  {code:>5}  " in out
+
+
+def test_the_help_of_on_lists_every_request_fault(cli: Cli) -> None:
+    rows = re.findall(r"^ +(before|after|before\|after):(\w+)", cli("on --help").out, re.MULTILINE)
+    listed = {(fault.replace("ERROR_NAME", "error"), when) for whens, fault in rows for when in whens.split("|")}
+    only_in_explore = {request_faults.Action.SECOND_INSTANCE, *request_faults.ODD_INPUTS}
+    valid = {(action, "after" if after else "before") for action, after in request_faults._SENTENCES}
+    assert listed == {(action, when) for action, when in valid if action not in only_in_explore}
 
 
 def test_doctor(fake: Fake, cli: Cli) -> None:
