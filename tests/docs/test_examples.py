@@ -121,6 +121,21 @@ def test_the_example_program_runs(page: str, shorter: dict[str, str], output: st
 
 
 @pytest.mark.long
+@pytest.mark.timeout(180)
+def test_the_experiments_of_durability_keep_the_records_that_the_page_says(tmp_path: Path) -> None:
+    path = os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()])
+    environment = os.environ | {"BROKERDEMO_HOME": str(tmp_path), "BROKERDEMO_BASE_PORT": "auto", "PATH": path}
+    script = "\n".join(re.findall(r"^    (.*brokerdemo .*)", PAGES["durability.md"], re.MULTILINE))
+    try:
+        done = subprocess.run(["sh", "-c", script], env=environment, capture_output=True, text=True)
+    finally:
+        subprocess.run(["brokerdemo", "down", "--force"], env=environment, capture_output=True)
+    shown_counts = re.findall(r"wc -l +# (\d+)", script)
+    assert shown_counts
+    assert re.findall(r"^ *(\d+)$", done.stdout, re.MULTILINE) == shown_counts, done.stderr
+
+
+@pytest.mark.long
 def test_the_systemd_unit_starts_a_server_that_reports_readiness(tmp_path: Path) -> None:
     """Run the unit's commands as systemd would, with the page's zoo.cfg changed to a local standalone server."""
     unit = configparser.ConfigParser(interpolation=None)
