@@ -125,14 +125,17 @@ def test_the_example_program_runs(page: str, shorter: dict[str, str], output: st
 def test_the_experiments_of_durability_keep_the_records_that_the_page_says(tmp_path: Path) -> None:
     path = os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()])
     environment = os.environ | {"BROKERDEMO_HOME": str(tmp_path), "BROKERDEMO_BASE_PORT": "auto", "PATH": path}
-    script = "\n".join(re.findall(r"^    (.*brokerdemo .*)", PAGES["durability.md"], re.MULTILINE))
+    lines = re.findall(r"^    (.*brokerdemo .*)", PAGES["durability.md"], re.MULTILINE)
     try:
-        done = subprocess.run(["sh", "-c", script], env=environment, capture_output=True, text=True)
+        runs = [subprocess.run(line, shell=True, env=environment, capture_output=True, text=True) for line in lines]
     finally:
         subprocess.run(["brokerdemo", "down", "--force"], env=environment, capture_output=True)
-    shown_counts = re.findall(r"wc -l +# (\d+)", script)
-    assert shown_counts
-    assert re.findall(r"^ *(\d+)$", done.stdout, re.MULTILINE) == shown_counts, done.stderr
+    counts = [done for done in runs if "wc -l" in done.args]
+    assert counts
+    for done in runs:
+        assert done.returncode == (5 if "kill all" in done.args else 0), done
+    for done in counts:
+        assert done.stdout.strip() == done.args.partition("# ")[2], done
 
 
 @pytest.mark.long
