@@ -20,13 +20,13 @@ from brokerdemo.observe.event_types import BrokersSampled, Event, FaultInjected,
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model import recovery
-from brokerdemo.observe.model.entities import Change
+from brokerdemo.observe.model.entities import Change, PartitionChange
 from brokerdemo.observe.model.failover import Phase
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.history import Entry, entries_of, time_of
 from brokerdemo.observe.model.outages import Outages
 from brokerdemo.observe.model.reports import outages_json, report_of
-from brokerdemo.observe.model.state import State, is_evidence
+from brokerdemo.observe.model.state import PARTITION_EVENTS, State, is_evidence
 
 FAULTS_MAX: Final = 1_000
 HISTORY_MAX: Final = 40_000
@@ -46,6 +46,21 @@ class Update:
     to_check: list[Fault] = field(default_factory=list)
     """The faults that have just settled, recovered or been healed, so that the prober should read its records back."""
     recovered: list[Fault] = field(default_factory=list)
+
+    def advance(self, fault: Fault) -> None:
+        """Record that the event has completed a stage of this fault. Pass the oldest fault first."""
+        self.advanced = self.advanced or fault
+        self.touched[fault.id] = fault
+
+    def check(self, fault: Fault) -> None:
+        """Record that the prober should read its records back for this fault."""
+        self.touched[fault.id] = fault
+        if fault not in self.to_check:
+            self.to_check.append(fault)
+
+    def touch_incident(self, fault: Fault) -> None:
+        """Record that the reports of this fault and of those that overlap with it have changed."""
+        self.touched |= {one.id: one for one in fault.incident[-TOUCHED_MAX:]}
 
 
 class ClusterModel:
@@ -87,6 +102,8 @@ class ClusterModel:
         if event["event"] == "fault_injected":
             self._end_command(event, update)  # before its own outages begin
         self.history.extend(entries_of(event, update.changes, self.outages.apply(event, update.changes)))
+        if event["event"] in PARTITION_EVENTS and not self._affects_a_failover(update.changes):
+            return update
         self._feed_faults(event, update)
         if event["event"] == "fault_injected":
             self._add_fault(event, update)
@@ -94,51 +111,56 @@ class ClusterModel:
             self._decide(event, update)
         return update
 
+    def _affects_a_failover(self, changes: Sequence[Change]) -> bool:
+        """Return False if no fault awaits these changes of partitions, such as the new ISR of a mere follower."""
+        for fault in self._recovering.values():
+            if fault.failover.phase is not Phase.DONE:
+                for change in changes:
+                    if isinstance(change, PartitionChange) and fault.failover.partitions.is_affected_by(change):
+                        return True
+        return False
+
     def _feed_faults(self, event: Event, update: Update) -> None:
-        named = self.faults.get(event.get("fault", ""))
+        """Pass an event to the faults that it can still change."""
         faults = self._recovering | {fault.id: fault for fault in self.latest}
-        was_settled = {name for name, fault in faults.items() if fault.settled}
+        if (named := self.faults.get(event.get("fault", ""))) is not None:
+            _apply_to_named_fault(named, event, update)
+        self._note_impact(event, faults.values(), update)
+        for fault in faults.values():
+            self._feed(fault, event, update)
+
+    def _feed(self, fault: Fault, event: Event, update: Update) -> None:
+        was_settled = fault.settled
+        if fault.feed(event, update.changes):
+            update.advance(fault)
+        has_just_recovered = fault.failover.phase is Phase.DONE and fault.id in self._unannounced
+        if has_just_recovered:
+            self._unannounced.remove(fault.id)
+            update.recovered.append(fault)
+        if has_just_recovered or (fault.settled and not was_settled):
+            update.check(fault)
+        if fault.is_over:
+            self._recovering.pop(fault.id, None)
+
+    def _note_impact(self, event: Event, faults: Iterable[Fault], update: Update) -> None:
+        """Record what an event shows about records, producers and consumer groups."""
         match event["event"]:
-            case "records_checked" if named is not None:
-                named.impact.latest_check = event
-                if not (named.next_faults and recovery.is_complete(named.impact.check)):
-                    named.impact.check = event
-                update.touched[named.id] = named
             case "process_exited" if event.get("process") == "prober":
-                for fault in faults.values():
+                for fault in faults:  # a prober that has exited never completes its check
                     if fault.failover.phase is not Phase.DONE and not recovery.is_complete(fault.impact.check):
                         fault.impact.check = None
-            case "fault_healed" if named is not None:
-                named.failover.seen.healed = event["t_ns"]
-                update.touched[named.id] = named
-                update.to_check.append(named)
             case "records_given_up":
-                for fault in self.latest:
+                for fault in self.latest:  # once all replicas are in sync again, a loss has another cause
                     if fault.has_moments and fault.moments.replicated_ns is None:
                         fault.impact.given_up += event["records"]
-                        update.advanced = update.advanced or fault
-                        update.touched[fault.id] = fault
-            case "records_lost":
-                for fault in self.latest[0].incident[-TOUCHED_MAX:] if self.latest else ():
-                    update.touched[fault.id] = fault
+                        update.advance(fault)
+            case "records_lost" if self.latest:
+                update.touch_incident(self.latest[0])
             case "brokers_sampled":
                 self._note_gaps(event, update)
             case "group_resumed" | "group_stood_still":
                 for fault in self.latest:
                     recovery.note_group(fault, event, self.state)
-        for fault in faults.values():
-            if fault.feed(event, update.changes):
-                update.advanced = update.advanced or fault
-                update.touched[fault.id] = fault
-            is_recovered = fault.failover.phase is Phase.DONE and fault.id in self._unannounced
-            if is_recovered:
-                self._unannounced.remove(fault.id)
-                update.recovered.append(fault)
-            if is_recovered or (fault.settled and fault.id not in was_settled):
-                update.touched[fault.id] = fault
-                update.to_check += [] if fault in update.to_check else [fault]
-            if fault.is_over:
-                self._recovering.pop(fault.id, None)
 
     def _note_gaps(self, sample: BrokersSampled, update: Update) -> None:
         gaps = {name: gap for name, producer in sample["producers"].items() if (gap := producer["longest_gap"])}
@@ -146,19 +168,23 @@ class ClusterModel:
             own = {name: gap for name, gap in gaps.items() if gap["fault"] == self.latest[0].id}
             if own != fault.impact.gaps:
                 fault.impact.gaps = own
-                update.touched |= {one.id: one for one in fault.incident[-TOUCHED_MAX:]}
+                update.touch_incident(fault)
 
     def _end_command(self, injected: FaultInjected, update: Update) -> None:
         """Decide the moments that have come before a new command's fault, although no check has followed them yet."""
-        if self.latest and self.latest[0].id in injected.get("injected_with", ()):
-            return
-        if self.outages.is_writable:
+        if self.outages.is_writable and not self._is_of_latest_command(injected):
             done = (fault for fault in self._awaiting_writable if fault.failover.phase is Phase.DONE)
             self._reach([fault for fault in done if not recovery.needs_load(fault)], update)
 
+    def _is_of_latest_command(self, injected: FaultInjected) -> bool:
+        """Return True for a further fault of one command, such as that of broker 2 in `kill 1 2`."""
+        return bool(self.latest) and self.latest[0].id in injected.get("injected_with", ())
+
     def _add_fault(self, injected: FaultInjected, update: Update) -> None:
-        is_same_command = bool(self.latest) and self.latest[0].id in injected.get("injected_with", ())
-        overlaps = is_same_command or self._awaiting_writable or self.state.faults.keys() - {injected["fault"]}
+        """Begin to follow a fault. It joins the latest incident if that is not over."""
+        is_same_command = self._is_of_latest_command(injected)
+        other_lasting_faults = self.state.faults.keys() - {injected["fault"]}
+        overlaps = is_same_command or self._awaiting_writable or other_lasting_faults
         fault = Fault(injected, self.state, self.latest[0].incident if overlaps else [])
         fault.incident.append(fault)
         if not is_same_command:
@@ -174,11 +200,20 @@ class ClusterModel:
             self._awaiting_writable.append(fault)
         if len(self.faults) > FAULTS_MAX:
             del self.faults[next(iter(self.faults))]
-        changes = self.changes_since(fault.t0_ns) if "earlier" in injected else []
-        for earlier_event in injected.get("earlier", ()):
-            fault.feed(earlier_event, [c for c in changes if c.evidence.get("seq") == earlier_event.get("seq")])
+        if "earlier" in injected:
+            self._feed_earlier_events(fault, injected["earlier"])
+
+    def _feed_earlier_events(self, fault: Fault, events: Iterable[Event]) -> None:
+        """Feed a fault the events that arrived before it was recorded.
+
+        Example: somebody deletes /master, and a new controller is elected before the old one reports the deletion.
+        """
+        changes = self.changes_since(fault.t0_ns)
+        for event in events:
+            fault.feed(event, [change for change in changes if change.evidence.get("seq") == event.get("seq")])
 
     def _decide(self, check: PartitionsChecked, update: Update) -> None:
+        """Fix or withdraw the moments of faults after a check of the partitions."""
         for fault in self.latest:
             update.touched[fault.id] = fault
             if fault.is_lasting:
@@ -187,7 +222,10 @@ class ClusterModel:
             self._reach(self._due(check["t_ns"], check["after_seq"]), update, is_probed=check.get("probed", False))
 
     def _revise(self, fault: Fault, now_ns: int) -> None:
-        """Withdraw a moment of 0, which only means "so far", if a lasting fault has had an effect after all."""
+        """Withdraw a moment of 0, which only means "so far", if a lasting fault has had an effect after all.
+
+        Example: after `disk 2 full`, nothing happens until broker 2 next writes to its disk.
+        """
         moments = fault.moments
         if moments.writable_ns == fault.t0_ns and recovery.later_outages(fault, self.outages, now_ns):
             moments.writable_ns = moments.replicated_ns = None
@@ -292,6 +330,20 @@ class ClusterModel:
         return is_hit or bool(self.state.faults_of(broker)) or self.state.broker(broker).is_fenced
 
 
+def _apply_to_named_fault(fault: Fault, event: Event, update: Update) -> None:
+    """Apply an event to the fault that it names, however old that is."""
+    if event["event"] == "records_checked":
+        fault.impact.latest_check = event
+        # A check after the next fault would blame this one for what the next has lost.
+        is_final = bool(fault.next_faults) and recovery.is_complete(fault.impact.check)
+        if not is_final:
+            fault.impact.check = event
+        update.touched[fault.id] = fault
+    elif event["event"] == "fault_healed":
+        fault.failover.seen.healed = event["t_ns"]
+        update.check(fault)
+
+
 def roles_of(target: int | str, targets: Sequence[int | str], state: State, *, has_prober: bool) -> TargetRoles:
     """Return the roles of a fault's target, for its `fault_injected` event. `targets` are all hit at once."""
     fields: TargetRoles = {}
@@ -301,22 +353,27 @@ def roles_of(target: int | str, targets: Sequence[int | str], state: State, *, h
         if (leader := state.coordination_leader()) is not None:
             fields["coordination_leader"] = {"process": leader[0], "epoch": leader[1]}
         return {**fields, "roles": ["coordination"]}
-    # The prober's partitions exist only for measuring, so they do not count towards the broker's roles.
-    held = sorted((key, partition) for key, partition in state.partitions.items() if target in partition.isr)
-    leads = {key: partition.leader_epoch for key, partition in held if partition.leader == target}
-    led = {str(key): epoch for key, epoch in leads.items() if key.topic != PROBER_TOPIC}
-    follows = [str(key) for key, _partition in held if key not in leads and key.topic != PROBER_TOPIC]
-    is_controller = state.controller is not None and state.controller.broker == target
-    roles = {"controller": is_controller, "leader": bool(led), "follower": bool(follows)}
-    fields |= {
-        "broker": target,
-        "roles": [role for role, has in roles.items() if has],
-        "led": led,
-        "follows": follows,
-        "together": [one for one in targets if isinstance(one, int)],
-    }
+    fields |= _roles_of_broker(target, state, has_prober=has_prober)
+    fields["together"] = [one for one in targets if isinstance(one, int)]
+    return fields
+
+
+def _roles_of_broker(broker: int, state: State, *, has_prober: bool) -> TargetRoles:
+    led: dict[str, int] = {}
+    follows: list[str] = []
+    probed: dict[str, int] = {}  # the prober's partitions exist only for measuring, so they give a broker no role
+    for key in sorted(key for key, partition in state.partitions.items() if broker in partition.isr):
+        partition = state.partitions[key]
+        if partition.leader == broker:
+            (probed if key.topic == PROBER_TOPIC else led)[str(key)] = partition.leader_epoch
+        elif key.topic != PROBER_TOPIC:
+            follows.append(str(key))
+    is_controller = state.controller is not None and state.controller.broker == broker
+    has_role = {"controller": is_controller, "leader": bool(led), "follower": bool(follows)}
+    roles = [role for role, has in has_role.items() if has]
+    fields: TargetRoles = {"broker": broker, "roles": roles, "led": led, "follows": follows}
     if has_prober:
-        fields["probed"] = {str(key): epoch for key, epoch in leads.items() if key.topic == PROBER_TOPIC}
-    if not state.broker(target).is_registered:
+        fields["probed"] = probed
+    if not state.broker(broker).is_registered:
         fields["registered"] = False
     return fields

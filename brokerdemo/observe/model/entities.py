@@ -144,6 +144,8 @@ class Partition(NamedTuple):
     @property
     def target(self) -> tuple[int, ...]:
         """The replicas that the partition has once its reassignment, if any, is complete."""
+        if not self.removing:
+            return self.replicas
         return tuple(broker for broker in self.replicas if broker not in self.removing)
 
     @property
@@ -154,6 +156,10 @@ class Partition(NamedTuple):
     def has_started(self, broker: int) -> bool:
         """Return True if a broker has taken up its role in the current leader epoch."""
         return broker in self.started and self.started[broker] >= self.leader_epoch
+
+    def has_same_status(self, other: "Partition") -> bool:
+        """Return True if `to_json` has the same result for both. It is much faster than comparing those results."""
+        return self[:_STATUS_FIELDS] == other[:_STATUS_FIELDS] or self.to_json(0) == other.to_json(0)
 
     def to_json(self, number: int) -> "PartitionStatus":
         """Return the partition as `brokerdemo.status/1` lists it."""
@@ -179,6 +185,9 @@ class Partition(NamedTuple):
             waiting_for=tuple(stored.get("waiting_for", ())), is_assigned=True,
             original=tuple(broker for broker in replicas if broker not in adding) if adding or removing else (),
         )  # fmt: skip
+
+
+_STATUS_FIELDS: Final = Partition._fields.index("original")
 
 
 class ScheduledMoves(NamedTuple):
@@ -237,7 +246,9 @@ class PartitionChange(NamedTuple):
         """True if the elected leader has just begun to serve."""
         if self.after is None or not self.after.is_served:
             return False
-        return not (self.before and self.before.is_served and self.before.leader_epoch == self.after.leader_epoch)
+        if self.before is None or not self.before.is_served:
+            return True
+        return self.before.leader_epoch != self.after.leader_epoch  # one event has brought the election too
 
     @property
     def is_going_offline(self) -> bool:

@@ -9,7 +9,7 @@ Only the prober can show the effect of a slow link or a slow disk.
 """
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -24,7 +24,7 @@ from brokerdemo.observe.model.entities import (
     PartitionChange,
     Process,
 )
-from brokerdemo.observe.model.state import State
+from brokerdemo.observe.model.state import PARTITION_EVENTS, State
 from brokerdemo.observe.moments import STALL_NS
 from brokerdemo.topic_partition import TopicPartition
 
@@ -77,7 +77,9 @@ def cause_of(state: State, key: TopicPartition, partition: Partition) -> Cause |
         return Cause.TOO_FEW_IN_SYNC
     if silent := [broker for broker in partition.isr if not can_copy(state, partition, broker)]:
         return Cause.FOLLOWER_CUT if any(state.broker(b).is_running for b in silent) else Cause.FOLLOWER_SILENT
-    return None if partition.is_served or leader.process is Process.REMOTE else Cause.TAKING_OVER
+    if leader.process is Process.REMOTE:
+        return None  # a broker of another host does not report when it has taken over
+    return None if partition.is_served else Cause.TAKING_OVER
 
 
 def can_copy(state: State, partition: Partition, broker: int) -> bool:
@@ -91,6 +93,24 @@ def is_replicated(state: State, partition: Partition) -> bool:
     """Return True if every replica is on a live broker and in the ISR, and none is being moved."""
     in_sync = (broker in partition.isr and state.broker(broker).state == "live" for broker in partition.replicas)
     return not partition.isr or (not partition.moving and all(in_sync))
+
+
+class _Availability(NamedTuple):
+    """The results of `cause_of` and `is_replicated` for a partition."""
+
+    cause: Cause | None
+    is_replicated: bool
+
+
+def _case_of(key: TopicPartition, partition: Partition) -> Hashable:
+    """Return everything about a partition on which its `_Availability` depends.
+
+    Example: a topic with 10,000 partitions on five brokers has only a few dozen cases at any time.
+    """
+    epoch = partition.leader_epoch
+    started = [broker for broker, in_epoch in partition.started.items() if in_epoch >= epoch]
+    assignment = partition.replicas, partition.adding, partition.removing, partition.original
+    return key.topic, assignment, partition.leader, partition.isr, *started
 
 
 @dataclass(slots=True)
@@ -152,6 +172,8 @@ class Outages:
         self.caught_up_ns = 0
         """When a partition last had all its replicas in sync again."""
         self._last_shown: dict[TopicPartition, Interval] = {}
+        self._by_case: dict[Hashable, _Availability] = {}
+        """The cases that were judged since anything other than a partition may have changed."""
         for key, partition in state.partitions.items():  # a replay begins with a copy of the state
             if cause := cause_of(state, key, partition):
                 self._begin(self._shown, key, 0, cause)
@@ -167,6 +189,11 @@ class Outages:
     @property
     def is_replicated(self) -> bool:
         return self.is_writable and not self._behind
+
+    @property
+    def awaits_takeover(self) -> bool:
+        """True if the outage of some partition lasts only until its elected leader has taken over."""
+        return any(interval.cause is Cause.TAKING_OVER for interval in self._shown.values())
 
     @property
     def stalled(self) -> list[TopicPartition]:
@@ -191,14 +218,16 @@ class Outages:
         """Return the spans that had not ended by `t_ns`, oldest first."""
         spans: list[Span] = []
         for span in reversed(self.spans):
-            if span.ended_ns <= t_ns and (spans or self.is_writable):
+            if span.ended_ns <= t_ns and span is not self.ongoing_span:
                 break
             spans.append(span)
         return spans[::-1]
 
-    def apply(self, event: "Event", changes: Iterable[Change]) -> list[OutageChange | Stall]:
+    def apply(self, event: "Event", changes: Sequence[Change]) -> list[OutageChange | Stall]:
         """Begin and end the outages that an event and its changes show, and return what has changed."""
-        t_ns, partitions = event["t_ns"], self._state.partitions
+        if event["event"] not in PARTITION_EVENTS:
+            self._by_case.clear()
+        partitions = self._state.partitions
         match event["event"]:
             case "writes_stalled" if (key := TopicPartition(event["topic"], event["partition"])) in partitions:
                 self._begin(self._stalled, key, event["since_ns"], Cause.STALLED)
@@ -206,20 +235,34 @@ class Outages:
                 return [*self._end_stall(key, event)]
             case "process_exited" if event.get("process") == "prober":
                 for key in list(self._stalled):
-                    self._end(self._stalled, key, t_ns)
+                    self._end(self._stalled, key, event["t_ns"])
+        results: list[OutageChange | Stall] = []
+        for key in self._affected_by(changes):
+            if (partition := partitions.get(key)) is None:
+                self._forget(key, event["t_ns"])
+            elif (result := self._judge(key, partition, event)) is not None:
+                results.append(result)
+        return results
+
+    def _affected_by(self, changes: Sequence[Change]) -> Iterable[TopicPartition]:
+        """Return each partition whose availability these changes can affect, once."""
         affected: dict[TopicPartition, None] = {}
         for change in changes:
-            match change:
-                case PartitionChange(key):
-                    affected[key] = None
-                case BrokerChange(broker):
-                    affected |= {key: None for key, partition in partitions.items() if broker in partition.replicas}
-                case ConditionChange():
-                    affected |= dict.fromkeys(self._state.affected_by(change))
-        return [judged for key in affected if (judged := self._judge(key, partitions.get(key), event))]
+            if isinstance(change, PartitionChange):
+                affected[change.key] = None
+            elif isinstance(change, BrokerChange):
+                partitions = self._state.partitions.items()
+                affected |= {key: None for key, partition in partitions if change.broker in partition.replicas}
+            elif isinstance(change, ConditionChange):
+                affected |= dict.fromkeys(self._state.affected_by(change))
+        return affected
 
     def _end_stall(self, key: TopicPartition, event: "WritesResumed") -> list[Stall]:
-        """End a stall of the prober, and return it unless it coincides with an outage that the state has shown."""
+        """End a stall of the prober, and return it unless it coincides with an outage that the state has shown.
+
+        Example: a write waits for a paused leader to be replaced. The state has shown that outage, so the stall adds
+        nothing. With a slow disk, the state shows no outage, and only the stall is reported.
+        """
         began_ns, t_ns, shown = self._stalled[key].began_ns, event["t_ns"], self._last_shown.get(key)
         longest_ns = round(event["longest_ms"] * NS_PER_MS) if "longest_ms" in event else t_ns - began_ns
         self._end(self._stalled, key, t_ns, longest_ns)
@@ -228,32 +271,52 @@ class Outages:
         begins_with_outage = shown is not None and shown.began_ns - began_ns < STALL_NS
         return [] if begins_with_outage and ends_with_outage else [Stall(key, began_ns, longest_ns, event)]
 
-    def _judge(self, key: TopicPartition, partition: Partition | None, event: "Event") -> OutageChange | None:
-        t_ns, before = event["t_ns"], self._shown[key].cause if key in self._shown else None
-        cause = None if partition is None else cause_of(self._state, key, partition)
-        if cause is Cause.TAKING_OVER and before is None:
+    def _judge(self, key: TopicPartition, partition: Partition, event: "Event") -> OutageChange | None:
+        """Begin, continue or end a partition's outage. Return the change, or None if its cause is the same."""
+        t_ns, ongoing = event["t_ns"], self._shown.get(key)
+        before = None if ongoing is None else ongoing.cause
+        cause, has_all_replicas = self._availability(key, partition)
+        if before is None and cause is Cause.TAKING_OVER:
             cause = None  # a takeover prolongs an outage, but a planned change of leader makes no write fail
-        if cause is None:
-            self._end(self._shown, key, t_ns)
-        else:
+        if cause is not None:
             self._last_shown[key] = self._begin(self._shown, key, t_ns, cause)
-        if partition is None:
-            self._end(self._stalled, key, t_ns)
-            self._last_shown.pop(key, None)
-        if partition is not None and not is_replicated(self._state, partition):
+        elif before is not None:
+            self._end(self._shown, key, t_ns)
+        if has_all_replicas:
+            self._note_caught_up(key, t_ns)
+        else:
             self._behind.add(key)
-        elif key in self._behind:
+        return None if cause is before else OutageChange(key, before, cause, not self._shown, event)
+
+    def _availability(self, key: TopicPartition, partition: Partition) -> _Availability:
+        case = _case_of(key, partition)
+        if (known := self._by_case.get(case)) is None:
+            state = self._state
+            known = self._by_case[case] = _Availability(
+                cause_of(state, key, partition), is_replicated(state, partition)
+            )
+        return known
+
+    def _forget(self, key: TopicPartition, t_ns: int) -> None:
+        """End the outages of a partition whose topic was deleted."""
+        self._end(self._shown, key, t_ns)
+        self._end(self._stalled, key, t_ns)
+        self._last_shown.pop(key, None)
+        self._note_caught_up(key, t_ns)
+
+    def _note_caught_up(self, key: TopicPartition, t_ns: int) -> None:
+        if key in self._behind:
             self._behind.remove(key)
             self.caught_up_ns = max(self.caught_up_ns, t_ns)
-        if cause is before or partition is None:
-            return None
-        return OutageChange(key, before, cause, not self._shown, event)
 
     def _begin(self, ongoing: dict[TopicPartition, Interval], key: TopicPartition, t_ns: int, cause: Cause) -> Interval:
-        if self.is_writable:
-            self.spans.append(Span(t_ns, self.spans[-1].ended_ns if self.spans else t_ns))
-        interval, span = ongoing.setdefault(key, Interval(t_ns, t_ns, cause)), self.spans[-1]
+        """Begin an outage, or continue it with this cause. The first outage also begins a span."""
+        if (interval := ongoing.get(key)) is None:
+            if self.is_writable:
+                self.spans.append(Span(t_ns, self.spans[-1].ended_ns if self.spans else t_ns))
+            interval = ongoing[key] = Interval(t_ns, t_ns, cause)
         interval.ended_ns, interval.cause = max(interval.ended_ns, t_ns), cause
+        span = self.spans[-1]
         span.began_ns = min(span.began_ns, t_ns)
         return interval
 

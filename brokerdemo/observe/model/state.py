@@ -1,17 +1,17 @@
 """The present state of a cluster, and how each event changes it.
 
-The events of different processes arrive in any order, so each fact is ordered by what the cluster itself guarantees: a
-leader by its leader epoch, an ISR by its `IsrStamp`, the controller by its epoch, and a registration by its time.
+The events of different processes arrive in any order, so each fact is ordered by what the cluster itself guarantees:
+the controller by its epoch, a registration by its time, and a partition as `partition_updates.py` describes.
 
 Some changes cause no event, such as the last write of a controller that is killed, or an ISR change on another host.
 So the supervisor compares each read of the znodes with this state, and emits the differences as `znodes_read`.
 """
 
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from copy import copy, deepcopy
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
+from typing import TYPE_CHECKING, Any, Final, Literal, Self
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.internal_topics import OFFSETS_TOPIC, OWN_TOPICS, partition_of
@@ -26,7 +26,6 @@ from brokerdemo.observe.model.entities import (
     Change,
     ConditionChange,
     ControllerChange,
-    IsrStamp,
     Leadership,
     Partition,
     PartitionChange,
@@ -36,6 +35,15 @@ from brokerdemo.observe.model.entities import (
     ServerChange,
     ServerRole,
     Silence,
+)
+from brokerdemo.observe.model.partition_updates import (
+    DeletedTopics,
+    with_assignment,
+    with_finished_move,
+    with_leader,
+    with_started_replica,
+    with_written_isr,
+    with_znodes,
 )
 from brokerdemo.topic_partition import TopicPartition
 
@@ -52,6 +60,7 @@ if TYPE_CHECKING:
         LeaderStarted,
         Lost,
         PartitionOffline,
+        PartitionStatus,
         ProcessExited,
         ProcessStarted,
         ZnodesRead,
@@ -62,10 +71,11 @@ CLUSTER_CONFIG, TOPIC_CONFIGS = "/config/cluster", "/config/topics/"
 MIN_ISR: Final = "min.insync.replicas"
 TRANSACTIONS_MIN_ISR: Final = "transaction.state.log.min.isr"
 DEFAULT_MIN_ISR: Final = 2
-DELETIONS_MAX: Final = 1_000
 LOSSES_MAX: Final = 20_000
 LATE_REPORT_NS: Final = NS_PER_S
 """For how long after a broker has registered a report of its loss may still be about its previous registration."""
+PARTITION_EVENTS: Final = frozenset({"leader_started", "follower_started", "isr_changed", "partition_offline"})
+"""The events that change one partition and nothing else. A failover has about three for each affected partition."""
 _SIGNALLED: Final = {"KILL": Process.DEAD, "STOP": Process.PAUSED, "TERM": Process.STOPPING, "INT": Process.STOPPING}
 _ROLES: Final[Mapping[str, ServerRole]] = {"coordination_following": "follower", "coordination_observing": "observer"}
 _NEW_BROKER, _REMOVED_BROKER, _NEW_PARTITION = Broker(), Broker(epoch=None), Partition()
@@ -74,11 +84,6 @@ _NEW_BROKER, _REMOVED_BROKER, _NEW_PARTITION = Broker(), Broker(epoch=None), Par
 def is_evidence(event: "Event") -> bool:
     """Return False for an event that a test or a scenario has emitted. It may have any name and any fields."""
     return event.get("source") != "runner"
-
-
-class _Deletion(NamedTuple):
-    t_ns: int
-    last_leader_epoch: int
 
 
 class State:
@@ -115,8 +120,7 @@ class State:
         """The latest acknowledged records that were lost, and when that was found."""
         self.safety_off = SafetyOff()
         self._controller_ns = 0
-        self._deletions: dict[str, _Deletion] = {}
-        """The latest deletion of each recently deleted topic."""
+        self._deleted = DeletedTopics()
         self._registered: dict[int, tuple[int | None, int]] = {}
         """For each broker: the pid and the broker epoch of the last registration that it has reported itself."""
         self._changes: list[Change] = []
@@ -175,12 +179,16 @@ class State:
     def affected_by(self, change: ConditionChange) -> Iterable[TopicPartition]:
         """Return the partitions whose outages may depend on a change. A topic's setting concerns only its own."""
         event = change.evidence
-        if event["event"] != "config_applied" and event["event"] != "config_written":
+        if event["event"] == "config_written":
+            return ()  # it has no effect until a broker applies it
+        if event["event"] != "config_applied":
             return self.partitions
-        if event["event"] == "config_written" or {MIN_ISR, TRANSACTIONS_MIN_ISR}.isdisjoint(event["changed"]):
+        if {MIN_ISR, TRANSACTIONS_MIN_ISR}.isdisjoint(event["changed"]):
             return ()
+        if not event["znode"].startswith(TOPIC_CONFIGS):
+            return self.partitions
         topic = event["znode"].removeprefix(TOPIC_CONFIGS)
-        return self.partitions if topic == event["znode"] else [key for key in self.partitions if key.topic == topic]
+        return [key for key in self.partitions if key.topic == topic]
 
     @property
     def has_live_controller(self) -> bool:
@@ -197,12 +205,19 @@ class State:
         for broker, moves in sorted(self.scheduled_moves.items(), key=lambda item: item[1].due_ns):
             if moves.reason != "broker_lost":
                 due[broker] = moves
-            elif not self.broker(broker).is_registered:
-                held = (one for one in self.partitions.values() if broker in one.target and one.leader != NO_LEADER)
-                if any(self.spare_brokers(one) > len(moving_first.intersection(one.target)) for one in held):
-                    due[broker] = moves
-                    moving_first.add(broker)
+            elif not self.broker(broker).is_registered and self._can_move_from(broker, moving_first):
+                due[broker] = moves
+                moving_first.add(broker)
         return dict(sorted(due.items()))
+
+    def _can_move_from(self, lost: int, moving_first: set[int]) -> bool:
+        """Return True if some replica of a lost broker has a leader to copy from, and a broker to move to.
+
+        Example: of four brokers, 1 and then 2 are lost. A partition on 1, 2 and 3 has one spare broker, and the
+        replica of broker 1 takes it.
+        """
+        held = (one for one in self.partitions.values() if lost in one.target and one.leader != NO_LEADER)
+        return any(self.spare_brokers(one) > len(moving_first.intersection(one.target)) for one in held)
 
     def are_cut(self, one: int | str, other: int | str) -> bool:
         """Return True if the link between two processes is cut, in any direction."""
@@ -240,36 +255,46 @@ class State:
         event: ZnodesRead = {"event": "znodes_read", "t_ns": read_ns}
         if controller != self.controller and self._controller_ns <= read_ns:
             event["controller"] = None if controller is None else controller.to_json()
+        if registrations := list(self._differing_registrations(read_ns, brokers)):
+            event["brokers"] = registrations
+        if differing := dict(self._differing_partitions(read_ns, partitions)):
+            event["partitions"] = differing
+        return event if event.keys() & {"controller", "brokers", "partitions"} else None
+
+    def _differing_registrations(
+        self, read_ns: int, brokers: Mapping[int, Broker]
+    ) -> Iterator[tuple[int, int | None, str, int]]:
         for broker in sorted(self.brokers.keys() | brokers.keys()):
-            known, read = self.brokers.get(broker, Broker(epoch=None)), brokers.get(broker, Broker(epoch=None))
+            known, read = self.brokers.get(broker, _REMOVED_BROKER), brokers.get(broker, _REMOVED_BROKER)
             if known.epoch != read.epoch and known.epoch_ns <= read_ns:
-                event.setdefault("brokers", []).append((broker, read.epoch, read.host, read.port))
+                yield broker, read.epoch, read.host, read.port
+
+    def _differing_partitions(
+        self, read_ns: int, partitions: Mapping[TopicPartition, Partition]
+    ) -> Iterator[tuple[str, "PartitionStatus | None"]]:
+        """Yield the name and the stored values of each partition that must be corrected; None if it is gone."""
         for key in self.partitions.keys() - partitions.keys():
             if self.partitions[key].written_ns <= read_ns:
-                event.setdefault("partitions", {})[str(key)] = None
+                yield str(key), None
         for key, stored in partitions.items():
-            seen = self.partitions.get(key, _NEW_PARTITION)
-            is_newer = seen.written_ns <= read_ns or stored.leader_epoch > seen.leader_epoch or not seen.is_assigned
-            if is_newer and seen.to_json(key.partition) != stored.to_json(key.partition):
-                event.setdefault("partitions", {})[str(key)] = stored.to_json(key.partition)
-        return event if len(event) > 2 else None
+            known = self._partition(key)
+            if known.has_same_status(stored):
+                continue
+            # A write during the read may have come too late for it, unless the read shows a later election.
+            may_be_outdated = known.written_ns > read_ns and stored.leader_epoch <= known.leader_epoch
+            if not may_be_outdated or not known.is_assigned:  # replicas that were only inferred are always corrected
+                yield str(key), stored.to_json(key.partition)
 
     # --- changes
 
     def apply(self, event: "Event") -> list[Change]:
         """Update the state with an event, and return what has changed."""
         self._event, self._changes = event, []
-        if not is_evidence(event):
-            return []
-        self.is_external |= event.get("source") == "metadata"
-        for apply in (
-            self._apply_to_partitions,
-            self._apply_to_brokers,
-            self._apply_to_servers,
-            self._apply_to_cluster,
-        ):
-            if apply(event):
-                break
+        if is_evidence(event):
+            self.is_external |= event.get("source") == "metadata"
+            # Each of these returns False unless the event is one of its own. Most events are about partitions.
+            if not (self._apply_to_partitions(event) or self._apply_to_brokers(event) or self._apply_to_servers(event)):
+                self._apply_to_cluster(event)
         return self._changes
 
     def undo(self, change: Change) -> None:
@@ -319,12 +344,14 @@ class State:
 
     def _apply_to_partitions(self, event: "Event") -> bool:
         match event["event"]:
-            case "leader_started" | "follower_started" | "isr_changed" | "partition_offline" if self._is_deleted(event):
-                pass
             case "leader_started" | "follower_started":
-                self._on_replica_started(event)
+                key = TopicPartition(event["topic"], event["partition"])
+                if not self._is_of_deleted_topic(key, event):
+                    self._put_partition(key, with_started_replica(self._partition(key), event))
             case "isr_changed" | "partition_offline":
-                self._on_isr_written(event)
+                key = TopicPartition(event["topic"], event["partition"])
+                if not self._is_of_deleted_topic(key, event):
+                    self._put_partition(key, with_written_isr(self._partition(key), event))
             case "assignment_written":
                 self._on_assignment_written(event)
             case "replica_moves_scheduled":
@@ -332,102 +359,53 @@ class State:
                 self.scheduled_moves[event["broker"]] = ScheduledMoves(due_ns, event["reason"])
             case "assignment_planned":
                 self._unschedule(event.get("brokers", ()) if event["moves"] else ())
-            case "replica_moves_finished" if not event["partitions"]:
+            case "replica_moves_finished" if not event["partitions"]:  # a new broker has needed no replicas
                 self._unschedule([b for b, moves in self.scheduled_moves.items() if moves.reason == "broker_joined"])
             case "replica_moves_finished":
                 for key in self.partitions.keys() & map(TopicPartition.parse, event["partitions"]):
-                    known = self.partitions[key]
-                    replicas = known.replicas if known.is_assigned else known.isr
-                    self._put_partition(key, known._replace(replicas=replicas, adding=(), removing=(), original=()))
+                    self._put_partition(key, with_finished_move(self.partitions[key]))
             case "topic_deleted":
-                self._on_topic_deleted(event["topic"])
+                self._on_topic_deleted(event["topic"], event["t_ns"])
             case _:
                 return False
         return True
 
-    def _on_topic_deleted(self, topic: str) -> None:
-        t_ns, last_epoch = self._event["t_ns"], self._deletions.pop(topic, _Deletion(0, UNKNOWN_EPOCH))[1]
+    def _partition(self, key: TopicPartition) -> Partition:
+        return self.partitions.get(key, _NEW_PARTITION)
+
+    def _on_topic_deleted(self, topic: str, t_ns: int) -> None:
+        last_epoch = UNKNOWN_EPOCH
         for key, known in list(self.partitions.items()):
             if key.topic == topic and known.written_ns <= t_ns:  # otherwise the topic was created again
                 last_epoch = max(last_epoch, known.leader_epoch)
                 self._put_partition(key, None)
-        self._deletions[topic] = _Deletion(t_ns, last_epoch)
-        if len(self._deletions) > DELETIONS_MAX:
-            del self._deletions[next(iter(self._deletions))]
+        self._deleted.add(topic, t_ns, last_epoch)
 
-    def _is_deleted(self, event: "LeaderStarted | FollowerStarted | IsrChanged | PartitionOffline") -> bool:
-        """Return True for an event about a topic that has been deleted, and not about a new one of the same name.
-
-        Example: broker 1 begins to lead orders/0 just before the controller deletes the topic, or before broker 1 has
-        learned of that, and its event arrives last. A new topic of that name would start at a higher leader epoch.
-        """
-        deletion = self._deletions.get(event["topic"])
-        if deletion is None:
+    def _is_of_deleted_topic(
+        self, key: TopicPartition, event: "LeaderStarted | FollowerStarted | IsrChanged | PartitionOffline"
+    ) -> bool:
+        """Return True for a late event about a topic that has been deleted, and not about a new one of that name."""
+        if key.topic not in self._deleted:
             return False
-        is_unknown = TopicPartition(event["topic"], event["partition"]) not in self.partitions
-        is_old_epoch = event.get("leader_epoch", UNKNOWN_EPOCH) <= deletion.last_leader_epoch
-        return self._was_deleted_later(event["topic"]) or (is_unknown and is_old_epoch)
-
-    def _was_deleted_later(self, topic: str) -> bool:
-        return topic in self._deletions and self._event["t_ns"] <= self._deletions[topic].t_ns
+        if self._deleted.was_deleted_after(key.topic, event["t_ns"]):
+            return True
+        is_old_epoch = self._deleted.had_epoch(key.topic, event.get("leader_epoch", UNKNOWN_EPOCH))
+        return is_old_epoch and key not in self.partitions
 
     def _unschedule(self, brokers: Iterable[int]) -> None:
         for broker in brokers:
             self.scheduled_moves.pop(broker, None)
 
-    def _elected(self, known: Partition, leader: int, leader_epoch: int) -> Partition:
-        """Return the partition with this leader, unless a later one is known."""
-        if leader_epoch <= known.leader_epoch:
-            return known
-        waiting_for = known.isr if leader == NO_LEADER else ()
-        written_ns = max(known.written_ns, self._event["t_ns"])
-        known = known._replace(isr=known.isr or known.replicas)  # no event reports the first ISR
-        return known._replace(leader=leader, leader_epoch=leader_epoch, waiting_for=waiting_for, written_ns=written_ns)
-
-    def _on_replica_started(self, event: "LeaderStarted | FollowerStarted") -> None:
-        key, broker, epoch = TopicPartition(event["topic"], event["partition"]), event["broker"], event["leader_epoch"]
-        known = self.partitions.get(key, _NEW_PARTITION)
-        leader = broker if event["event"] == "leader_started" else event.get("leader")
-        if leader is not None:
-            known = self._elected(known, leader, epoch)
-        if "isr" in event and epoch > known.isr_stamp.leader_epoch:  # the controller's report has not arrived yet
-            known = known._replace(isr=tuple(event["isr"]), isr_stamp=IsrStamp(epoch))
-        if not known.is_assigned:
-            known = _with_replicas(known, tuple(dict.fromkeys((*known.replicas, *event.get("isr", ()), broker))))
-        self._put_partition(key, known._replace(started={**known.started, broker: epoch}))
-
-    def _on_isr_written(self, event: "IsrChanged | PartitionOffline") -> None:
-        key = TopicPartition(event["topic"], event["partition"])
-        known = self.partitions.get(key, _NEW_PARTITION)
-        epoch, is_offline = event.get("leader_epoch", known.leader_epoch), event["event"] == "partition_offline"
-        stamp = IsrStamp(epoch, "controller_epoch" not in event, event["t_ns"])
-        if stamp < known.isr_stamp:
-            return
-        isr = tuple(event.get("isr", known.isr))
-        known = known._replace(isr=isr, isr_stamp=stamp, written_ns=max(known.written_ns, stamp.t_ns))
-        if is_offline and epoch >= known.leader_epoch:
-            known = known._replace(leader=NO_LEADER, leader_epoch=epoch, waiting_for=isr)
-        elif event["event"] == "isr_changed" and "leader" in event:
-            known = self._elected(known, event["leader"], epoch)
-        self._put_partition(key, known)
-
     def _on_assignment_written(self, event: "AssignmentWritten") -> None:
-        for topic, number, listed in event.get("replicas", ()):
-            if self._was_deleted_later(topic):
-                continue
-            key, replicas = TopicPartition(topic, number), tuple(listed)
-            known = self.partitions.get(key, _NEW_PARTITION)
-            if known.is_assigned and set(replicas) - set(known.replicas):
-                original = known.original or known.replicas
-                known = known._replace(original=original, adding=tuple(b for b in replicas if b not in original))
-            elif len(replicas) < len(known.replicas):
-                known = known._replace(original=(), adding=(), removing=())
-            written_ns = max(known.written_ns, event["t_ns"])
-            self._put_partition(key, _with_replicas(known, replicas)._replace(is_assigned=True, written_ns=written_ns))
-        for topic, number, leader, epoch in event.get("changes", ()):
-            if not self._was_deleted_later(topic):
+        t_ns = event["t_ns"]
+        for topic, number, replicas in event.get("replicas", ()):
+            if not self._deleted.was_deleted_after(topic, t_ns):
                 key = TopicPartition(topic, number)
-                self._put_partition(key, self._elected(self.partitions.get(key, _NEW_PARTITION), leader, epoch))
+                self._put_partition(key, with_assignment(self._partition(key), tuple(replicas), t_ns))
+        for topic, number, leader, epoch in event.get("changes", ()):
+            if not self._deleted.was_deleted_after(topic, t_ns):
+                key = TopicPartition(topic, number)
+                self._put_partition(key, with_leader(self._partition(key), leader, epoch, t_ns))
 
     # --- brokers and the controller
 
@@ -452,7 +430,9 @@ class State:
                 self._update(event["broker"], session_timeout_ms=event["session_timeout_ms"])
             case "session_closed" if event["outcome"] != "unreachable":
                 self._end_registration(event["broker"])
-            case "broker_lost" | "registration_ended" | "session_expired" if event.get("by") != "bounced":
+            case "broker_lost" if event.get("by") == "bounced":
+                pass  # it has registered again already
+            case "broker_lost" | "registration_ended" | "session_expired":
                 self._end_registration(event["broker"])
             case "broker_removed":
                 self._end_registration(event["broker"])
@@ -460,7 +440,8 @@ class State:
                 self.removed |= {event["broker"]}
             case "controller_elected" if event["controller_epoch"] > self.controller_epoch:
                 known = self.broker(event["broker"])
-                if known.is_registered or known.process is not Process.DEAD:
+                is_lost_already = known.process is Process.DEAD and not known.is_registered  # its event came late
+                if not is_lost_already:
                     self._put_controller(Leadership(event["broker"], event["controller_epoch"]))
             case "controller_resigned" if self.controller == (event["broker"], event["controller_epoch"]):
                 known = self.broker(event["broker"])
@@ -494,24 +475,28 @@ class State:
             known = known._replace(process=Process.REMOTE)
         elif known.process is Process.STARTING:
             known = known._replace(process=Process.RUNNING, started_ns=min(known.started_ns, event["t_ns"]))
-        if event["t_ns"] >= known.epoch_ns or known.is_running:
+        # A broker that was killed just after it registered is reported as lost, perhaps before this event arrives.
+        is_outdated = event["t_ns"] < known.epoch_ns and not known.is_running
+        if not is_outdated:
             silence = None if known.is_running else known.silence
             known = known._replace(epoch=event.get("zxid", UNKNOWN_EPOCH), epoch_ns=event["t_ns"], silence=silence)
         if "zxid" in event:
             self._registered[broker] = known.pid, event["zxid"]
         self._put_broker(broker, known)
         self._unschedule([broker])
+        self._end_takeovers(broker)
+
+    def _end_takeovers(self, broker: int) -> None:
+        """Forget that a broker has begun to lead. In a new session, it leads only once it has been elected again."""
         for key, partition in list(self.partitions.items()):
-            if partition.leader == broker:  # in a new session, it leads only once the controller has elected it again
+            if partition.leader == broker:
                 started = {other: epoch for other, epoch in partition.started.items() if other != broker}
                 self._put_partition(key, partition._replace(started=started))
 
     def _end_registration(self, broker: int) -> None:
-        """Record that `/workers/<id>` is gone, unless the broker has just registered again."""
+        """Record that `/workers/<id>` is gone, unless the report is about an earlier registration."""
         known, t_ns = self.broker(broker), self._event["t_ns"]
-        is_back = known.state == "live" and known.pid is not None and known.silence is None
-        is_late = t_ns < known.epoch_ns or (is_back and t_ns - known.epoch_ns < LATE_REPORT_NS)
-        if known.is_registered and not is_late:
+        if known.is_registered and not _is_about_earlier_registration(known, t_ns):
             self._update(broker, epoch=None, epoch_ns=t_ns, silence=None)
             if self.controller is not None and self.controller.broker == broker:
                 self._put_controller(None)
@@ -548,7 +533,7 @@ class State:
 
     # --- faults, settings and the cluster as a whole
 
-    def _apply_to_cluster(self, event: "Event") -> bool:
+    def _apply_to_cluster(self, event: "Event") -> None:
         match event["event"]:
             case "cluster_starting":
                 self.started, self.phase = event, "starting"
@@ -568,55 +553,66 @@ class State:
             case "config_written":
                 self.written[event["znode"]] = _merged(self.written.get(event["znode"], {}), event["settings"])
             case "config_applied" if isinstance(changed := event.get("changed"), Mapping):
-                before = self.applied.pop(event["znode"], {})
-                if after := _merged(before, changed):
-                    self.applied[event["znode"]] = after
                 self.safety_off.listen(event)
-                if after == before:
-                    return True
+                if not self._apply_settings(event["znode"], changed):
+                    return  # another broker has reported the same settings
             case "brokers_sampled":
+                # A broker that is not live does not answer, and the groups that it coordinates still exist.
                 is_complete = all(broker.state == "live" for broker in self.brokers.values())
                 self.groups = frozenset(event["groups"]).union(() if is_complete else self.groups)
-                return True
+                return
             case "records_lost":
                 self.losses.extend((event["t_ns"], lost) for lost in event["records"])
-                return True
+                return
             case "znodes_read":
                 self._on_znodes_read(event)
-                return True
+                return
             case _:
-                return False
+                return
         self._changes.append(ConditionChange(event))
-        return True
+
+    def _apply_settings(self, znode: str, changed: Mapping[str, Any]) -> bool:
+        """Record the settings that a broker has applied, and return True if they differ from the known ones."""
+        before = self.applied.pop(znode, {})
+        if after := _merged(before, changed):
+            self.applied[znode] = after
+        return after != before
 
     def _on_fault_injected(self, event: "FaultInjected") -> None:
-        target, process = event["target"], _SIGNALLED.get(event.get("signal") or "")
+        target, process = event["target"], _process_after(event)
         self.counts_acks = event.get("counts_acks", False)
-        if event["kind"] == "exit" and process is None:
-            process = Process.STOPPING if "exit" in event else Process.DEAD
         if kind_of(event).part or process is Process.PAUSED:
             self.faults[event["fault"]] = event
-        if isinstance(target, str):
-            if process is not None:
-                self._put_server(target, self.servers.get(target, Server())._replace(process=process))
-        elif process is not None:
-            # A paused process acts on SIGTERM only once it is resumed.
-            is_deferred = process is Process.STOPPING and self.broker(target).process is Process.PAUSED
-            if not is_deferred and self.broker(target).process is not Process.DEAD:
-                self._update(target, process=process)
+        if process is not None and isinstance(target, str):
+            self._put_server(target, self.servers.get(target, Server())._replace(process=process))
+        elif process is not None and isinstance(target, int):
+            self._on_broker_signalled(target, process)
         self._update_silences(event)
 
+    def _on_broker_signalled(self, broker: int, process: Process) -> None:
+        before = self.broker(broker).process
+        if before is Process.DEAD:
+            return  # its exit was reported before the fault that has caused it
+        if before is Process.PAUSED and process is Process.STOPPING:
+            return  # a paused process acts on SIGTERM only once it is resumed
+        self._update(broker, process=process)
+
     def _on_fault_healed(self, event: "FaultHealed") -> None:
-        healed, target = self.faults.pop(event["fault"], None), event["target"]
-        if event.get("kind", "pause") in ("pause", "kill") and not (healed and kind_of(healed).part):
-            self._end_pause(target)
-            if isinstance(target, str):
-                if (server := self.servers.get(target)) and server.process is Process.PAUSED:
-                    self._put_server(target, server._replace(process=Process.RUNNING))
-            elif (known := self.broker(target)).process is Process.PAUSED:
-                is_starting = known.epoch_ns < known.started_ns
-                self._update(target, process=Process.STARTING if is_starting else Process.RUNNING)
+        healed = self.faults.pop(event["fault"], None)
+        was_signal = event.get("kind", "pause") in ("pause", "kill")
+        was_on_link_or_disk = healed is not None and kind_of(healed).part
+        if was_signal and not was_on_link_or_disk:
+            self._on_resumed(event["target"])
         self._update_silences(event)
+
+    def _on_resumed(self, target: int | str) -> None:
+        self._end_pause(target)
+        if isinstance(target, str):
+            if (server := self.servers.get(target)) and server.process is Process.PAUSED:
+                self._put_server(target, server._replace(process=Process.RUNNING))
+        elif (known := self.broker(target)).process is Process.PAUSED:
+            has_registered = known.epoch_ns >= known.started_ns
+            self._update(target, process=Process.RUNNING if has_registered else Process.STARTING)
 
     def _end_pause(self, target: int | str) -> None:
         for fault in self.faults_of(target):
@@ -625,16 +621,22 @@ class State:
 
     def _update_silences(self, event: "FaultInjected | FaultHealed") -> None:
         """Note which registered brokers a fault has begun or ceased to keep from sending heartbeats."""
-        for broker in {*self.brokers, *([event["target"]] if isinstance(event["target"], int) else ())}:
+        target = event["target"]
+        for broker in {*self.brokers, target} if isinstance(target, int) else set(self.brokers):
             known = self.broker(broker)
             is_silent = known.is_registered and (not known.is_running or self.is_isolated(broker))
             if known.silence is not None and not is_silent:
                 self._update(broker, silence=None, led=())
             elif known.silence is None and is_silent and event["event"] == "fault_injected":
-                timeout_ms = known.session_timeout_ms or event.get("session_timeout_ms", 0)
-                is_target = broker == event["target"] and known.process is not Process.DEAD
-                led = tuple(sorted(event.get("led", ()))) if is_target else ()
-                self._update(broker, silence=Silence(event["t_ns"] + timeout_ms * NS_PER_MS, timeout_ms), led=led)
+                self._begin_silence(broker, event)
+
+    def _begin_silence(self, broker: int, fault: "FaultInjected") -> None:
+        """Record when a broker's session will expire, and which partitions it will wrongly believe that it leads."""
+        known = self.broker(broker)
+        timeout_ms = known.session_timeout_ms or fault.get("session_timeout_ms", 0)
+        is_living_target = broker == fault["target"] and known.process is not Process.DEAD
+        led = tuple(sorted(fault.get("led", ()))) if is_living_target else ()
+        self._update(broker, silence=Silence(fault["t_ns"] + timeout_ms * NS_PER_MS, timeout_ms), led=led)
 
     def _is_replaced(self, broker: int, epoch: int, port: int) -> bool:
         """Return True if this registration is of another process than the dead one that the supervisor has started.
@@ -643,8 +645,11 @@ class State:
         report its first registration has not been replaced, and has the known port.
         """
         known = self.broker(broker)
+        if known.process is not Process.DEAD:
+            return False
         pid, own_epoch = self._registered.get(broker, (None, 0))
-        return known.process is Process.DEAD and (epoch > own_epoch if pid == known.pid else port != known.port)
+        has_reported_registration = pid == known.pid
+        return epoch > own_epoch if has_reported_registration else port != known.port
 
     def _on_znodes_read(self, event: "ZnodesRead") -> None:
         t_ns = event["t_ns"]
@@ -659,18 +664,29 @@ class State:
             self._put_controller(None if controller is None else Leadership(controller["id"], controller["epoch"]))
         for name, stored in event.get("partitions", {}).items():
             key = TopicPartition.parse(name)
-            if stored is None:
-                self._put_partition(key, None)
-            else:
-                read = self.partitions.get(key, _NEW_PARTITION).with_json(stored)
-                stamp = IsrStamp(read.leader_epoch, bool(read.isr), t_ns)
-                self._put_partition(key, read._replace(isr_stamp=stamp, written_ns=t_ns))
+            self._put_partition(key, None if stored is None else with_znodes(self._partition(key), stored, t_ns))
 
 
-def _with_replicas(known: Partition, replicas: tuple[int, ...]) -> Partition:
-    """Return the partition with these replicas. A new partition has all of them in its ISR, and no event says so."""
-    is_new = known.isr_stamp.leader_epoch == UNKNOWN_EPOCH and not (known.is_assigned and known.isr)
-    return known._replace(replicas=replicas, isr=replicas if is_new else known.isr)
+def _is_about_earlier_registration(known: Broker, t_ns: int) -> bool:
+    """Return True if a report at `t_ns` that a broker is lost cannot be about its current registration.
+
+    Example: `restart 3` ends one registration and begins the next within 100 ms. A busy controller reports the loss
+    only afterwards, while the new process is running and nothing holds up its heartbeats.
+    """
+    if t_ns < known.epoch_ns:
+        return True
+    is_healthy_here = known.state == "live" and known.pid is not None and known.silence is None
+    return is_healthy_here and t_ns - known.epoch_ns < LATE_REPORT_NS
+
+
+def _process_after(fault: "FaultInjected") -> Process | None:
+    """Return the state in which a fault leaves the process of its target, or None if it does not change it."""
+    if (signalled := _SIGNALLED.get(fault.get("signal") or "")) is not None:
+        return signalled
+    if fault["kind"] != "exit":
+        return None
+    # No command has caused this exit. A broker that has reported a cause, such as a failed disk, is still stopping.
+    return Process.STOPPING if "exit" in fault else Process.DEAD
 
 
 def _merged(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.event_types import Event, FaultInjected
+from brokerdemo.observe.event_types import Event, FaultInjected, FirstAck, WritesRefused
 from brokerdemo.observe.model.entities import PartitionChange
 from brokerdemo.observe.model.injections import stops_at_once
 from brokerdemo.observe.model.stages import Progress
@@ -55,27 +55,40 @@ class TargetPartitions:
     def is_rest_offline(self) -> bool:
         return bool(self.unserved) and self.unserved <= self.offline
 
-    def note_own_takeovers(self, changes: Iterable[PartitionChange]) -> None:
-        """Note the partitions that the target itself began to lead just before it was lost. Such events arrive late.
+    def is_affected_by(self, change: PartitionChange) -> bool:
+        """Return True if a partition is still awaited, or the target itself may have begun to lead it."""
+        if change.key in self.unserved or change.key in self.unacked:
+            return True
+        return change.after is not None and change.after.leader == self._injected["target"]
 
-        An unknown partition counts only if it was taken over before the fault, or the target was killed: a broker that
-        is cut off or slow may really have become its leader since.
-        """
-        injected = self._injected
+    def note_own_takeovers(self, changes: Iterable[PartitionChange]) -> None:
+        """Note the partitions that the target itself began to lead just before it was lost. Such events arrive late."""
+        target = self._injected["target"]
         for change in changes:
-            key, after, t_ns = change.key, change.after, change.evidence["t_ns"]
-            if not after or after.leader != injected["target"] or not change.is_takeover or key in self.takeovers:
-                continue
-            known = self.probed if key.topic == PROBER_TOPIC else self.led
-            if key in known:
-                known[key] = after.leader_epoch
-            elif t_ns <= injected["t_ns"] or injected.get("signal") == "KILL":
-                known[key] = after.leader_epoch
-                if known is self.led:
-                    self.unserved.add(key)
-                    self.waiting_since_ns[key] = max(t_ns, injected["t_ns"])
-                elif "probed" in injected:
-                    self.unacked.add(key)
+            key, after = change.key, change.after
+            if after and after.leader == target and change.is_takeover and key not in self.takeovers:
+                self._note_own_takeover(key, after.leader_epoch, change.evidence["t_ns"])
+
+    def _note_own_takeover(self, key: TopicPartition, leader_epoch: int, t_ns: int) -> None:
+        """Make a partition await a leader in a later epoch than the one in which the target has taken it over.
+
+        Example: broker 2 takes demo/0 over, and is killed before the supervisor has read that event. The fault's event
+        does not list demo/0, but its clients wait too. A broker that is cut off or slow may really have become the
+        leader after the fault, so there only an earlier takeover counts.
+        """
+        injected, is_probers = self._injected, key.topic == PROBER_TOPIC
+        epochs = self.probed if is_probers else self.led
+        if key in epochs:
+            epochs[key] = leader_epoch
+            return
+        if t_ns > injected["t_ns"] and injected.get("signal") != "KILL":
+            return
+        epochs[key] = leader_epoch
+        if not is_probers:
+            self.unserved.add(key)
+            self.waiting_since_ns[key] = max(t_ns, injected["t_ns"])
+        elif "probed" in injected:  # otherwise no prober runs
+            self.unacked.add(key)
 
     def apply(self, event: Event, changes: Iterable[PartitionChange], *, is_failing_over: bool) -> None:
         """Note what an event shows. A write of the controller counts only while the target `is_failing_over`."""
@@ -88,20 +101,24 @@ class TargetPartitions:
                 self._unwritten.difference_update(event["partitions"])
                 self._written_ns = max(self._written_ns, t_ns)
             case "first_ack" | "writes_refused":
-                key = TopicPartition(event["topic"], event["partition"])
-                if key not in self.unacked or event["leader_epoch"] <= self.probed[key]:
-                    return  # only a new leader counts
-                if event["event"] == "writes_refused":
-                    self.rejecting.add(key)
-                else:
-                    self.unacked.discard(key)
-                    self.rejecting.discard(key)
-                    self._acked_ns = max(self._acked_ns, t_ns)
+                self._on_answer_to_prober(event)
             case "process_exited" if event.get("process") == "prober":
                 self.probed.clear()
                 self.unacked.clear()
 
+    def _on_answer_to_prober(self, event: FirstAck | WritesRefused) -> None:
+        key = TopicPartition(event["topic"], event["partition"])
+        if key not in self.unacked or event["leader_epoch"] <= self.probed[key]:
+            return  # only a new leader counts
+        if event["event"] == "writes_refused":
+            self.rejecting.add(key)
+        else:
+            self.unacked.discard(key)
+            self.rejecting.discard(key)
+            self._acked_ns = max(self._acked_ns, event["t_ns"])
+
     def _on_change(self, change: PartitionChange, t_ns: int) -> None:
+        """Follow an awaited partition: it is deleted, goes offline, gets a leader again, or that leader takes over."""
         key, after = change.key, change.after
         if after is None:  # its topic was deleted
             self.unacked.discard(key)

@@ -1,0 +1,132 @@
+"""How the events about a partition change what is known of it. `State` stores the results.
+
+The controller and each replica report the same election, and their events arrive in any order. So each function keeps
+what it already knows if that is later: a leader by its leader epoch, and an ISR by its `IsrStamp`.
+"""
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from brokerdemo.observe.model.entities import NO_LEADER, UNKNOWN_EPOCH, IsrStamp, Partition
+
+if TYPE_CHECKING:
+    from brokerdemo.observe.event_types import (
+        FollowerStarted,
+        IsrChanged,
+        LeaderStarted,
+        PartitionOffline,
+        PartitionStatus,
+    )
+
+DELETIONS_MAX: Final = 1_000
+
+
+def with_leader(known: Partition, leader: int, leader_epoch: int, t_ns: int) -> Partition:
+    """Return the partition after an election, unless that or a later one is known already."""
+    if leader_epoch <= known.leader_epoch:
+        return known
+    return known._replace(
+        leader=leader,
+        leader_epoch=leader_epoch,
+        isr=known.isr or known.replicas,  # no event reports the first ISR
+        waiting_for=known.isr if leader == NO_LEADER else (),
+        written_ns=max(known.written_ns, t_ns),
+    )
+
+
+def with_started_replica(known: Partition, event: "LeaderStarted | FollowerStarted") -> Partition:
+    """Return the partition after a broker has begun to lead or to follow it.
+
+    Example: broker 2 reports that it leads in epoch 4 before the controller's report of that election arrives. Its
+    event then also supplies the leader and the ISR.
+    """
+    broker, epoch = event["broker"], event["leader_epoch"]
+    leader = broker if event["event"] == "leader_started" else event.get("leader")
+    if leader is not None:
+        known = with_leader(known, leader, epoch, event["t_ns"])
+    if "isr" in event and epoch > known.isr_stamp.leader_epoch:
+        known = known._replace(isr=tuple(event["isr"]), isr_stamp=IsrStamp(epoch))
+    if not known.is_assigned:  # as after `up --data`, when no assignment is written
+        known = _with_replicas(known, tuple(dict.fromkeys((*known.replicas, *event.get("isr", ()), broker))))
+    return known._replace(started={**known.started, broker: epoch})
+
+
+def with_written_isr(known: Partition, event: "IsrChanged | PartitionOffline") -> Partition:
+    """Return the partition after the controller or its leader has written an ISR, unless a later ISR is known.
+
+    Example: the controller removes broker 3 in epoch 4, and the leader adds it again in the same epoch. If the
+    controller's event arrives last, broker 3 stays in the ISR.
+    """
+    epoch, t_ns = event.get("leader_epoch", known.leader_epoch), event["t_ns"]
+    is_by_leader = "controller_epoch" not in event
+    stamp = IsrStamp(epoch, is_by_leader, t_ns)
+    if stamp < known.isr_stamp:
+        return known
+    isr = tuple(event.get("isr", known.isr))
+    known = known._replace(isr=isr, isr_stamp=stamp, written_ns=max(known.written_ns, t_ns))
+    if event["event"] == "isr_changed":
+        return with_leader(known, event["leader"], epoch, t_ns) if "leader" in event else known
+    if epoch < known.leader_epoch:
+        return known  # a leader has been elected since it went offline
+    return known._replace(leader=NO_LEADER, leader_epoch=epoch, waiting_for=isr)
+
+
+def with_assignment(known: Partition, replicas: tuple[int, ...], t_ns: int) -> Partition:
+    """Return the partition after the controller has written its replicas.
+
+    Example: a reassignment from 1,2,3 to 4,2,3 first adds broker 4, and ends when it drops broker 1.
+    """
+    adds_replicas = known.is_assigned and not set(replicas) <= set(known.replicas)
+    if adds_replicas:
+        original = known.original or known.replicas
+        known = known._replace(original=original, adding=tuple(b for b in replicas if b not in original))
+    elif len(replicas) < len(known.replicas):
+        known = known._replace(original=(), adding=(), removing=())
+    return _with_replicas(known, replicas)._replace(is_assigned=True, written_ns=max(known.written_ns, t_ns))
+
+
+def with_finished_move(known: Partition) -> Partition:
+    """Return the partition after its reassignment. If no assignment is known, its ISR shows which replicas remain."""
+    replicas = known.replicas if known.is_assigned else known.isr
+    return known._replace(replicas=replicas, adding=(), removing=(), original=())
+
+
+def with_znodes(known: Partition, stored: "PartitionStatus", t_ns: int) -> Partition:
+    """Return the partition as a read of its znodes has found it."""
+    read = known.with_json(stored)
+    # A state that exists may already have been written by its leader, so the controller's report must not replace it.
+    stamp = IsrStamp(read.leader_epoch, is_after_controller=bool(read.isr), t_ns=t_ns)
+    return read._replace(isr_stamp=stamp, written_ns=t_ns)
+
+
+def _with_replicas(known: Partition, replicas: tuple[int, ...]) -> Partition:
+    """Return the partition with these replicas. A new partition has all of them in its ISR, and no event says so."""
+    has_isr = known.isr_stamp.leader_epoch != UNKNOWN_EPOCH or (known.is_assigned and known.isr)
+    return known._replace(replicas=replicas, isr=known.isr if has_isr else replicas)
+
+
+class _Deletion(NamedTuple):
+    t_ns: int
+    last_leader_epoch: int
+
+
+class DeletedTopics(dict[str, _Deletion]):
+    """The latest deletion of each recently deleted topic. It keeps late events from bringing a topic back.
+
+    Example: broker 1 begins to lead orders/0 just before the controller deletes the topic, or before broker 1 has
+    learned of that, and its event arrives last. A new topic of that name would start at a higher leader epoch.
+    """
+
+    def add(self, topic: str, t_ns: int, last_leader_epoch: int) -> None:
+        """Record a deletion, and forget the oldest one if there are too many."""
+        if (earlier := self.pop(topic, None)) is not None:
+            last_leader_epoch = max(last_leader_epoch, earlier.last_leader_epoch)
+        self[topic] = _Deletion(t_ns, last_leader_epoch)
+        if len(self) > DELETIONS_MAX:
+            del self[next(iter(self))]
+
+    def was_deleted_after(self, topic: str, t_ns: int) -> bool:
+        return topic in self and t_ns <= self[topic].t_ns
+
+    def had_epoch(self, topic: str, leader_epoch: int) -> bool:
+        """Return True if a leader epoch belongs to a deleted topic, and so not to a new one of the same name."""
+        return topic in self and leader_epoch <= self[topic].last_leader_epoch
