@@ -11,6 +11,7 @@ import mmap
 import os
 import struct
 import tempfile
+from functools import lru_cache
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
@@ -45,6 +46,7 @@ _COUNT, _ENTRY = struct.Struct("q"), struct.Struct(f"{_WORDS}q")
 _SIZE_BYTES: Final = _COUNT.size + ENTRIES_MAX * _ENTRY.size
 
 
+@lru_cache(maxsize=1 << 15)
 def hash_of(key: PartitionKey) -> int:
     return int.from_bytes(blake2b(f"{key[0]}/{key[1]}".encode(), digest_size=8).digest(), "big", signed=True)
 

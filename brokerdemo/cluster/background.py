@@ -2,22 +2,12 @@
 
 import sys
 import traceback
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
 from typing import TypeVarTuple
 
 import trio
 
 _Arguments = TypeVarTuple("_Arguments")
-
-
-@contextmanager
-def logging_errors() -> Iterator[None]:
-    """Write an exception of the block to supervisor.log, instead of raising it."""
-    try:
-        yield
-    except* Exception as errors:
-        traceback.print_exception(errors, file=sys.stderr)
 
 
 class Background:
@@ -28,7 +18,9 @@ class Background:
 
     def start_soon(self, task: Callable[[*_Arguments], Awaitable[object]], *arguments: *_Arguments) -> None:
         async def run() -> None:
-            with logging_errors():
+            try:
                 await task(*arguments)
+            except* Exception as errors:
+                traceback.print_exception(errors, file=sys.stderr)
 
         self._nursery.start_soon(run, name=task)

@@ -16,7 +16,7 @@ from brokerdemo import znodes
 from brokerdemo.broker.metadata.controller_context import ControllerContext, side_by_side
 from brokerdemo.cluster.replies import TopicStatus
 from brokerdemo.controller import log_recovery
-from brokerdemo.controller.model import Draining
+from brokerdemo.controller.model import ControllerView, Draining, TopicView
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.event_types import PartitionStatus
 from brokerdemo.observe.model.entities import Leadership, Partition
@@ -124,27 +124,39 @@ async def read(
         broker_id: Registration(broker.worker, broker.epoch) for broker_id, broker in reader.view.brokers.items()
     }
     state.topics = sorted(reader.view.topics)
-    live, intact_since = reader.view.live, reader.view.intact_since
     for name, topic in reader.view.topics.items():
         state.assigned_ms[name] = reader.topic_stats[name].mtime_ms
         state.created_zxid[name] = reader.topic_stats[name].czxid
         if topic.topic.request is not None and not topic.topic.partitions:
             state.unplaced[name] = topic.topic.request
-        for number, assigned in topic.topic.partitions.items():
-            its, _version = topic.states.get(number, (NO_STATE, 0))
-            if stale := {broker for broker, epoch in its.broker_epochs.items() if live.get(broker, epoch) != epoch}:
-                state.stale_isr[TopicPartition(name, number)] = stale
-            state.partitions[TopicPartition(name, number)] = Partition(
+        _add_partitions(state, name, topic, reader.view)
+    return state
+
+
+def _add_partitions(state: ClusterState, name: str, topic: TopicView, view: ControllerView) -> None:
+    """Add the partitions of a topic to `state`."""
+    live, intact_since = view.live, view.intact_since
+    # Equal values are decoded to the same object, so a large topic has only a few dozen cases to convert.
+    cases: dict[tuple[int, int], tuple[Partition, set[int]]] = {}
+    for number, assigned in topic.topic.partitions.items():
+        stored, _version = topic.states.get(number, (NO_STATE, 0))
+        if (case := (id(assigned), id(stored))) not in cases:
+            partition = Partition(
                 assigned.replicas,
-                its.leader,
-                its.leader_epoch,
-                its.isr,
+                stored.leader,
+                stored.leader_epoch,
+                stored.isr,
                 assigned.adding,
                 assigned.removing,
-                log_recovery.awaited(assigned, its, live, intact_since),
+                log_recovery.awaited(assigned, stored, live, intact_since),
                 assigned.original if assigned.moving else (),
             )
-    return state
+            stale = {broker for broker, epoch in stored.broker_epochs.items() if live.get(broker, epoch) != epoch}
+            cases[case] = partition, stale
+        key = TopicPartition(name, number)
+        state.partitions[key], stale = cases[case]
+        if stale:
+            state.stale_isr[key] = stale
 
 
 async def _owner_of_master(zk: coordination.Client) -> Leadership | None:

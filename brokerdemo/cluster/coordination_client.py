@@ -5,7 +5,6 @@ Losing and regaining the connection emit `coordination_suspended` and `coordinat
 """
 
 import time
-from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -33,8 +32,6 @@ RETRY_AFTER_S = 0.2
 # The pause between two reads of a changing cluster, for each partition beyond those of a small cluster.
 REREAD_PAUSE_S = 0.0002
 SMALL_CLUSTER_PARTITIONS = 100
-# How many corrections of the model are remembered for the reads that overlap them.
-CORRECTIONS_KEPT = 32
 SOURCE = "znodes"
 """The `source` of events that are inferred from changed znodes."""
 _T = TypeVar("_T")
@@ -51,10 +48,13 @@ class CoordinationClient:
         self._zk: coordination.Client | None = None
         self._zk_ready = trio.Event()
         self._zk_error: ClusterError | None = None
-        self._last_known_at: tuple[int, int] | None = None
-        """The session id and the server's zxid just before `last_known` was read."""
-        self._corrections: deque[tuple[int, int]] = deque(maxlen=CORRECTIONS_KEPT)
-        """When each of the latest reads that corrected the model began and ended, in ns."""
+        self._last_known_session: int | None = None
+        self._last_known_zxid = 0
+        """The server's zxid just before `last_known` was read."""
+        self._reading = trio.Lock()
+        """Held during a read. Two reads could reach a znode in either order, and undo each other's corrections."""
+        self._patience: dict[trio.CancelScope, float] = {}
+        """The timeout of each caller that awaits a read, and for how many seconds it lets the service be silent."""
 
     async def run(self, connect: str, connect_timeout_ms: int) -> None:
         """Maintain a session until cancelled.
@@ -147,44 +147,51 @@ class CoordinationClient:
 
         A read that differs from the model corrects it.
         """
-        patience = trio.move_on_at(trio.current_time() + silent_s)
-
-        def extend() -> None:
-            patience.deadline = max(patience.deadline + READ_EXTENSION_S, trio.current_time() + silent_s)
-
-        with patience:
+        with trio.move_on_at(trio.current_time() + silent_s) as patience:
+            self._patience[patience] = silent_s
             try:
                 await self._zk_ready.wait()
                 if self._zk is None:
                     return self.last_known, False
-                began_ns = time.monotonic_ns()
-                await self._zk.sync()  # a member of an ensemble may be behind the broker that has just registered
-                version = self._zk.session_id, self._zk.last_zxid
-                if version == self._last_known_at:  # no znode has changed since
-                    self.last_known = replace(self.last_known, read_ns=began_ns)
-                else:
-                    self.last_known = await cluster_state.read(self._zk, extend, has_multi_read=self.is_embedded)
-                    self._last_known_at = version
-                self._correct_model(self.last_known, began_ns)
-                return self.last_known, True
+                return await self._read(self._zk), True
             except* coordination.CoordinationError:
                 pass
+            finally:
+                del self._patience[patience]
         known = self._log.model.state
         topics = sorted({key.topic for key in known.partitions})
         return replace(
             self.last_known, controller=known.controller, partitions=dict(known.partitions), topics=topics
         ), False
 
-    def _correct_model(self, read: cluster_state.ClusterState, began_ns: int) -> None:
-        """Emit the differences between a read and the model, except in values that a concurrent read has corrected.
+    async def _read(self, zk: coordination.Client) -> cluster_state.ClusterState:
+        """Return a state that has every change before this call, and correct the model with it.
 
-        Two concurrent reads can reach a znode in either order, so the one that began later may have the older value.
+        The znodes are read only if one has changed since the last read began. So concurrent callers share a read.
         """
-        valid_ns = min([began_ns, *(began - 1 for began, ended in self._corrections if ended > began_ns)])
+        began_ns = time.monotonic_ns()
+        await zk.sync()  # a member of an ensemble may be behind the broker that has just registered
+        needed_zxid = zk.last_zxid
+        async with self._reading:
+            session, zxid = zk.session_id, zk.last_zxid
+            if session != self._last_known_session or needed_zxid > self._last_known_zxid:
+                self.last_known = await cluster_state.read(zk, self._extend_patience, has_multi_read=self.is_embedded)
+                self._last_known_session, self._last_known_zxid = session, zxid
+            else:
+                self.last_known = replace(self.last_known, read_ns=max(began_ns, self.last_known.read_ns))
+            self._correct_model(self.last_known, began_ns)
+            return self.last_known
+
+    def _extend_patience(self) -> None:
+        """Give every waiting caller more time, because a reply has arrived."""
+        now = trio.current_time()
+        for patience, silent_s in self._patience.items():
+            patience.deadline = max(patience.deadline + READ_EXTENSION_S, now + silent_s)
+
+    def _correct_model(self, read: cluster_state.ClusterState, began_ns: int) -> None:
+        """Emit the differences between the model and a read that has every change before `began_ns`."""
         workers = {b: Broker(epoch=epoch, host=one.host, port=one.port) for b, (one, epoch) in read.workers.items()}
-        if event := self._log.model.state.compare(valid_ns, read.controller, workers, read.partitions):
-            self._corrections.append((began_ns, time.monotonic_ns()))
-            event["t_ns"] = began_ns
+        if event := self._log.model.state.compare(began_ns, read.controller, workers, read.partitions):
             self._log.emit(event, SOURCE)
 
 

@@ -13,6 +13,7 @@ import json
 import os
 import sys
 import time
+import traceback
 from collections import deque
 from collections.abc import Callable
 from pathlib import Path
@@ -20,7 +21,6 @@ from typing import Protocol, Self, cast
 
 import trio
 
-from brokerdemo.cluster.background import logging_errors
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.replies import AwaitReply, EmitReply, EventsReply
 from brokerdemo.errors import ClusterError, Code
@@ -56,9 +56,9 @@ class Record:
 
     __slots__ = ("_line", "event")
 
-    def __init__(self, event: Event) -> None:
+    def __init__(self, event: Event, line: bytes | None = None) -> None:
         self.event = event
-        self._line: bytes | None = None
+        self._line = line
 
     @property
     def line(self) -> bytes:
@@ -109,27 +109,40 @@ class EventLog:
         """The `seq` of the oldest event in memory, or `last_seq + 1` if the log is empty."""
         return self.last_seq - len(self._ring) + 1
 
-    def append(self, event: Event) -> Event:
-        """Number an event, apply it to the model, wake the followers and call the listeners. Return it as stored."""
-        kept = cast("Event", {"seq": self.last_seq + 1, **event})
+    def append(self, event: Event, line: bytes | None = None) -> Event:
+        """Number an event, apply it to the model, wake the followers and call the listeners. Return it as stored.
+
+        Pass the event's JSON as `line` if it has arrived in that form, so that it need not be encoded again.
+        """
+        seq = self.last_seq + 1
+        kept = cast("Event", {"seq": seq, **event})
         update = self.model.apply(kept)
         if update.advanced is not None:
             kept.setdefault("fault", update.advanced.id)
-        self.last_seq += 1
-        record = Record(kept)
+            line = None  # it lacks that field
+        self.last_seq = seq
+        record = Record(kept, None if line is None else b'{"seq":%d,%b' % (seq, line[1:]))
         self._ring.append(record)
         if self._fd is not None:
             self._unwritten.append(record)
-            self._writer_lot.unpark_all()
-        self._lot.unpark_all()
+        for lot in (self._writer_lot, self._lot):
+            if lot:
+                lot.unpark_all()
         self._unheard.append((kept, update))
-        if len(self._unheard) == 1:  # otherwise a listener has appended this event, and the loop below is running
-            while self._unheard:
-                for listener in self.listeners:
-                    with logging_errors():
-                        listener(*self._unheard[0])
-                self._unheard.popleft()
+        if len(self._unheard) == 1:  # otherwise a listener has appended this event, and the call below is running
+            self._call_listeners()
         return kept
+
+    def _call_listeners(self) -> None:
+        """Pass each unheard event to all listeners. The error of one goes to supervisor.log, and stops no other."""
+        while self._unheard:
+            event, update = self._unheard[0]
+            for listener in self.listeners:
+                try:  # a context manager would cost more than most listeners do
+                    listener(event, update)
+                except Exception:
+                    traceback.print_exc()
+            self._unheard.popleft()
 
     def emit(self, event: Event, source: str = "supervisor") -> Event:
         """Append an event, stamped with its source and, unless it has a `t_ns` already, with the current time."""

@@ -89,7 +89,8 @@ class LostAcks:
         if key.topic in OWN_TOPICS or key not in self._state.partitions:
             return
         cut = Cut(event["leader_epoch"], event["log_end_offset"])
-        history = self._histories.setdefault(key, _History(cut.leader_epoch, inherited=cut.offset))
+        if (history := self._histories.get(key)) is None:
+            history = self._histories[key] = _History(cut.leader_epoch, inherited=cut.offset)
         self._report(self._cut(key, cut))
         history.leaders.add(event["broker"])
         if self._has_stale_leader(key):
@@ -142,7 +143,8 @@ class LostAcks:
     def _acknowledged(self, key: TopicPartition) -> Iterator[tuple[tuple[int | None, int], AckedOffsets]]:
         """Yield the entries of a partition, without those of a deleted topic of the same name."""
         history = self._histories[key]
-        yield (None, 0), AckedOffsets(0, history.first_epoch - 1, 0, history.inherited, 0, history.inherited)
+        if history.inherited:
+            yield (None, 0), AckedOffsets(0, history.first_epoch - 1, 0, history.inherited, 0, history.inherited)
         for broker in sorted(history.leaders & self._tables.keys()):
             for number, acked in enumerate(self._tables[broker].entries(key)):
                 if acked.leader_epoch >= history.first_epoch:

@@ -16,13 +16,14 @@ from brokerdemo.durations import NS_PER_S
 from brokerdemo.observe.event_types import Event, PartitionsChecked
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import Process
-from brokerdemo.observe.model.outages import Cause
 
 DELAY_S: Final = 0.05
 """The time from an event to the check. Most failovers are over by then, so the check does not slow them down."""
 POLL_S: Final = 0.25
 """The interval of checks while changes may cause no event, such as those by the brokers of another host."""
 TAKE_OVER_WITHIN_S: Final = 1.0
+QUIET_PAUSES, QUIET_WITHIN_PAUSES = 0.1, 3
+"""As multiples of the pause between two reads: for how long nothing must change, and the longest wait for that."""
 
 _OF_FAULTS: Final = {"fault_injected", "fault_healed", "fault_recovered"}
 """The events after which a check is reported even if its result has not changed."""
@@ -74,25 +75,39 @@ class PartitionChecks:
             must_poll = self._model.needs_checks and (has_remote or not is_fresh)
             with trio.move_on_after(min(wait_s, POLL_S) if must_poll else wait_s):
                 await self._changed.wait()
-            await trio.sleep(DELAY_S + self._reader.reread_pause_s)
+            await self._wait_for_quiet()
             self._changed = trio.Event()
-            is_fresh = await self._check()
+            is_fresh = await self._check() is not False
 
-    async def check_now(self) -> None:
-        """Bring the reports of all faults up to date. Wait briefly for leaders that are just taking over."""
+    async def _wait_for_quiet(self) -> None:
+        """Delay a check. In a large cluster, where a read would slow a failover down, wait until the changes end."""
+        pause_s = self._reader.reread_pause_s
+        await trio.sleep(DELAY_S + pause_s)
+        with trio.move_on_after(QUIET_WITHIN_PAUSES * pause_s):
+            while pause_s and self._changed.is_set():
+                self._changed = trio.Event()
+                await trio.sleep(QUIET_PAUSES * pause_s)
+
+    async def check_now(self) -> bool | None:
+        """Bring the reports of all faults up to date, and return the result of the last `_check`.
+
+        Wait briefly for leaders that are just taking over, also for those that a check reveals.
+        """
         deadline = trio.current_time() + TAKE_OVER_WITHIN_S
-        await self._check()
-        while Cause.TAKING_OVER in self._model.outages.causes().values() and trio.current_time() < deadline:
+        while True:
             with trio.move_on_at(deadline):
-                await self._log.wait_change()
-            await self._check()
+                while self._model.outages.awaits_takeover:
+                    await self._log.wait_change()
+            is_fresh = await self._check()
+            if not self._model.outages.awaits_takeover or trio.current_time() >= deadline:
+                return is_fresh
 
-    async def _check(self) -> bool:
-        """Check the partitions, unless no fault needs that. Return False if the znodes could not be read."""
+    async def _check(self) -> bool | None:
+        """Check the partitions. Return whether the znodes could be read, or None if no fault needs a check."""
         async with self._lock:
             model = self._model
             if not model.needs_checks:
-                return True
+                return None
             after_seq = self._log.last_seq
             _state, is_fresh = await self._reader.read_or_last_known()
             now_ns, due_ns = time.monotonic_ns(), model.next_decision_ns

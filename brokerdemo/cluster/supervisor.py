@@ -8,6 +8,7 @@ exit together.
 
 import contextlib
 import fcntl
+import gc
 import os
 import shutil
 import signal
@@ -36,6 +37,10 @@ from brokerdemo.errors import ClusterError, Code
 
 LauncherPipe = trio.StapledStream[trio.lowlevel.FdStream, trio.lowlevel.FdStream]
 
+# The model keeps much of what it allocates. With CPython's default of 700, garbage collection took a sixth of the
+# supervisor's CPU time in a restart with 10,000 partitions.
+GC_THRESHOLD = 50_000
+
 
 def main(args: dict[str, Any], zygote: socket.socket, launcher: tuple[int, int]) -> int:
     """Run a cluster until it is stopped, and return the exit code. The zygote calls this in a forked process.
@@ -53,6 +58,7 @@ def main(args: dict[str, Any], zygote: socket.socket, launcher: tuple[int, int])
         os.write(to_launcher, client.encode({"ok": False, "error": state_dir.already_running(paths).to_json()}))
         return Code.CONFLICT
     os.truncate(paths.supervisor_log, 0)  # discard the errors of earlier clusters with this name
+    gc.set_threshold(GC_THRESHOLD)
     code: int = trio.run(Supervisor(options, paths, args, zygote).run, from_launcher, to_launcher)
     return code
 

@@ -164,10 +164,8 @@ async def _report(context: ClusterContext, request: Request, faults: list[Fault]
     timeout = request.timeout()
     unmet = await wait_recovered(context, faults, timeout, stream_stages) if wait else None
     at_timeout = _reports(context, faults) if unmet else []
-    if wait:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(context.partition_checks.check_now)
-            _state, fresh = await context.coordination.read_or_last_known()
+    if wait and (fresh := await context.partition_checks.check_now()) is None:
+        _state, fresh = await context.coordination.read_or_last_known()
     reports = at_timeout or _reports(context, faults)
     for report in reports:
         report["repair"] = _repairs(context, faults, report)

@@ -21,7 +21,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import trio
 
@@ -41,6 +41,8 @@ from coordination.client.close_session import extend_session
 RETRY_AFTER_S = 0.2
 EXTENDED_TIMEOUT_MS = 10_000
 """The session timeout with which a dead broker's session is kept alive. It is renewed every `RETRY_AFTER_S`."""
+
+_from_json = json.JSONDecoder().raw_decode  # for a short line, it takes half as long as `json.loads`
 
 
 class _Run:
@@ -275,7 +277,7 @@ class LocalBroker(Process):
 
     def _handle_line(self, run: _Run, nursery: Background, line: bytes) -> None:
         try:
-            message = json.loads(line)
+            message, _end = _from_json(line.decode())
             if "certificate" in message:
                 certificate = message["certificate"]
                 password = coordination.Secret(bytes.fromhex(certificate["password"]))
@@ -286,19 +288,27 @@ class LocalBroker(Process):
             if "sample" in message:
                 self._brokers.receive_sample(self.broker_id, message["sample"])
                 return
-            event = cast("Event", {**message, "event": str(message["event"]), "t_ns": int(message["t_ns"])})
+            if not (isinstance(message["event"], str) and isinstance(message["t_ns"], int)):
+                raise TypeError
         except (ValueError, KeyError, TypeError):
             # Do not log the line: it may contain a password.
             print(f"{self.name} sent {len(line)} bytes that are not an event", file=sys.stderr)
             return
-        event["source"] = self.name
-        run.shuts_down |= event["event"] == "broker_stopping"
-        if run is self._run and event["event"] == "broker_registered":
-            self.registered_ns, self.port = event["t_ns"], event.get("port") or self.port
-            self.options["secure_port"] = event.get("secure_port", 0)
-            self.options["listener_ports"] = event.get("listener_ports", {})
-        self._brokers.add_cause_of_loss(event)
-        self._brokers.log.append(event)
+        self._handle_event(run, message, line)
+
+    def _handle_event(self, run: _Run, event: Event, line: bytes) -> None:
+        match event["event"]:
+            case "broker_stopping":
+                run.shuts_down = True
+            case "broker_registered" if run is self._run:
+                self.registered_ns, self.port = event["t_ns"], event.get("port") or self.port
+                self.options["secure_port"] = event.get("secure_port", 0)
+                self.options["listener_ports"] = event.get("listener_ports", {})
+            case "broker_lost":
+                self._brokers.add_cause_of_loss(event)
+                self._brokers.log.append(event)  # without the line, which lacks the cause
+                return
+        self._brokers.log.append(event, line)
 
 
 class LocalBrokers:

@@ -28,6 +28,16 @@ async def test_each_listener_sees_the_events_in_order_whatever_the_others_do(ste
     assert "a bug" in capsys.readouterr().err
 
 
+async def test_an_event_that_arrives_as_json_is_stored_with_its_seq_and_its_fault() -> None:
+    log = EventLog()
+    log.emit({"event": "fault_injected", "fault": "f1", "kind": "kill", "signal": "KILL", "target": 2, "t_ns": 1})
+    for name in ("mark", "broker_lost"):
+        event = {"event": name, "t_ns": 2, "source": "broker 1", "broker": 2, "by": "certificate"}
+        kept = log.append(event, json.dumps(event).encode())
+        assert json.loads((await log.next_record(kept["seq"])).line) == kept
+    assert kept["fault"] == "f1"
+
+
 async def test_followers_see_everything_once_whenever_they_come() -> None:
     log = EventLog()
     for n in range(3):
