@@ -199,6 +199,10 @@ class Controller:
             self._seen_since_ms[view.elections.resigning] = now_ms  # or it would take the leadership back at once
         urgent, others = _by_urgency(_unsettled(view, topics), topics, view.live)
         first = list(islice(self._election_steps(view, urgent, now_ms), STEPS_MAX))
+        if first and others:
+            # Example: a broker dies that has led 2,000 partitions and followed 4,000. Planning the new ISRs of the
+            # 4,000 would delay the leaders of the 2,000, so that is left to the next plan.
+            return first, []
         second = list(islice(self._election_steps(view, others, now_ms), STEPS_MAX - len(first)))
         if view.elections is not None and len(first) + len(second) < STEPS_MAX:
             (second or first).append(Step((Delete(znodes.PREFERRED_REPLICA_ELECTION),)))

@@ -522,11 +522,11 @@ def test_a_recreated_topic_starts_above_the_old_leader_epochs(again: Topic) -> N
 
 
 def test_large_plans_are_split_and_every_multi_is_fenced() -> None:
-    tree, controller, version = cluster(5, Topic("id", {}, TopicRequest(1000, 3)))
+    tree, controller, version = cluster(5, Topic("id", {}, TopicRequest(1500, 3)))
     tree.stop(2)
-    (plan,) = run_until_idle(tree, controller, version)
-    assert len(plan.multis) > 1
-    for multi in plan.multis:
+    of_leaders, of_isrs = run_until_idle(tree, controller, version)
+    assert len(of_isrs.multis) > 1
+    for multi in (*of_leaders.multis, *of_isrs.multis):
         assert len(multi.operations) <= MULTI_OPERATIONS_MAX
         assert sum(len(o.value) for o in multi.operations if isinstance(o, Create | Set)) <= MULTI_BYTES_MAX
         assert multi.operations[0] == Check(znodes.MASTER_EPOCH, version)
