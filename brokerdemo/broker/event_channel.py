@@ -34,7 +34,7 @@ READ_BYTES = 4096
 LOG_DELAY_S = 0.02
 LINES_PER_SEND = 500
 
-_to_json = json.JSONEncoder(separators=(",", ":"), default=repr).encode
+_to_json = json.JSONEncoder(separators=(",", ":"), check_circular=False, default=repr).encode
 
 
 class Channel:

@@ -2,6 +2,7 @@
 
 import heapq
 import time
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from brokerdemo.broker.ack_table import AckTableWriter
@@ -28,7 +29,7 @@ def sample_of(apis: KafkaApis, logs_max: int | None = None) -> "BrokerSample":
     broker = apis.channel.broker_id
     replicas = [one for one in apis.replica_manager.replicas.values() if one.topic not in OWN_TOPICS]
     if logs_max is not None:
-        replicas = heapq.nsmallest(logs_max, replicas, key=lambda one: (not one.log.log_end_offset, one.where))
+        replicas = _first(replicas, logs_max)
     logs = {partition_name(*replica.where): _log_of(replica) for replica in replicas}
     stable = {
         partition_name(*one.where): offset
@@ -62,6 +63,14 @@ def sample_of(apis: KafkaApis, logs_max: int | None = None) -> "BrokerSample":
         "connected": apis.producer_activity.connected(),
         "client_ids": [one for one in set(apis.client_ids.values()) if one and not is_internal_client(one)],
     }  # fmt: skip
+
+
+def _first(replicas: list[Replica], count: int) -> list[Replica]:
+    """Return the first replicas by topic and partition. Those with records come before the empty ones."""
+    by_name = attrgetter("where")
+    first = heapq.nsmallest(count, [one for one in replicas if one.partition.log_end_offset], key=by_name)
+    empty = [one for one in replicas if not one.partition.log_end_offset]
+    return first + heapq.nsmallest(count - len(first), empty, key=by_name)
 
 
 def _acked_end(table: AckTableWriter, replica: Replica) -> int:

@@ -28,18 +28,22 @@ class Replica:
         "follower_starts",
         "is_acknowledging",
         "is_discarding",
+        "key",
         "log",
         "notified_high_watermark",
         "number",
         "partition",
         "topic",
         "topic_id",
+        "where",
     )
 
     def __init__(self, topic: str, topic_id: bytes, number: int, partition: Partition, log: PartitionLog) -> None:
         self.topic = topic
         self.topic_id = topic_id
         self.number = number
+        self.where = topic, number
+        self.key: Key = topic_id, number
         self.partition = partition
         self.log = log
         self.consumers: set[WaitingFetch] = set()
@@ -62,14 +66,6 @@ class Replica:
     def answer_waiting_consumers(self) -> None:
         for fetch in tuple(self.consumers):
             fetch.answer_if_enough()
-
-    @property
-    def where(self) -> tuple[str, int]:
-        return self.topic, self.number
-
-    @property
-    def key(self) -> Key:
-        return self.topic_id, self.number
 
 
 class Replicas(Protocol):
