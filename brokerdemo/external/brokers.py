@@ -329,7 +329,8 @@ class BrokerControl:
             led = (p for key, p in partitions if p.leader in running and key.topic not in ignored_topics)
             return all(returned.intersection(p.replicas).issubset(p.isr) for p in led)
 
-        await self._observer.refresh(all_topics=True)
+        if self._running():
+            await self._observer.read_all_topics()
         await self._observer.until(have_caught_up, "the replicas of all topics to be in sync")
 
 

@@ -178,6 +178,14 @@ class Observer:
 
         await self._wait(check, within_ms)
 
+    async def read_all_topics(self) -> None:
+        """Wait as `until` does for a response with all topics. In a large or busy cluster, a request may time out."""
+
+        async def check() -> str:
+            return "" if await self.refresh(all_topics=True) else "the metadata of all topics"
+
+        await self._wait(check, 0)
+
     async def responds(self, broker: int) -> bool:
         """Return True if this broker itself responds to a Metadata request."""
         with trio.move_on_after(ANSWER_WITHIN_S), suppress(ConnectionEnded):

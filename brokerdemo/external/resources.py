@@ -116,7 +116,7 @@ class RunResources:
         Kafka 4 forgets the eligible leader replicas when `min.insync.replicas` changes.
         """
         if MIN_ISR in settings and self._observer.voters:
-            await self._observer.refresh(all_topics=True)
+            await self._observer.read_all_topics()
             offline = {key.topic for key, one in self._metadata.state.partitions.items() if not one.isr}
             others = sorted(offline - set(self.created_topics()))
             if affected := [topic for topic in others if scope in ("cluster", f"topic:{topic}")]:

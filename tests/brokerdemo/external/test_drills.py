@@ -11,7 +11,8 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import effects, observer, witness
 from brokerdemo.external.commands import COMMANDS, ExternalOptions
 from brokerdemo.external.external_cluster import HANDLERS, ExternalCluster
-from tests.brokerdemo.external.fake_kafka import SESSION_S, FakeKafka
+from brokerdemo.kafka.api.metadata import METADATA
+from tests.brokerdemo.external.fake_kafka import SESSION_S, FakeConnection, FakeKafka
 
 BY_DEFAULT = {name: f"{name} {{broker}}" for name in COMMANDS if name != "stop"}
 
@@ -217,6 +218,24 @@ async def test_the_cleanup_waits_for_the_command_of_an_interrupted_request(drill
     await drill.leaves_it_healthy()
     assert sum(node.starts for node in drill.kafka.nodes.values()) == 1
     assert len(drill.ran) == 1
+
+
+async def test_a_restart_does_not_end_before_other_topics_were_read_again(drill, autojump_clock, monkeypatch):
+    monkeypatch.setattr(observer, "FEW_PARTITIONS", 0)
+    monkeypatch.setattr(observer, "OTHER_PARTITIONS_PER_S", 0.001)
+    await drill.begin()
+    request, slow_until_s = FakeConnection.request, []
+
+    async def slow_for_all_topics(connection, api, body, *arguments, **options):
+        if api is METADATA and body.topics is None and drill.kafka.nodes[1].starts:
+            slow_until_s.append(trio.current_time() + 20)
+            await trio.sleep_until(slow_until_s[0])
+        return await request(connection, api, body, *arguments, **options)
+
+    monkeypatch.setattr(FakeConnection, "request", slow_for_all_topics)
+    await drill("restart", 1)
+    assert trio.current_time() >= slow_until_s[0]
+    await drill.leaves_it_healthy()
 
 
 # --- guards
