@@ -39,7 +39,7 @@ from coordination.durable_file import replace_file
 
 SCHEMA = "brokerdemo.result/1"
 _NO_MESSAGE = "assertion failed"
-_SKIPPED = "not a limit for Kafka's timing"
+_SKIPPED = "not meant for Kafka's timing"
 _SIGNATURES = {
     "result.json": rb'"schema": "brokerdemo\.result/',
     "junit.xml": rb'<testsuites( />|><testsuite name="brokerdemo\.)',
@@ -434,7 +434,7 @@ def _judged(scenario: Scenario, measured: Collection[str]) -> list[str]:
 def verdict_line(result: Result, paint: Paint) -> str:
     """Format the last line of the output, which names the threshold or the assertion that has failed."""
     name, trouble = result.scenario.name, result.trouble
-    skipped = f"{len(result.skipped)} skipped: {', '.join(result.skipped_lines())}"
+    skipped = f"{len(result.skipped)} skipped: {', '.join(result.skipped_lines())}, {_SKIPPED}"
     if trouble is None:
         checked = f"{plural(len(result.runs), 'run')}, {plural(len(result.verdicts), 'threshold')} met"
         if result.skipped:
@@ -465,43 +465,69 @@ def _worst_warning(result: Result, conjunction: str) -> str:
 
 def lines(result: Result, paint: Paint) -> list[str]:
     """Format the terminal report: thresholds, their metrics, and errors. The HTML and JSON reports have all metrics."""
-    found: list[str] = []
-    if (result.verdicts or result.skipped) and not (result.trouble and result.trouble.kind == "could_not_run"):
-        found.append("THRESHOLDS")
-        found += [_verdict_line(verdict, paint) for verdict in result.verdicts]
-        found += [_skipped_line(verdict, paint) for verdict in result.skipped_verdicts()]
-        if result.skipped and not any(result.scenario.kind_of(v.threshold.metric) == "ms" for v in result.verdicts):
-            example = f'external_thresholds={{"{result.skipped[0].metric}": "max<30000"}}'
-            found.append(paint(f"  no time is judged: add a limit to @scenario, as in {example}", "warn"))
+    return [
+        *_thresholds(result, paint),
+        *_metrics(result, paint),
+        *_answers(result, paint),
+        *_troubles(result, paint),
+        *_not_applied(result),
+        *_not_restored(result, paint),
+    ]
+
+
+def _thresholds(result: Result, paint: Paint) -> list[str]:
+    """List the judged and the skipped thresholds, unless the scenario could not run."""
+    could_not_run = result.trouble is not None and result.trouble.kind == "could_not_run"
+    if could_not_run or not (result.verdicts or result.skipped):
+        return []
+    found = ["THRESHOLDS"]
+    found += [_verdict_line(verdict, paint) for verdict in result.verdicts]
+    found += [_skipped_line(verdict, paint) for verdict in result.skipped_verdicts()]
+    judges_a_time = any(result.scenario.kind_of(verdict.threshold.metric) == "ms" for verdict in result.verdicts)
+    if result.skipped and not judges_a_time:
+        example = f'external_thresholds={{"{result.skipped[0].metric}": "max<30000"}}'
+        found.append(paint(f"  no time is judged: add a limit to @scenario, as in {example}", "warn"))
+    return found
+
+
+def _metrics(result: Result, paint: Paint) -> list[str]:
+    """Tabulate the metrics that have a threshold, with the conditions of the measurement and the previous run."""
     measured = result.samples()
-    samples = {metric: measured[metric] for metric in _judged(result.scenario, measured) if measured.get(metric)}
-    if samples:
-        found.append(f"{'METRICS':<20}{'min':>9}{'med':>9}{'p95':>9}{'max':>9}{'n':>5}")
-        for metric, values in samples.items():
-            row = summary(values, result.scenario.kind_of(metric))
-            numbers = "".join(f"{_short(row[key]):>9}" for key in ("min", "med", "p95", "max"))
-            note = "   p95 = max" if is_maximum([s.value for s in values], 95) else ""
-            moment = f"   {MOMENTS[metric]}" if metric in MOMENTS else ""
-            found.append(f"  {metric:<18}{numbers}{row['n']!s:>5}{note}{moment}")
-        found.append(_conditions(result.environment))
-        if limited := [event for event in _events(result) if event["event"] == "load_limited" and event["skipped"]]:
-            reached = statistics.median(event["reached_per_s"] for event in limited)
-            skipped = sum(event["skipped"] for event in limited)
-            found.append(paint(f"  the load fell to about {reached:.0f} writes/s; {skipped} were skipped", "warn"))
-        found += result.changes()
-    found += _answers(result, paint)
+    shown = [metric for metric in _judged(result.scenario, measured) if measured.get(metric)]
+    if not shown:
+        return []
+    found = [f"{'METRICS':<20}{'min':>9}{'med':>9}{'p95':>9}{'max':>9}{'n':>5}"]
+    for metric in shown:
+        row = summary(measured[metric], result.scenario.kind_of(metric))
+        numbers = "".join(f"{_short(row[key]):>9}" for key in ("min", "med", "p95", "max"))
+        note = "   p95 = max" if is_maximum([sample.value for sample in measured[metric]], 95) else ""
+        moment = f"   {MOMENTS[metric]}" if metric in MOMENTS else ""
+        found.append(f"  {metric:<18}{numbers}{row['n']!s:>5}{note}{moment}")
+    found.append(_conditions(result.environment))
+    if limited := [event for event in _events(result) if event["event"] == "load_limited" and event["skipped"]]:
+        reached = statistics.median(event["reached_per_s"] for event in limited)
+        skipped = sum(event["skipped"] for event in limited)
+        found.append(paint(f"  the load fell to about {reached:.0f} writes/s; {skipped} were skipped", "warn"))
+    return [*found, *result.changes()]
+
+
+def _troubles(result: Result, paint: Paint) -> list[str]:
+    """Report why runs have failed, the warnings, and why the scenario could not run if no run shows that."""
+    found: list[str] = []
     for run in result.runs:
         if run.trouble:
             found += ["", paint(f"run {run.number}, {run.trouble.phase}:", "bad"), *_indent(run.trouble.message)]
     found += [paint(f"warning: {sentence}", "warn") for sentence in result.warnings()]
-    if result.trouble and not any(run.trouble for run in result.runs) and result.trouble.kind == "could_not_run":
+    if result.trouble and result.trouble.kind == "could_not_run" and not any(run.trouble for run in result.runs):
         found += ["", paint(f"{result.trouble.phase}:", "bad"), *_indent(result.trouble.message)]
-    found += _not_applied(result)
-    if result.not_restored and not any(
-        run.trouble and run.trouble.message == result.not_restored for run in result.runs
-    ):
-        found += [paint(line, "bad") for line in result.not_restored.splitlines()]
     return found
+
+
+def _not_restored(result: Result, paint: Paint) -> list[str]:
+    """Report what was not undone on an external cluster, unless that is already the trouble of a run."""
+    if any(run.trouble and run.trouble.message == result.not_restored for run in result.runs):
+        return []
+    return [paint(line, "bad") for line in result.not_restored.splitlines()]
 
 
 def _answers(result: Result, paint: Paint) -> list[str]:
