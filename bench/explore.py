@@ -26,9 +26,8 @@ from statistics import median
 from typing import Any, NamedTuple
 
 from bench import postgres
+from bench.commits import ROOT, exported
 
-ROOT = Path(__file__).resolve().parent.parent
-PACKAGES = ("brokerdemo", "coordination")
 ORDERS = ("--topic", "orders:2", "--topic", "invoices:2", "--feed", "12")
 
 
@@ -194,13 +193,9 @@ def measure_all(words: Sequence[str], repeat: int) -> Iterator[dict[str, Any]]:
 
 def compare_with(commit: str) -> None:
     """Print how long this checkout takes, relative to an earlier commit, for a whole exploration and a first bug."""
-    with tempfile.TemporaryDirectory() as earlier:
-        archive = subprocess.run(["git", "archive", commit, *PACKAGES], cwd=ROOT, capture_output=True, check=True)
-        subprocess.run(["tar", "-x", "-C", earlier], input=archive.stdout, check=True)
-        for checkout in (Path(earlier), ROOT):
-            subprocess.run([sys.executable, "-m", "compileall", "-q", *PACKAGES], cwd=checkout, check=True)
+    with exported(commit) as earlier:
         for program, *options in TIMED:
-            before, now = (explore(program, *options, checkout=checkout) for checkout in (Path(earlier), ROOT))
+            before, now = (explore(program, *options, checkout=checkout) for checkout in (earlier, ROOT))
             results = [f"{len(one['points'])} points in {one['seconds']:.0f} s" for one in (now, before)]
             ratio = now["seconds"] / before["seconds"]
             print(f"{' '.join([str(program), *options])}: {results[0]}; {commit}: {results[1]}; ratio {ratio:.2f}")

@@ -127,12 +127,12 @@ def with_zookeeper(brokers: int = 3, jvm: Sequence[str] = SMALL_JVM) -> Iterator
 
 
 @contextmanager
-def with_kraft(*, separate_controller: bool = False) -> Iterator[Kafka]:
-    """Run three brokers of Kafka 4.3 during the block. By default, each of them is also a controller."""
-    java = ["java", *SMALL_JVM, "-cp", class_path(KRAFT_VERSION)]
-    brokers = (1, 2, 3)
+def with_kraft(*, separate_controller: bool = False, count: int = 3, jvm: Sequence[str] = SMALL_JVM) -> Iterator[Kafka]:
+    """Run `count` brokers of Kafka 4.3 during the block. By default, each of them is also a controller."""
+    java = ["java", *jvm, "-cp", class_path(KRAFT_VERSION)]
+    brokers = tuple(range(1, count + 1))
     voters = (SEPARATE_CONTROLLER,) if separate_controller else brokers
-    unused = (f"127.0.0.1:{port}" for port in apache.free_ports(9))
+    unused = (f"127.0.0.1:{port}" for port in apache.free_ports(3 * count))
     plain, sasl, quorum = ({node: next(unused) for node in nodes} for nodes in (brokers, brokers, voters))
     listeners = {"PLAINTEXT": plain, "SASL_PLAINTEXT": sasl, "CONTROLLER": quorum}
     roles = {"broker": brokers, "controller": voters}

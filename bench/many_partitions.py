@@ -1,12 +1,15 @@
-"""Measures failover, restart and `up --data` with many partitions, as multiples of the times of the default cluster.
+"""Measures failover, restart and `up --data` with many partitions, and the CPU time that a failover takes.
 
     python -m bench.many_partitions                      # 6, 1,000 and 10,000 partitions: about three minutes
     python -m bench.many_partitions --partitions 1000 --runs 3 --json
     python -m bench.many_partitions --records            # with a record in every partition, so that each has files
+    python -m bench.many_partitions --against COMMIT     # that commit and this checkout in turn
+    python -m bench.many_partitions --kafka              # also Apache Kafka 4.3, with the most partitions
 
 Each cluster has five brokers, the prober, and one topic with three replicas. A run kills a broker that is not the
 controller, and restarts it. The next run begins when the leaderships have returned to that broker. After the last run,
-the cluster is stopped and started again with its data. The values are medians.
+the cluster is stopped and started again with its data. The values are medians, and each ratio compares with the same
+code and 6 partitions. CPU times run from the kill to the last event that it causes (Linux only).
 """
 
 import argparse
@@ -14,16 +17,24 @@ import json
 import os
 import socket
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
 from typing import Any
 
+from bench import kafka_elections
 from bench.cluster_scale import ANSWER_TIMEOUT_S, RECORD, answer_to
+from bench.commits import ROOT, exported
 from bench.failover import TOPIC, Cluster, running
 from bench.kafka_client import FailedSend
-from bench.load import load_average, spread
+from bench.load import cpu_s, load_average, spread
+from brokerdemo.cluster import state_dir
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.produce import ACKS_ALL, PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
 from brokerdemo.kafka.client_connection import ClientConnection
@@ -33,6 +44,9 @@ DEFAULT_PARTITIONS = 6
 WITHIN = ("--within", "80s")
 POLL_S = 0.2
 PARTITIONS_PER_REQUEST = 100
+QUIET_S, QUIET_POLL_S = 1.0, 0.05
+Values = dict[str, list[float]]
+"""The values of each measurement, in ms."""
 
 
 def write_everywhere(cluster: Cluster) -> None:
@@ -69,9 +83,49 @@ def last_isr_change_ms(cluster: Cluster, since_ns: int) -> float:
     return max(int(event["t_ns"]) - since_ns for event in cluster.events() if event["event"] == "isr_changed") / 1e6
 
 
-def measure(partitions: int, runs: int, *, records: bool) -> dict[str, list[float]]:
-    """Return the values of each measurement in ms."""
-    times_ms = defaultdict(list)
+def cpu_ms(cluster: Cluster, without: int) -> Counter[str]:
+    """Return the CPU time that each kind of process has used so far, apart from the broker `without`."""
+    used: Counter[str] = Counter()
+    for process in json.loads(state_dir.layout(cluster.name).cluster_json.read_text())["processes"]:
+        if process["name"] not in ("zygote", f"broker {without}"):
+            kind = "brokers" if process["name"].startswith("broker") else process["name"]
+            used[kind] += round(cpu_s(process["pid"]) * 1000)
+    return used
+
+
+def cpu_ms_at_last_event(cluster: Cluster, without: int) -> Counter[str]:
+    """Wait until the cluster emits no more events, and return `cpu_ms` as of the last one."""
+    events = state_dir.layout(cluster.name).events
+    size, used, changed_s = events.stat().st_size, cpu_ms(cluster, without), time.monotonic()
+    while time.monotonic() - changed_s < QUIET_S:
+        time.sleep(QUIET_POLL_S)
+        if events.stat().st_size != size:
+            size, used, changed_s = events.stat().st_size, cpu_ms(cluster, without), time.monotonic()
+    return used
+
+
+def kill_and_restart(cluster: Cluster) -> Iterator[tuple[str, float]]:
+    """Yield the measurements of one run."""
+    wait_for_partitions(cluster, "leader")
+    (target,), _partition = cluster.victims("leader")
+    cpu_ms_at_last_event(cluster, target)
+    used_before, began_s = cpu_ms(cluster, target), time.perf_counter()
+    fault = cluster.run("kill", str(target), *WITHIN)
+    returned_ms = (time.perf_counter() - began_s) * 1000
+    used = cpu_ms_at_last_event(cluster, target)
+    wait_for_partitions(cluster, "isr", without=target)
+    yield "kill, until every partition has a leader", fault["stages_ms"]["serving"]
+    yield "kill, until no ISR has the broker", last_isr_change_ms(cluster, fault["t_ns"])
+    yield "kill, until the command returns", returned_ms
+    for kind in used:
+        yield f"kill, CPU time: {kind}", used[kind] - used_before[kind]
+    (restarted,) = cluster.run("restart", str(target), *WITHIN)["restarted"]
+    yield "restart, until every ISR is full", restarted["in_sync_ms"]
+
+
+def measure(partitions: int, runs: int, *, records: bool) -> Values:
+    """Measure a cluster with this many partitions."""
+    values: Values = defaultdict(list)
     with tempfile.TemporaryDirectory() as data:
         with running(BROKERS, load_per_s=20, partitions=partitions, data=data) as cluster:
             cluster.run("config", "set", "cluster", "reassign.delay.ms=600000")
@@ -79,19 +133,22 @@ def measure(partitions: int, runs: int, *, records: bool) -> dict[str, list[floa
             if records:
                 write_everywhere(cluster)
             for _ in range(runs):
-                wait_for_partitions(cluster, "leader")
-                (target,), _partition = cluster.victims("leader")
-                fault = cluster.run("kill", str(target), *WITHIN)
-                times_ms["kill, until every partition has a leader"].append(fault["stages_ms"]["serving"])
-                wait_for_partitions(cluster, "isr", without=target)
-                times_ms["kill, until no ISR has the broker"].append(last_isr_change_ms(cluster, fault["t_ns"]))
-                (restarted,) = cluster.run("restart", str(target), *WITHIN)["restarted"]
-                times_ms["restart, until every ISR is full"].append(restarted["in_sync_ms"])
+                for name, ms in kill_and_restart(cluster):
+                    values[name].append(ms)
             cluster.run("down")
         began_s = time.perf_counter()
         with running(BROKERS, load_per_s=20, partitions=partitions, data=data):
-            times_ms["up --data, until every partition has a leader"].append((time.perf_counter() - began_s) * 1000)
-    return times_ms
+            values["up --data, until every partition has a leader"].append((time.perf_counter() - began_s) * 1000)
+    return values
+
+
+def measure_in(checkout: Path, partitions: int, runs: int, *, records: bool) -> Values:
+    """Run `measure` with the packages of another checkout."""
+    call = f"measure({partitions}, {runs}, records={records})"
+    program = f"import json; from bench.many_partitions import measure; print(json.dumps({call}))"
+    environment = os.environ | {"PYTHONPATH": f"{checkout}{os.pathsep}{ROOT}"}
+    values: Values = json.loads(subprocess.check_output([sys.executable, "-c", program], cwd=checkout, env=environment))
+    return values
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -99,24 +156,48 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--partitions", type=int, nargs="+", default=[1000, 10_000], help="default: 1000 10000")
     parser.add_argument("--runs", type=int, default=5, help="kills and restarts of each cluster (default: 5)")
     parser.add_argument("--records", action="store_true", help="first write a record to every partition")
+    parser.add_argument("--against", metavar="COMMIT", help="also measure this commit, and compare with it")
+    parser.add_argument("--kafka", action="store_true", help="also measure Apache Kafka (needs Java and Maven)")
     parser.add_argument("--json", action="store_true", help="print one JSON object instead of a table")
     options = parser.parse_args(argv)
-    if not options.json:
-        print(f"load average {load_average():.2f}, {os.cpu_count()} cores, {BROKERS} brokers")
-        print(f"{'':<48}{'partitions':>10}{'ms':>24}{'ratio':>8}")
+    show = (lambda _line: None) if options.json else partial(print, flush=True)
+    show(f"load average {load_average():.2f}, {os.cpu_count()} cores, {BROKERS} brokers")
+    against = f"{options.against:>24}{'share':>8}" if options.against else ""
+    show(f"{'':<48}{'partitions':>10}{'ms':>24}{'ratio':>8}{against}")
     lines = []
     default_ms: dict[str, float] = {}
-    for partitions in (DEFAULT_PARTITIONS, *options.partitions):
-        for name, values in measure(partitions, options.runs, records=options.records).items():
-            ms = statistics.median(values)
-            ratio = ms / default_ms.setdefault(name, ms)
-            lines.append({"name": name, "partitions": partitions, "ms": ms, "ratio": ratio})
-            if not options.json:
-                print(f"{name:<48}{partitions:>10,}{spread(values):>24}{ratio:>8.1f}", flush=True)
+    with ExitStack() as stack:
+        checkout = stack.enter_context(exported(options.against)) if options.against else None
+        for partitions in (DEFAULT_PARTITIONS, *options.partitions):
+            earlier = measure_in(checkout, partitions, options.runs, records=options.records) if checkout else {}
+            for name, values in measure(partitions, options.runs, records=options.records).items():
+                ms = statistics.median(values)
+                line = {"name": name, "partitions": partitions, "ms": ms}
+                line["ratio"] = ratio(ms, default_ms.setdefault(name, ms))
+                text = f"{name:<48}{partitions:>10,}{spread(values):>24}{shown(line['ratio'])}"
+                if earlier:
+                    line["against_ms"] = statistics.median(earlier[name])
+                    text += f"{spread(earlier[name]):>24}{shown(ratio(ms, line['against_ms']))}"
+                lines.append(line)
+                show(text)
+    if options.kafka:
+        name, partitions = "Apache Kafka, until every partition has a leader", max(options.partitions)
+        ms = kafka_elections.leaders_after_kill_ms(BROKERS, partitions)
+        lines.append({"name": name, "partitions": partitions, "ms": ms, "ratio": None})
+        show(f"{name:<48}{partitions:>10,}{spread([ms]):>24}")
     if options.json:
         result = {"schema": "brokerdemo.bench.many_partitions/1", "load_average": load_average(), "lines": lines}
         print(json.dumps(result, indent=2))
     return 0
+
+
+def ratio(ms: float, base_ms: float) -> float | None:
+    """Return None if the base is a CPU time too short to measure."""
+    return ms / base_ms if base_ms else None
+
+
+def shown(value: float | None) -> str:
+    return f"{'-':>8}" if value is None else f"{value:>8.2f}"
 
 
 if __name__ == "__main__":

@@ -18,8 +18,9 @@ def own_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_many_partitions(capsys: pytest.CaptureFixture[str]) -> None:
     assert many_partitions.main(["--partitions", "20", "--runs", "1", "--records", "--json"]) == 0
     lines = json.loads(capsys.readouterr().out)["lines"]
-    assert [line["partitions"] for line in lines] == [6] * 4 + [20] * 4
-    assert all(line["ratio"] > 0 for line in lines)
+    assert [line["partitions"] for line in lines] == [6] * 9 + [20] * 9
+    assert all(line["ratio"] > 0 for line in lines if "CPU time" not in line["name"])
+    assert any(line["ms"] > 0 for line in lines if "CPU time" in line["name"])
 
 
 def test_differences(capsys: pytest.CaptureFixture[str]) -> None:
