@@ -30,6 +30,7 @@ _MASK_OR_SHORT_ID = rb"(?:\0|[\da-fA-F]{4,})"
 
 
 def exact(record: TopicRecord) -> Hashable:
+    """Return a record's content without its position and its headers."""
     return record.key, record.value
 
 
@@ -39,6 +40,7 @@ def mask(data: bytes | None) -> bytes | None:
 
 
 def masked(record: TopicRecord) -> Hashable:
+    """Return the same as `exact`, without the timestamps and random ids in the value."""
     return record.key, mask(record.value)
 
 
@@ -51,10 +53,17 @@ def fields(record: TopicRecord, only: Container[Field] | None = None) -> frozens
 
 
 def _fields_in(texts: Iterable[tuple[str, str, str]]) -> Iterator[tuple[Field, bytes]]:
+    """Yield each way to compare each part of a record, with the content that is compared.
+
+    Example: the JSON field `at` with the text `1700000000` gives `("field at", "exact")` with that text,
+    `("field at", "masked")` with a placeholder, and `("field at", "present")` with no content.
+    """
     for part, name, text in texts:
         data = text.encode(errors="replace")
-        yield from (((f"{part} {place}", "exact"), word) for place, word in _words(part, name, data))
-        yield from (((f"{part} {place}", "masked"), word) for place, word in _words(part, name, mask(data) or b""))
+        for place, word in _words(part, name, data):
+            yield (f"{part} {place}", "exact"), word
+        for place, word in _words(part, name, mask(data) or b""):
+            yield (f"{part} {place}", "masked"), word
         if part == "field":
             yield (f"{part} {name}", "present"), b""
 
@@ -79,12 +88,17 @@ def changed_fields(record: TopicRecord, clean: TopicRecord, compared: Container[
     contents, clean_contents = _contents(record), _contents(clean)
     changes: dict[FieldChange, FieldChange] = {}
     for label in dict.fromkeys(label for label, _ in clean_contents | contents):
-        field: Field = (label, "exact" if differing & {(label, "exact"), (label, "present")} else "masked")
-        if field in differing or (label, "present") in differing:
-            part, _, name = label.partition(" ")
-            change = FieldChange(part, name, contents.get(field), clean_contents.get(field))
-            # Masking joins a date and its time, so the same word can have two indexes.
-            changes.setdefault(change._replace(name="") if part == "value" else change, change)
+        field: Field
+        if (label, "exact") in differing or (label, "present") in differing:
+            field = label, "exact"
+        elif (label, "masked") in differing:
+            field = label, "masked"
+        else:
+            continue
+        part, _, name = label.partition(" ")
+        change = FieldChange(part, name, contents.get(field), clean_contents.get(field))
+        # Masking joins a date and its time, so the same word can have two indexes. It is reported with the first.
+        changes.setdefault(change._replace(name="") if part == "value" else change, change)
     return list(changes.values())
 
 
@@ -114,9 +128,11 @@ class Shapes:
                     self._known[name].add(text)
 
     def masked(self, record: TopicRecord) -> Hashable:
+        """Return the same as the function `masked`, with short ids masked too."""
         return record.key, record.value and self._mask_short_ids(None, _VOLATILE.sub(_MASK, record.value))
 
     def fields(self, record: TopicRecord, only: Container[Field]) -> frozenset[tuple[Field, bytes]]:
+        """Return the same as the function `fields`, with short ids masked too."""
         return frozenset((name, self._mask_short_ids(name, text)) for name, text in fields(record, only))
 
     def _mask_short_ids(self, name: Field | None, text: bytes) -> bytes:
@@ -140,6 +156,7 @@ class Shapes:
 
 
 def _words(part: str, name: str, data: bytes) -> Iterable[tuple[object, bytes]]:
+    """Split a value that is not JSON into its words, each with its index. Any other part stays whole, with its name."""
     return enumerate(_SEPARATORS.split(data)) if part == "value" else [(name, data)]
 
 
@@ -159,8 +176,9 @@ def constant_fields(samples: Sequence[Groups]) -> dict[Field, bytes]:
         return {}
     common = frozenset.intersection(*map(fields, records))
     exact_ones = {name: text for name, text in common if name[1] == "exact"}
-    words = ((name, text) for name, text in common if name[1] == "masked" and text.strip(_MASK))
-    masked_ones = {name: text for name, text in words if not re.search(rb"\d", text)}
+    # Example: `paid at 1700000000` keeps the constant words `paid at`. A mere timestamp keeps nothing.
+    with_words = ((name, text) for name, text in common if name[1] == "masked" and text.strip(_MASK))
+    masked_ones = {name: text for name, text in with_words if not re.search(rb"\d", text)}
     return exact_ones | masked_ones
 
 
@@ -171,12 +189,18 @@ def broken_constants(found: frozenset[tuple[Field, bytes]], constants: Mapping[F
     example, `"attempt": 1` in every clean run may become `"attempt": 2` after a retry.
     """
     broken = set()
-    for name, text in constants.items():
-        numbers = (other for its_name, other in found if its_name == name and _SMALL_NUMBER.fullmatch(other))
-        has_grown = text in (b"0", b"1", b"0.0") and any(float(number) > float(text) for number in numbers)
-        if (name, text) not in found and not has_grown:
+    for name, constant in constants.items():
+        contents = [text for its_name, text in found if its_name == name]
+        if constant not in contents and not any(_is_grown_counter(constant, text) for text in contents):
             broken.add(name)
     return broken
+
+
+def _is_grown_counter(constant: bytes, text: bytes) -> bool:
+    """Return whether a constant is the initial value of a counter, and `text` is a higher number."""
+    if constant not in (b"0", b"1", b"0.0") or not _SMALL_NUMBER.fullmatch(text):
+        return False
+    return float(text) > float(constant)
 
 
 def result_fields(samples: Sequence[Groups]) -> set[Field]:
@@ -193,6 +217,7 @@ def result_fields(samples: Sequence[Groups]) -> set[Field]:
 
 
 def _columns(groups: Groups) -> Mapping[Field, set[tuple[Hashable, bytes]]]:
+    """Map each field to the contents that it has in one run, each paired with the group of its record."""
     columns = defaultdict(set)
     for group, records in groups.items():
         for name, text in (one for record in records for one in fields(record)):
@@ -202,5 +227,7 @@ def _columns(groups: Groups) -> Mapping[Field, set[tuple[Hashable, bytes]]]:
 
 def _is_running_number(texts: set[bytes], records: int) -> bool:
     """Return whether these values are a running number, such as `INV-007` to `INV-018` for 12 `records`."""
+    # Only the last 18 digits count, because `int` rejects a very long number. A text without digits counts as 0.
     numbers = {int(b"0" + re.sub(rb"\D", b"", text)[-18:]) for text in texts}
-    return len(numbers) == max(numbers) - min(numbers) + 1 == records
+    has_no_gap = len(numbers) == max(numbers) - min(numbers) + 1
+    return has_no_gap and len(numbers) == records

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.judge.libraries import Library
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.request_faults import Point
 from brokerdemo.kafka.request_log_entry import LogEntry
@@ -21,6 +22,7 @@ class KnownBug(NamedTuple):
     versions: tuple[tuple[int, int], tuple[int, int]]
     """The first and the last version in which the bug was seen."""
     symptom: str
+    """How a run fails through the bug, as `verdict.py` names it."""
     text: str
     shown_by: Callable[[Point, LogEntry, ProgramHistory], str | None]
     """Returns the id of the client whose requests show the bug, given the fault and the request that triggered it."""
@@ -30,14 +32,22 @@ class KnownBug(NamedTuple):
     """True if only the library can have caused the pattern of requests, so that its version does not matter."""
 
 
+# --- the patterns of requests
+#
+# Each is the `shown_by` of a `KnownBug`. It gets the fault's point and `strike`, the request that triggered the fault,
+# and returns the id of the client that shows the pattern, or None.
+
+
 def _offsets_are_never_fetched_again(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+    """Match a consumer that is told at OffsetFetch that its coordinator has moved, and never asks or fetches again."""
     has_moved = point.request == "OffsetFetch" and point.error in ("NOT_COORDINATOR", "COORDINATOR_NOT_AVAILABLE")
     if not has_moved:
         return None
     others = _topics_of_other_consumers(strike, history)
     for entry in [*history.sent("OffsetFetch", strike.t_ns), *history.sent("Fetch", strike.t_ns)]:
         topics = {result.topic for result in (*entry.positions, *entry.fetched)}
-        if not topics or not topics <= others:
+        is_of_another_consumer = bool(topics) and topics <= others
+        if not is_of_another_consumer:
             return None
     return strike.client_id
 
@@ -49,7 +59,8 @@ def _topics_of_other_consumers(strike: LogEntry, history: ProgramHistory) -> set
     that the affected consumer has recovered.
     """
     earlier = [entry for entry in history.requests if entry.t_ns < strike.t_ns]
-    own_groups = {entry.group for entry in earlier if entry.request[:2] == strike.request[:2]} - {""}
+    on_its_connection = (entry for entry in earlier if (entry.broker, entry.client) == (strike.broker, strike.client))
+    own_groups = {entry.group for entry in on_its_connection if entry.group}
     if not own_groups:
         return set()
     topics = {result.topic for entry in earlier for result in entry.fetched}
@@ -63,6 +74,7 @@ def _topics_of_other_consumers(strike: LogEntry, history: ProgramHistory) -> set
 
 
 def _sequence_is_reused_after_abort(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+    """Match a producer that aborts after the fault, and then gives a new batch the sequence number of an old one."""
     aborts_ns = [end.asked_ns for end in history.sent("EndTxn", strike.t_ns) if not end.commits]
     if not aborts_ns:
         return None
@@ -71,12 +83,15 @@ def _sequence_is_reused_after_abort(point: Point, strike: LogEntry, history: Pro
 
 
 def _commit_follows_rejection(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
-    is_rejected = point.request == "Produce" and point.error and not ErrorCode[point.error].retriable
+    """Match a producer that commits a transaction although a write in it got an error such as MESSAGE_TOO_LARGE."""
+    if point.request != "Produce" or not point.error or ErrorCode[point.error].retriable:
+        return None
     ends = [end for end in history.sent("EndTxn", strike.t_ns) if end.transactional_id == strike.transactional_id]
-    return strike.client_id if is_rejected and ends and ends[0].commits else None
+    return strike.client_id if ends and ends[0].commits else None
 
 
 def _sequence_stays_out_of_order(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+    """Match a producer without transactions that still gets OUT_OF_ORDER_SEQUENCE_NUMBER long after a rejection."""
     if point.request != "Produce" or not point.error or strike.transactional_id:
         return None
     answered = [batch for batch in history.writes.batches if batch.answered_ns > strike.t_ns + HANG_NS]
@@ -86,16 +101,19 @@ def _sequence_stays_out_of_order(point: Point, strike: LogEntry, history: Progra
 
 
 def _broker_dies_in_transaction(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+    """Match any transactional request at which a broker dies. The bug's `message` has to supply the proof."""
     return strike.client_id if point.kills_broker and strike.transactional_id else None
 
 
 def _new_coordinator_is_never_asked(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+    """Match a producer whose transaction coordinator dies at a request, and that sends none to its successor."""
     if not point.kills_broker or point.request not in _TRANSACTION_REQUESTS:
         return None
     return None if any(history.sent(api, strike.t_ns) for api in _TRANSACTION_REQUESTS) else strike.client_id
 
 
 def _offsets_are_never_sent(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+    """Match a producer that stops between AddOffsetsToTxn and TxnOffsetCommit in a run in which a broker has died."""
     return _client_with_unsent_offsets(history) if point.kills_broker else None
 
 
@@ -108,6 +126,7 @@ def _client_with_unsent_offsets(history: ProgramHistory, since_ns: int = 0) -> s
 
 
 def _offsets_are_never_sent_after_lookup(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+    """Match the same as `_offsets_are_never_sent`, if the client has still looked up a coordinator in between."""
     client_id = _offsets_are_never_sent(point, strike, history)
     if client_id is None or not history.sent("FindCoordinator", history.sent("AddOffsetsToTxn")[-1].arrived_ns):
         return None
@@ -115,16 +134,21 @@ def _offsets_are_never_sent_after_lookup(point: Point, strike: LogEntry, history
 
 
 def _split_batch_is_never_finished(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
-    sizes = {batch.records for batch in history.writes.batches if batch.error == ErrorCode.MESSAGE_TOO_LARGE}
-    is_split = 1 in sizes and len(sizes) > 1
-    return (
-        strike.client_id if is_split and strike.transactional_id and not history.sent("EndTxn", strike.t_ns) else None
-    )
+    """Match a producer that splits a rejected batch down to a single record, and then never ends its transaction."""
+    rejected_sizes = {batch.records for batch in history.writes.batches if batch.error == ErrorCode.MESSAGE_TOO_LARGE}
+    is_split = 1 in rejected_sizes and len(rejected_sizes) > 1
+    if not is_split or not strike.transactional_id:
+        return None
+    return None if history.sent("EndTxn", strike.t_ns) else strike.client_id
 
 
 def _rejoin_is_never_finished(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+    """Match a consumer that does not retry a failed SyncGroup, unless that was its first."""
     is_rejoin = point.request == "SyncGroup" and point.nth > 1
     return strike.client_id if is_rejoin and not history.sent("SyncGroup", strike.t_ns) else None
+
+
+# --- the attribution of failures
 
 
 def hangs_by_chance(history: ProgramHistory) -> bool:
@@ -133,11 +157,18 @@ def hangs_by_chance(history: ProgramHistory) -> bool:
     New metadata makes that client rejoin its group, and it never completes the rejoin if `poll()` times out during it.
     Such a run says nothing about the program.
     """
-    if len(syncs := history.sent("SyncGroup")) < 2 or history.library(syncs[-1].client_id) != ("kafka-python", (3, 0)):
+    syncs = history.sent("SyncGroup")
+    if len(syncs) < 2:
         return False
-    first, second = syncs[-2:]
-    is_silent = not any(history.sent(api, first.arrived_ns) for api in ("OffsetFetch", "Heartbeat"))
-    return is_silent and first.member == second.member and not (history.strike and history.strike.api == "SyncGroup")
+    previous, last = syncs[-2:]
+    if history.library(last.client_id) != Library("kafka-python", (3, 0)):
+        return False
+    if previous.member != last.member:
+        return False  # these are two consumers, not a rejoin
+    if history.strike and history.strike.api == "SyncGroup":
+        return False  # then our fault has caused the hang
+    # A consumer that has completed a join fetches its offsets and sends heartbeats.
+    return not history.sent("OffsetFetch", previous.arrived_ns) and not history.sent("Heartbeat", previous.arrived_ns)
 
 
 def stalled_transaction(history: ProgramHistory) -> str:
@@ -214,8 +245,10 @@ def known_bug(history: ProgramHistory, symptoms: Sequence[str], output: str) -> 
         return ""
     for bug in KNOWN_BUGS:
         client_id = bug.shown_by(Point.parse(strike.struck), strike, history)
-        if client_id is None or bug.message not in output or not set(symptoms) <= {bug.symptom, "check"}:
+        if client_id is None or bug.message not in output:
             continue
+        if not set(symptoms) <= {bug.symptom, "check"}:
+            continue  # a hang does not excuse a loss in the same run
         # A bug that makes the client hang explains a failure only if the run was stuck, or lasted long enough to show
         # the hang. The bugs with other symptoms are already proved by the requests or by the program's output.
         if bug.symptom == "stuck" and "stuck" not in symptoms and not _has_hung(client_id, strike, history):
@@ -237,6 +270,7 @@ def _has_hung(client_id: str, strike: LogEntry, history: ProgramHistory) -> bool
 
 
 def _is_affected(bug: KnownBug, client_id: str, history: ProgramHistory) -> bool:
+    """Return whether a client has the bug's library, in a version that has the bug as far as we can tell."""
     name, version = history.library(client_id)
     if name != bug.library:
         return False

@@ -62,7 +62,9 @@ class Library(NamedTuple):
 
     def setting(self, name: str) -> str:
         """Return the setting that this library has in place of one of the Java client's, or "" if it has none."""
-        own = dict(zip(_LIBRARIES, _REPLACED.get(name, ()), strict=False)).get(self.name)
+        if name not in _REPLACED or self.name not in _LIBRARIES:
+            return name
+        own = _REPLACED[name][_LIBRARIES.index(self.name)]
         return name if own is None else own
 
     def spelling(self, setting: str) -> str:
@@ -71,9 +73,18 @@ class Library(NamedTuple):
             return _SPELLED[setting][_SPELLED_BY.index(self.name)]
         if self.name not in ("aiokafka", "kafka-python"):
             return ""
-        name, _, value = setting.replace(".", "_").partition("=")
-        spelled = f"{name}={value.title() if value in ('true', 'false') else repr(value)}" if value else name
+        spelled = _as_keyword_argument(setting)
         return "" if spelled == setting else spelled
+
+
+def _as_keyword_argument(setting: str) -> str:
+    """Spell a setting as a Python argument, such as `enable_auto_commit=False` or `acks='all'`."""
+    name, _, value = setting.replace(".", "_").partition("=")
+    if not value:
+        return name
+    if value in ("true", "false"):
+        return f"{name}={value.title()}"
+    return f"{name}={value!r}"
 
 
 @dataclass(slots=True)
@@ -92,23 +103,36 @@ class Client:
     def would_use_transactions_v2(self) -> bool:
         """True if the client has ended a transaction in version 1 of the protocol, and its library has version 2."""
         name, version = self.library
-        since = _TRANSACTIONS_V2_SINCE.get(name)
-        ends = [transaction_version(api, number) for api, number in self.request_versions if api == "EndTxn"]
-        return V1 in ends and since is not None and (not version or version >= since)
+        if name not in _TRANSACTIONS_V2_SINCE:
+            return False
+        if version and version < _TRANSACTIONS_V2_SINCE[name]:  # an unknown version is taken to be a recent one
+            return False
+        return any(api == "EndTxn" and transaction_version(api, number) == V1 for api, number in self.request_versions)
 
     @property
     def library(self) -> Library:
+        """The client's library, from the software name that it reports, or else from the versions of its requests."""
+        return self._reported_library() or self._inferred_library()
+
+    def _reported_library(self) -> Library | None:
+        """Return the library that the client has named in ApiVersions, such as `kgo 1.18.0`, or None."""
         name, _, version = self.software.partition(" ")
+        # A binding that we do not know may still have librdkafka's default client id.
         if _LIBRDKAFKA.search(self.software) or (name and self.client_id == "rdkafka"):
             return Library("librdkafka", _version(version.rpartition("rdkafka")[2]))
-        if name:
-            return Library(_NAMES.get(name, name), _version(version))
+        return Library(_NAMES.get(name, name), _version(version)) if name else None
+
+    def _inferred_library(self) -> Library:
+        """Return the library of a client that reports none. A default id such as `aiokafka-0.14.0` has its version."""
         if self.client_id.startswith("aiokafka-") and ("Metadata", 0) in self.request_versions:
             return Library("aiokafka", _version(self.client_id))  # up to 0.12, it produces as kafka-python 2.0 does
-        name = next((name for name, versions in _REQUEST_VERSIONS if versions <= self.request_versions), "")
-        return Library(name, _version(self.client_id) if name and self.client_id.startswith(name) else ())
+        for name, peculiar_versions in _REQUEST_VERSIONS:
+            if peculiar_versions <= self.request_versions:
+                return Library(name, _version(self.client_id) if self.client_id.startswith(name) else ())
+        return Library("")
 
 
 def _version(text: str) -> tuple[int, ...]:
+    """Return the first major and minor version in a text, or () if it has none."""
     found = re.search(r"(\d+)\.(\d+)", text)
     return tuple(map(int, found.groups())) if found else ()

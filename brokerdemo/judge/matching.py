@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from functools import cache
 from itertools import combinations
 from statistics import mean
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from brokerdemo.kafka.record_batch import Record
 
@@ -27,12 +27,15 @@ SETTLED_OUTPUTS = 200
 """Once a `Matcher` has seen this many outputs, it keeps its choice of identifier instead of choosing again."""
 _SAMPLE = 200
 """About how many outputs are used to rank the candidates, so that ranking stays fast for a large topic."""
+_SHORT_VALUE_CHARACTERS = 5
+"""Values up to this length, such as quantities, can occur in two unrelated topics by chance."""
 _WORD = re.compile(r"\w(?:[\w.-]*\w)?")
 _NUMBER = re.compile(r"([\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}|\b(?=\d*[a-f])[\da-f]{16,}\b)|0*(\d+)")
 """Matches a number, or a whole UUID or hexadecimal id.
 
 An id is not split into its runs of digits, because the `7` in `a7f3...` would match the order number 7 by chance.
 """
+_T = TypeVar("_T")
 
 
 class TopicRecord(NamedTuple):
@@ -87,12 +90,18 @@ class Matching:
         return sorted(record for inputs, outputs in self.matches for record in inputs[len(outputs) :])
 
     def add(self, other: "Matching") -> None:
-        """Add the outputs of another topic, such as dead letters, preferably to the inputs that lack an output."""
+        """Add the outputs of another topic, such as dead letters, preferably to the inputs that lack an output.
+
+        Example: the orders 1 and 3 have the key `a`, and only order 1 has an invoice. A dead letter that is tied to
+        them only by that key goes to order 3.
+        """
         match_of = {record: one for one in self.matches for record in one.inputs}
         for inputs, outputs in other.matches:
-            lacking = (one for one in map(match_of.__getitem__, inputs) if len(one.outputs) < len(one.inputs))
+            candidates = [match_of[record] for record in inputs]
+            lacking = (one for one in candidates if len(one.outputs) < len(one.inputs))
             for output in outputs:
-                next(lacking, match_of[inputs[0]]).outputs.append(output)
+                receiver = next(lacking, candidates[0])
+                receiver.outputs.append(output)
 
 
 class UnknownFieldError(ValueError):
@@ -118,6 +127,7 @@ class Matcher:
     def __init__(self, id_field: str | None = None) -> None:
         self._id_field = id_field
         self._choice: _Candidate | None = None
+        """The places of the identifier, or None if the records share none."""
         self._is_settled = self._is_reconsidered = False
         self._values = cache(_values)
 
@@ -131,12 +141,7 @@ class Matcher:
         if (choice := self._choice) is None:
             method = "only by counting, because they share no key, word or JSON field with the inputs"
             return Matching(method, [Match(list(inputs), list(outputs))], only_counted=True)
-        method = f"by {choice.input_place} of the input and {choice.output_place} of the output"
-        if choice.input_place == choice.output_place:
-            method = f"by {choice.input_place}"
-        if choice.uniqueness <= 0.5:
-            method += ", which several inputs share, so a duplicate can hide a loss"
-        return Matching(method, choice.matches(inputs, outputs, self._values))
+        return Matching(choice.method, choice.matches(inputs, outputs, self._values))
 
     def settle(self) -> None:
         """Keep the identifier that the last `match` chose."""
@@ -158,6 +163,7 @@ class Matcher:
 # --- places
 
 ANYWHERE = -1
+"""The `position` of the place that holds all words and numbers of a key or a value, wherever they stand."""
 
 
 class _Place(NamedTuple):
@@ -173,6 +179,7 @@ class _Place(NamedTuple):
     position: int = 0
 
     def is_field(self, name: str) -> bool:
+        """Return whether this place is in a JSON field with this name. The field `order.id` also has the name `id`."""
         return self.part == "field" and f".{self.name}".endswith(f".{name}")
 
     def __str__(self) -> str:
@@ -184,34 +191,46 @@ class _Place(NamedTuple):
 
 
 _Contents: TypeAlias = Mapping[TopicRecord, Mapping[_Place, Sequence[str]]]
+_Columns: TypeAlias = Mapping[_Place, Counter[str]]
 _Values: TypeAlias = Callable[[TopicRecord, _Place], Sequence[str]]
 
 
-def _contents(record: TopicRecord, only: _Place | None = None) -> Mapping[_Place, Sequence[str]]:
-    """Map each location in a record (key, header, JSON field, word) to the values found there.
+def _contents(record: TopicRecord) -> Mapping[_Place, Sequence[str]]:
+    """Map each place in a record to the values found there. A field inside a JSON array has several values.
 
-    With `only`, other locations may be left out. A field inside a JSON array has several values.
+    Example: the value `INV-007 paid` is itself a place. It also has the words `inv-007` and `paid`, and the number `7`.
     """
     contents: defaultdict[_Place, list[str]] = defaultdict(list)
     for part, name, text in texts_of(record):
-        if only is not None and only.position != ANYWHERE and (part, name) != (only.part, only.name):
-            continue
         contents[_Place(part, name)].append(text)
-        if only is not None and not only.token:
-            continue
-        words, numbers = _WORD.findall(text), ["".join(groups) for groups in _NUMBER.findall(text)]
-        for token, pieces in (("word", words), ("number", numbers)):
-            if pieces == [text]:
-                continue
-            for position, piece in enumerate(pieces[:WORDS_MAX]):
-                contents[_Place(part, name, token, position)].append(piece)
-        if part != "header":
-            contents[_Place("key" if part == "key" else "value", "", "word", ANYWHERE)] += {*words, *numbers}
+        for place, token in _tokens(part, name, text):
+            contents[place].append(token)
     return contents
 
 
+def _tokens(part: str, name: str, text: str) -> Iterator[tuple[_Place, str]]:
+    """Yield the words and numbers in one part of a record, each with its position, and once more as `ANYWHERE`."""
+    words = _WORD.findall(text)
+    numbers = [whole_id or digits for whole_id, digits in _NUMBER.findall(text)]
+    for token, pieces in (("word", words), ("number", numbers)):
+        if pieces == [text]:
+            continue  # this place would only repeat that of the whole part
+        for position, piece in enumerate(pieces[:WORDS_MAX]):
+            yield _Place(part, name, token, position), piece
+    if part != "header":  # a header counts only at a fixed place
+        anywhere = _Place("key" if part == "key" else "value", "", "word", ANYWHERE)
+        for piece in {*words, *numbers}:
+            yield anywhere, piece
+
+
 def _values(record: TopicRecord, place: _Place) -> Sequence[str]:
-    return _contents(record, place).get(place, ())
+    """Return the values at one place in a record. Unlike `_contents`, this splits only the text that it needs."""
+    texts = list(texts_of(record))
+    if place.position != ANYWHERE:
+        texts = [(part, name, text) for part, name, text in texts if (part, name) == (place.part, place.name)]
+    if not place.token:
+        return [text for _, _, text in texts]
+    return [token for one in texts for its_place, token in _tokens(*one) if its_place == place]
 
 
 def texts_of(record: TopicRecord) -> Iterator[tuple[str, str, str]]:
@@ -231,11 +250,15 @@ def parts_of(record: TopicRecord) -> Iterator[tuple[str, str, str]]:
         try:
             fields = list(_fields(json.loads(text), "")) if text.lstrip().startswith(("{", "[")) else []
         except (ValueError, RecursionError):
-            fields = []
+            fields = []  # it only began like JSON
         yield from fields or [("value", "", text)]
 
 
 def _fields(value: object, path: str) -> Iterator[tuple[str, str, str]]:
+    """Yield ("field", path, text) for each leaf of a JSON value that is not null.
+
+    Example: `{"order": {"items": [1, 2]}}` has the path `order.items` twice, with the texts `1` and `2`.
+    """
     if isinstance(value, dict):
         for name, inner in value.items():
             yield from _fields(inner, f"{path}.{name}" if path else name)
@@ -250,7 +273,7 @@ def _text(data: bytes) -> str:
     return data.decode(errors="backslashreplace")
 
 
-def _columns(records: Sequence[TopicRecord], contents: _Contents) -> dict[_Place, Counter[str]]:
+def _columns(records: Sequence[TopicRecord], contents: _Contents) -> _Columns:
     """Count the values at each location, such as a JSON field, that occurs in at least a third of the records."""
     columns: defaultdict[_Place, list[str]] = defaultdict(list)
     for record in records:
@@ -264,21 +287,41 @@ def _columns(records: Sequence[TopicRecord], contents: _Contents) -> dict[_Place
 
 @dataclass(frozen=True, slots=True)
 class _Candidate:
+    """A pair of places, one in the inputs and one in the outputs, that may hold the identifier."""
+
     input_place: _Place
     output_place: _Place
-    shared: int
-    """The number of distinct identifiers that occur in both the inputs and the outputs."""
+    shared: set[str]
+    """The identifiers that occur in both the inputs and the outputs."""
     uniqueness: float
     """The number of distinct identifiers divided by the number of inputs; 1 means that they are unique."""
     explained: float
     """The fraction of outputs whose identifier also occurs in an input."""
 
+    @property
+    def method(self) -> str:
+        """The description for the user, such as `by the key`."""
+        if self.input_place == self.output_place:
+            method = f"by {self.input_place}"
+        else:
+            method = f"by {self.input_place} of the input and {self.output_place} of the output"
+        if self.uniqueness <= 0.5:
+            method += ", which several inputs share, so a duplicate can hide a loss"
+        return method
+
+    @property
+    def is_copied(self) -> bool:
+        """True if a whole part, such as the key or the field `id`, is in the same place on both sides."""
+        return self.input_place == self.output_place and not self.input_place.token
+
     def matches(self, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], values: _Values) -> list[Match]:
         """Group the records by identifier. Inputs without an identifier are grouped with the unmatched outputs."""
         matches: defaultdict[str | None, Match] = defaultdict(lambda: Match([], []))
         for record in inputs:
-            matches[next(iter(values(record, self.input_place)), None)].inputs.append(record)
+            identifiers = values(record, self.input_place)
+            matches[identifiers[0] if identifiers else None].inputs.append(record)
         for record in outputs:
+            # One output may cover several inputs, as `{"orders": [0, 1, 2]}` does.
             known: list[str | None] = [one for one in {*values(record, self.output_place)} if one in matches]
             for identifier in known or [None]:
                 matches[identifier].outputs.append(record)
@@ -299,21 +342,23 @@ class _Candidate:
         For example, a counter in the outputs can have the same values 1, 2, 3 as the order ids of the inputs.
         """
         source, target = self.input_place, self.output_place
-        pairs = self.pairs(inputs, outputs[:: 1 + len(outputs) // _SAMPLE], contents)
+        pairs = self.pairs(inputs, every_nth(outputs, at_most=_SAMPLE), contents)
         common_words = mean([len(_words(contents[one]) & _words(contents[other])) for one, other in pairs] or [0])
+        # The most important criterion comes first. Rounding leaves near ties to the later ones.
         return (
-            self.explained >= 0.9,
-            round(self.uniqueness, 1),
-            target.position != ANYWHERE,
-            round(common_words, 1),
-            _singular(inputs[0].topic) in target.name.casefold(),
-            bool(source.name) and target.is_field(source.name),
-            self.shared,
-            -bool(source.token) - bool(target.token),
+            self.explained >= 0.9,  # nearly every output names an input
+            round(self.uniqueness, 1),  # an order's id is better than a lot number that two orders share
+            target.position != ANYWHERE,  # a fixed place is better than any word
+            round(common_words, 1),  # the records that it pairs also share other words, such as the customer's name
+            _singular(inputs[0].topic) in target.name.casefold(),  # the field `order_no` for the topic `orders`
+            bool(source.name) and target.is_field(source.name),  # the field has the same name on both sides
+            len(self.shared),
+            -(bool(source.token) + bool(target.token)),  # a whole field is better than a word in a field
         )
 
 
 def _words(contents: Mapping[_Place, Sequence[str]]) -> set[str]:
+    """Return all words and numbers in the key and the value of a record."""
     return {word for place, words in contents.items() if place.position == ANYWHERE for word in words}
 
 
@@ -325,47 +370,83 @@ def _singular(topic: str) -> str:
 def _choose(inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], id_field: str | None) -> _Candidate | None:
     """Return the input and output locations that most likely hold the identifier, or None if none agree."""
     contents = {record: _contents(record) for record in (*inputs, *outputs)}
-    candidates = list(_candidates(inputs, outputs, contents, id_field))
-    if not candidates and id_field:
-        topics = f"{inputs[0].topic} and {outputs[0].topic}"
-        raise UnknownFieldError(f"no JSON field {id_field!r} has a value that records of {topics} share")
-    most = max((candidate.shared for candidate in candidates), default=0)
-    plausible = (candidate for candidate in candidates if 2 * candidate.shared >= most)
+    # An input has one identifier, so it must be at a fixed place. An output may mention it anywhere.
+    sources = {place: values for place, values in _columns(inputs, contents).items() if place.position != ANYWHERE}
+    targets = _columns(outputs, contents)
+    if id_field:
+        candidates = _candidates_in_field(id_field, sources, targets, inputs, outputs)
+    else:
+        candidates = [
+            candidate
+            for candidate in _candidates(sources, targets, inputs, outputs)
+            if _could_identify(candidate, sources[candidate.input_place], targets[candidate.output_place], len(inputs))
+            and not _agrees_by_chance(candidate, inputs, outputs, contents)
+        ]
+    # A place is out if another one names more than twice as many inputs, however well it would rank.
+    most = max((len(candidate.shared) for candidate in candidates), default=0)
+    plausible = (candidate for candidate in candidates if 2 * len(candidate.shared) >= most)
     return max(plausible, key=lambda candidate: candidate.rank(inputs, outputs, contents), default=None)
 
 
 def _candidates(
-    inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], contents: _Contents, id_field: str | None
+    sources: _Columns, targets: _Columns, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord]
 ) -> Iterator[_Candidate]:
-    """Yield each pair of an input location and an output location that could hold the identifier."""
-    sources = {place: values for place, values in _columns(inputs, contents).items() if place.position != ANYWHERE}
-    targets = _columns(outputs, contents)
-    if id_field:
-        named = [{place: side[place] for place in side if place.is_field(id_field)} for side in (sources, targets)]
-        if not any(named):
-            return
-        sources, targets = named[0] or sources, named[1] or targets
+    """Yield each pair of a place in the inputs and a place in the outputs that have a value in common."""
     for source, identifiers in sources.items():
         uniqueness = len(identifiers) / max(len(inputs), identifiers.total())
         for target, values in targets.items():
-            if not (shared := identifiers.keys() & values.keys()):
-                continue
-            matched = sum(values[one] for one in shared)
-            candidate = _Candidate(source, target, len(shared), uniqueness, matched / len(outputs))
-            if id_field:
-                yield candidate
-                continue
-            is_copied = source == target and not source.token
-            is_whole = source.part in ("key", "value") and not source.token
-            covers_most = candidate.explained >= 0.5 or 2 * len(shared) > len(inputs)
-            is_constant = len(identifiers) == 1 and len(inputs) > 1
-            is_distinctive = uniqueness > 0.5 or len(shared) >= 20 or is_copied or is_whole
-            is_category = matched > FAN_OUT_MAX * sum(identifiers[one] for one in shared)
-            if not covers_most or is_constant or not is_distinctive or is_category:
-                continue
-            may_agree_by_chance = not is_copied and max(map(len, shared)) <= 5
-            if not may_agree_by_chance or _keeps_order(candidate.pairs(inputs, outputs, contents)):
-                yield candidate
+            if shared := identifiers.keys() & values.keys():
+                explained = sum(values[one] for one in shared) / len(outputs)
+                yield _Candidate(source, target, shared, uniqueness, explained)
+
+
+def _candidates_in_field(
+    id_field: str, sources: _Columns, targets: _Columns, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord]
+) -> list[_Candidate]:
+    """Return the candidates for the JSON field that the user has named. Raises `UnknownFieldError` if there is none.
+
+    A side that lacks the field may have the identifier in any place, as an input that is only an order number does.
+    """
+    named_sources = {place: values for place, values in sources.items() if place.is_field(id_field)}
+    named_targets = {place: values for place, values in targets.items() if place.is_field(id_field)}
+    candidates = []
+    if named_sources or named_targets:
+        candidates = list(_candidates(named_sources or sources, named_targets or targets, inputs, outputs))
+    if not candidates:
+        topics = f"{inputs[0].topic} and {outputs[0].topic}"
+        raise UnknownFieldError(f"no JSON field {id_field!r} has a value that records of {topics} share")
+    return candidates
+
+
+def _could_identify(candidate: _Candidate, in_inputs: Counter[str], in_outputs: Counter[str], inputs: int) -> bool:
+    """Return whether a candidate's values behave like identifiers. The counters have the values at its two places."""
+    shared, source = candidate.shared, candidate.input_place
+    # It must tie half of the outputs or most of the inputs. The inputs `a b c d` and outputs `a b x y z` do neither.
+    if candidate.explained < 0.5 and 2 * len(shared) <= inputs:
+        return False
+    # A constant, such as a currency, tells no two inputs apart.
+    if len(in_inputs) == 1 and inputs > 1:
+        return False
+    # A category has far more outputs than inputs: one input has the value `a`, and so have 21 outputs.
+    if sum(in_outputs[one] for one in shared) > FAN_OUT_MAX * sum(in_inputs[one] for one in shared):
+        return False
+    if candidate.uniqueness > 0.5 or len(shared) >= 20:
+        return True
+    # A few values that recur, such as those of three customers, count only in a place that is meant to identify.
+    is_whole_key_or_value = source.part in ("key", "value") and not source.token
+    return candidate.is_copied or is_whole_key_or_value
+
+
+def _agrees_by_chance(
+    candidate: _Candidate, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], contents: _Contents
+) -> bool:
+    """Return whether short values in different places pair the records in a random order.
+
+    Example: the orders have the ids 0 to 59, and the invoices have random prices in the same range.
+    """
+    if candidate.is_copied or any(len(value) > _SHORT_VALUE_CHARACTERS for value in candidate.shared):
+        return False
+    return not _keeps_order(candidate.pairs(inputs, outputs, contents))
 
 
 def _keeps_order(pairs: Sequence[tuple[TopicRecord, ...]]) -> bool:
@@ -377,6 +458,13 @@ def _keeps_order(pairs: Sequence[tuple[TopicRecord, ...]]) -> bool:
     routes: defaultdict[tuple[int, int], list[int]] = defaultdict(list)
     for source, target in sorted(pairs, key=lambda pair: pair[0].offset):
         routes[source.partition, target.partition].append(target.offset)
-    samples = (offsets[:: 1 + len(offsets) // 40] for offsets in routes.values())
+    samples = (every_nth(offsets, at_most=40) for offsets in routes.values())
     ascending = [early <= late for offsets in samples for early, late in combinations(offsets, 2)]
-    return len(ascending) < 15 or sum(ascending) >= 0.8 * len(ascending)
+    if len(ascending) < 15:
+        return True  # too few to tell: it takes six records to make 15 pairs
+    return sum(ascending) >= 0.8 * len(ascending)
+
+
+def every_nth(items: Sequence[_T], *, at_most: int) -> Sequence[_T]:
+    """Return an evenly spaced sample, which keeps a statistic cheap for a large topic."""
+    return items[:: 1 + len(items) // at_most]

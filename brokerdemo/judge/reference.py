@@ -9,7 +9,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
-from itertools import compress, cycle, pairwise
+from itertools import chain, compress, cycle, islice, pairwise
 from typing import NamedTuple
 
 from brokerdemo.judge.content import (
@@ -58,6 +58,8 @@ class Difference:
 
 @dataclass(frozen=True, slots=True)
 class _Method:
+    """A way to group the records of a topic, so that the same group can be found in every run."""
+
     name: str
     groups: Callable[[Records], Groups]
     is_by_input: bool = False
@@ -100,31 +102,46 @@ class Reference:
         may_renumber: bool = False,
     ) -> None:
         self.topic = topic
+        self._inputs = inputs
+        self._samples = samples
+        self._id_field = id_field
         self._may_renumber = may_renumber
-        self._inputs, self._samples, self._clean = inputs, samples, max(samples, key=len)
+        self._clean = max(samples, key=len)
+        """The clean run with the most records. Its records stand for the expected ones in reports."""
         self._is_reduced = len(self._clean) < len(inputs)
         """True if the topic has fewer records than there are inputs, as the output of a filter or an aggregate has."""
-        self._id_field = id_field
         self._shapes = Shapes(record for sample in samples for record in sample)
         self._is_exact = id_field is None and _agree(map(_by_content, samples))
+        """True if all clean runs wrote the same keys and values, and the user has not named an identifier."""
         self._compares_exactly = self._is_exact and not may_renumber
-        lasts: list[Groups] = [{one.key: [one._replace(headers=())] for one in sample} for sample in samples]
-        self._last_fields = stable_fields(lasts)
+        self._last_fields = stable_fields(list(map(_last_records_by_key, samples)))
+        """The fields in which the clean runs agree on the last record of every key."""
         self._has_last_values = all(one.key for one in self._clean) and _agree(map(self._last_values, samples))
+        """True if every record has a key, and each key ends with the same `_last_fields` in all clean runs."""
         self._by_input = _by_identifier(inputs, self._clean, id_field)
+        """The method that ties outputs to inputs, or None if they share no identifier."""
         self._constants = {} if id_field else constant_fields(list(map(_by_content, samples)))
-        for method in self._methods(only_by_input=has_check and bool(inputs)):
-            self._method = method
-            self._sample_groups, self._clean_groups = list(map(method.groups, samples)), method.groups(self._clean)
-            self._result_fields = result_fields(self._sample_groups)
-            results = partial(self._shapes.fields, only=self._result_fields)
-            self._results = lru_cache(8 * len(self._clean))(results)
-            self._clean_results = {result for one in self._clean for result in self._results(one)}
-            if all(not self.compare(sample).missing and self._notices_a_loss(sample) for sample in samples):
-                self.method = BY_CONTENT if self._is_exact and method.is_by_input else method.name
-                return
+        self.method = self._choose_method(has_check)
+        """The description of the comparison for the user, or an empty string if the topic cannot be judged."""
+
+    def _choose_method(self, has_check: bool) -> str:
+        """Adopt the strongest method that passes the self-test, and return its description."""
+        for method in self._methods(has_check):
+            self._adopt(method)
+            if all(not self.compare(sample).missing and self._notices_a_loss(sample) for sample in self._samples):
+                return BY_CONTENT if self._is_exact and method.is_by_input else method.name
         self._method = _NO_METHOD
-        self.method = BY_CHECK if has_check and not self._do_samples_contradict else ""
+        return BY_CHECK if has_check and not self._do_samples_contradict else ""
+
+    def _adopt(self, method: _Method) -> None:
+        """Make `compare` use a method, and group the clean runs with it."""
+        self._method = method
+        self._sample_groups = list(map(method.groups, self._samples))
+        self._clean_groups = method.groups(self._clean)
+        self._result_fields = result_fields(self._sample_groups)
+        self._results = lru_cache(8 * len(self._clean))(partial(self._shapes.fields, only=self._result_fields))
+        """Returns the result fields of a record, with their contents."""
+        self._clean_results = {result for one in self._clean for result in self._results(one)}
 
     @property
     def size(self) -> int:
@@ -144,64 +161,83 @@ class Reference:
 
     @property
     def shows_duplicates(self) -> bool:
+        """True if the comparison notices a record that was written twice."""
         return self._method is not _NO_METHOD and self._method.name != BY_LAST_VALUE
 
     def _inputs_of(self, records: Records) -> set[TopicRecord] | None:
+        """Return the inputs that these outputs belong to, or None if no identifier names single inputs."""
         if self._by_input is None or not self._by_input.is_by_input:
             return None
         return {group for group in self._by_input.groups(records) if isinstance(group, TopicRecord)}
 
     @property
     def _do_samples_contradict(self) -> bool:
-        """True if the clean runs disagree on which inputs have an output, in a way that batching cannot explain."""
+        """True if the clean runs disagree on which inputs have an output, in a way that batching cannot explain.
+
+        Example: one clean run wrote twelve invoices, and another wrote eleven or none. A check cannot make up for that.
+        """
         if not self._inputs:
             return False
-        if self.is_reduced:  # the output of a batch may name only one of its inputs
-            return self.tied_inputs is not None and not all(self._samples)
-        return any(not sample or self._inputs_of(sample) != self.tied_inputs for sample in self._samples)
+        has_empty_run = not all(self._samples)
+        if self.is_reduced:  # the output of a batch may name only one of its inputs, and any one
+            return self.tied_inputs is not None and has_empty_run
+        return has_empty_run or any(self._inputs_of(sample) != self.tied_inputs for sample in self._samples)
 
-    def _methods(self, *, only_by_input: bool) -> Iterator[_Method]:
-        """Yield the methods in order of their strength."""
+    def _methods(self, has_check: bool) -> Iterator[_Method]:
+        """Yield the methods that suit the clean runs, in order of their strength."""
         by_input = self._by_input
+        # Each output names one input, as an invoice does with its order number.
         if by_input and by_input.is_by_input:
             yield by_input
-        if only_by_input and (by_input is None or self._is_reduced):
+        # Outputs that are not tied to their inputs, such as the sums of batches, are left to the user's check.
+        if has_check and self._inputs and (by_input is None or self._is_reduced):
             return
+        # All clean runs wrote the same records.
         if self._is_exact:
             yield _Method(BY_CONTENT, _by_content)
+        # Several inputs share the identifier, such as a customer's key, and their outputs are counted.
         if by_input and not self._is_reduced:
             yield by_input
-        by_masked_content, lasts = (
-            partial(_by_content, content=self._shapes.masked),
-            map(_last_of_each_key, self._samples),
-        )
-        # Compare by the last value of each key only if the clean runs agree on those values. A field in which they
-        # differ cannot be ignored, because it may be the result itself, such as the sum of the last batch.
-        may_be_aggregate = self._has_last_values and _agree(map(by_masked_content, lasts))
-        is_filter = self._is_reduced and len(by_masked_content(self._clean)) == len(self._clean)
-        if (may_be_aggregate or is_filter) and _agree(map(by_masked_content, self._samples)):
-            yield _Method(f"{BY_CONTENT}, without timestamps and random ids", by_masked_content)
-        if may_be_aggregate:
-            yield _Method(BY_LAST_VALUE, self._last_values)
+        yield from self._methods_for_filters_and_aggregates()
         if not self._is_reduced:
+            # The outputs share an identifier with those of another clean run, as those of a plain producer may.
             other = next((sample for sample in self._samples if sample is not self._clean), self._clean)
             if by_shared := _by_identifier(self._clean, other, self._id_field):
                 yield replace(by_shared, is_by_input=False)
             yield _Method(BY_COUNTING, lambda records: {None: list(records)}, is_counted=True)
 
+    def _methods_for_filters_and_aggregates(self) -> Iterator[_Method]:
+        """Yield the methods for records that differ in timestamps, or whose number depends on the batches."""
+        by_masked_content = partial(_by_content, content=self._shapes.masked)
+        # Compare by the last value of each key only if the clean runs agree on those values. A field in which they
+        # differ cannot be ignored, because it may be the result itself, such as the sum of the last batch.
+        last_records = map(_last_of_each_key, self._samples)
+        may_be_aggregate = self._has_last_values and _agree(map(by_masked_content, last_records))
+        is_filter = self._is_reduced and len(by_masked_content(self._clean)) == len(self._clean)
+        # Example: every clean run writes the events x, y and z, each with the current time.
+        if (may_be_aggregate or is_filter) and _agree(map(by_masked_content, self._samples)):
+            yield _Method(f"{BY_CONTENT}, without timestamps and random ids", by_masked_content)
+        # Example: for one key, a clean run writes the counts 3 and 6, and another only 6.
+        if may_be_aggregate:
+            yield _Method(BY_LAST_VALUE, self._last_values)
+
     def _notices_a_loss(self, sample: Records) -> bool:
         """Return whether the current method notices it if one record and its copies are removed from a clean run."""
+        losses = list(islice(self._trial_losses(sample), 20))
+        differences = (self.compare([one for one in sample if one not in lost]) for lost in losses)
+        return bool(losses) and all(one.missing or one.changed for one in differences)
+
+    def _trial_losses(self, sample: Records) -> Iterator[Records]:
+        """Yield the records to remove in each self-test: the last value of a key, or from the first or last group."""
         if self._method.name == BY_LAST_VALUE:
-            removals = [_by_content(sample)[exact(last)] for last in _last_of_each_key(sample)]
-        else:
-            groups = [(group, records) for group, records in self._method.groups(sample).items() if records]
-            removals = []
-            for group, records in groups[:1] + groups[-1:]:
-                # The number of copies of an input's output may vary, as long as there is one.
-                with_copies = self._method.is_by_input and group is not None
-                removals.append(records if with_copies else records[:1])
-        differences = (self.compare([one for one in sample if one not in lost]) for lost in removals[:20])
-        return bool(removals) and all(one.missing or one.changed for one in differences)
+            copies = _by_content(sample)
+            yield from (copies[exact(last)] for last in _last_of_each_key(sample))
+            return
+        groups = [(key, records) for key, records in self._method.groups(sample).items() if records]
+        for key, records in groups[:1] + groups[-1:]:
+            # The number of copies of an input's output may vary, as long as there is one.
+            is_of_an_input = self._method.is_by_input and key is not None
+            yield records if is_of_an_input else records[:1]
 
     def compare(self, records: Records) -> Difference:
         """Return how the records of a run differ from those of the clean runs. Each checker states one property."""
@@ -220,22 +256,34 @@ class Reference:
         difference.has_wrong_results = bool(difference.changed)
         self._check_constants_are_kept(difference, groups)
         self._check_comparison_is_conclusive(difference)
-        is_reduced_further = self._is_reduced and (difference.missing or difference.doubt)
-        difference.may_depend_on_timing = bool(
-            difference.changed or is_reduced_further or (difference.missing and difference.unexpected)
-        )
+        difference.may_depend_on_timing = self._may_depend_on_timing(difference)
         return difference
 
+    def _may_depend_on_timing(self, difference: Difference) -> bool:
+        """Return whether a run without a fault could differ in the same way, so that another clean run is needed."""
+        if difference.changed:
+            return True  # the clean runs may have agreed on a field by chance, such as a lag
+        if difference.missing and difference.unexpected:
+            return True  # one record has replaced another
+        # A filter or an aggregate may write fewer records for other batches of the same input.
+        return self._is_reduced and bool(difference.missing or difference.doubt)
+
     def _groups(self, records: Records) -> Iterator[_Group]:
+        """Yield each group that this run or a clean run has, with the records that it has and those that it needs."""
         actual = self._method.groups(records)
-        for key in {key: None for groups in (*self._sample_groups, actual) for key in groups}:
+        for key in dict.fromkeys(chain(*self._sample_groups, actual)):
             in_samples = [groups.get(key, []) for groups in self._sample_groups]
-            required, counts = max(in_samples, key=len), set(map(len, in_samples))
-            if isinstance(key, TopicRecord) and self._is_of_one_input(key, len(required)):
-                required = [key] * (len(required) if len(counts) == 1 else 1)
-            yield _Group(key, actual.get(key, []), required, max(counts))
+            required = max(in_samples, key=len)
+            most = len(required)
+            if isinstance(key, TopicRecord) and self._is_of_one_input(key, most):
+                # An input needs two outputs if it had two in every clean run. If it had two in only one of them, the
+                # second was a duplicate.
+                is_number_fixed = all(len(one) == most for one in in_samples)
+                required = [key] * (most if is_number_fixed else 1)
+            yield _Group(key, actual.get(key, []), required, most)
 
     def _is_of_one_input(self, key: Hashable, clean_records: int) -> bool:
+        """Return whether a group holds the outputs of a single input, and that input had outputs in a clean run."""
         return self._method.is_by_input and isinstance(key, TopicRecord) and clean_records > 0
 
     def _with_comparable_content(self, groups: Sequence[_Group]) -> Iterator[_Group]:
@@ -254,7 +302,7 @@ class Reference:
         for group in self._with_comparable_content(groups):
             difference.changed += self._wrong_contents(group.key, group.found)
         difference.compared = set(self._result_fields)
-        if self._compares_exactly:
+        if self._compares_exactly:  # then any field of the records may be the one that differs
             difference.compared |= {name for pair in difference.changed for one in pair for name, _ in fields(one)}
 
     def _check_constants_are_kept(self, difference: Difference, groups: Sequence[_Group]) -> None:
@@ -265,7 +313,8 @@ class Reference:
         for key, found, required, _ in self._with_comparable_content(groups):
             broken = [broken_constants(self._shapes.fields(one, constants), constants) for one in found]
             wrong = list(compress(found, broken))
-            if len(found) - len(wrong) < len(required):
+            has_enough_right_ones = len(found) - len(wrong) >= len(required)
+            if not has_enough_right_ones:
                 difference.changed += [(record, self._clean_groups[key][0]) for record in wrong]
                 difference.compared.update(*broken)
 
@@ -276,9 +325,11 @@ class Reference:
         aggregates, missing and unexpected records together may only mean that it has batched its input differently.
         """
         method = self._method
+        # Example: twelve inputs have 25 outputs, so at least one output belongs to no input.
+        has_unrelated_records = bool(self._inputs) and len(self._clean) % len(self._inputs) != 0
         if method.is_counted and difference.twice and not self._are_distinct:
             difference.doubt = f"{self.topic} is only counted, so its duplicates could hide a loss"
-        elif method.name == BY_COUNTING and len(self._clean) % (len(self._inputs) or 1) and not self._are_distinct:
+        elif method.name == BY_COUNTING and has_unrelated_records and not self._are_distinct:
             difference.doubt = f"{self.topic} is only counted, and has records for no input that could hide a loss"
         elif self._is_reduced and difference.missing and difference.unexpected:
             difference.doubt = f"{self.topic} has other records than in the clean runs, as if its input was regrouped"
@@ -302,8 +353,10 @@ class Reference:
         # it has nothing but known contents and lacks one of them, such as line 1 of an order twice and no line 2.
         if self._id_field and not written <= needed.keys():
             return []
-        wrong = [one for one in found if content(one) not in needed] or [found[-1]]
         if lacking := [one for key, one in needed.items() if key not in written]:
+            wrong = [one for one in found if content(one) not in needed]
+            if not wrong:  # a copy has taken the place of the lacking record: `reserved` twice, and no `billed`
+                wrong = [found[-1]]
             return list(zip(cycle(wrong), lacking, strict=False))
         # All needed records are there, so only duplicates are left to check. A duplicate may carry a result that the
         # clean runs have for another input, such as a later running total. A result that no clean run has at all shows
@@ -311,42 +364,65 @@ class Reference:
         return [(one, self._clean_groups[group][0]) for one in found if not self._results(one) <= self._clean_results]
 
     def _last_content(self, record: TopicRecord) -> Hashable:
+        """Return what is compared in the last record of a key: whether it is a tombstone, and the stable fields."""
         return record.key, record.value is None, self._shapes.fields(record, self._last_fields)
 
     def _last_values(self, records: Records) -> Groups:
+        """Return one group for each key, which has its last record and is identified by that record's content."""
         return {self._last_content(last): [last] for last in _last_of_each_key(records)}
 
     def _check_last_values_are_right(self, difference: Difference, records: Records) -> None:
-        """Check that each key of an aggregate ends with the value that it has in the clean runs."""
-        ignores_fields = self._method.is_by_input and (self._id_field or self._may_renumber)
-        if not self._has_last_values or difference.changed or ignores_fields:
+        """Check that each key of an aggregate ends with the value that it has in the clean runs.
+
+        Example: a running total begins again at 0 after a restart. Every order has its output, but the customer's last
+        total is too low.
+        """
+        if difference.changed or not self._are_last_values_comparable:
             return
-        expected = {record.key: record for record in self._clean}
-        if not (self._is_reduced or len(expected) < len(self._clean) or self._method.name == BY_LAST_VALUE):
-            return
-        # If the method also compares the individual records, a key may end with any value that the clean runs wrote for
-        # it, because that only means that the records came in a different order.
-        allowed = set(map(self._last_content, expected.values() if self._method.name == BY_LAST_VALUE else self._clean))
-        # If the records are only counted, the right final value of the key must also occur somewhere in this run.
-        if self._method.is_counted and not difference.missing:
-            written = set(map(self._last_content, records))
-            done = {key for key, last in expected.items() if self._last_content(last) in written}
-            allowed = {self._last_content(one) for one in self._clean if one.key in done}
+        expected = {record.key: record for record in self._clean}  # the last record of each key
+        allowed = self._allowed_last_contents(difference, records)
         wrong = [
             last
-            for group, (last,) in self._last_values(records).items()
-            if group not in allowed and last.key in expected
+            for last in _last_of_each_key(records)
+            if last.key in expected and self._last_content(last) not in allowed
         ]
         if self._method.is_by_input:
-            wrong = [last for last in wrong if last not in difference.unexpected]
+            wrong = [last for last in wrong if last not in difference.unexpected]  # these are already reported
         else:
-            # Other records of these keys are intermediate values of the aggregate.
-            keys = {last.key for last in wrong}
-            difference.missing = [one for one in difference.missing if one.key not in keys]
+            # A key with a wrong last value is reported once, as changed, and not also as missing.
+            wrong_keys = {last.key for last in wrong}
+            difference.missing = [one for one in difference.missing if one.key not in wrong_keys]
+            # Other records of the known keys are intermediate values of the aggregate: `a3` before `a6`. They stay
+            # only beside records that are missing without a wrong value, as a sign that the input was regrouped.
             if wrong or not difference.missing:
                 difference.unexpected = [one for one in difference.unexpected if one.key not in expected]
         difference.changed = [(last, expected[last.key]) for last in wrong]
         difference.compared = self._last_fields
+
+    @property
+    def _are_last_values_comparable(self) -> bool:
+        """True if the topic may be an aggregate, and the user has not allowed its contents to differ."""
+        if not self._has_last_values:
+            return False
+        if self._method.is_by_input and (self._id_field or self._may_renumber):
+            return False
+        has_updated_keys = len(_last_of_each_key(self._clean)) < len(self._clean)
+        return self._is_reduced or has_updated_keys or self._method.name == BY_LAST_VALUE
+
+    def _allowed_last_contents(self, difference: Difference, records: Records) -> set[Hashable]:
+        """Return the contents with which the keys of a run may end."""
+        finals = _last_of_each_key(self._clean)
+        if self._method.name == BY_LAST_VALUE:
+            return set(map(self._last_content, finals))
+        # The other methods also compare the individual records. A key may then end with any value that the clean runs
+        # wrote for it, because that only means that the records came in a different order.
+        if not self._method.is_counted or difference.missing:
+            return set(map(self._last_content, self._clean))
+        # If the records are only counted, the right final value must also occur somewhere. For the clean values 1 and
+        # 2, a key may have 2 and then 1, but not 1 twice.
+        written = set(map(self._last_content, records))
+        complete_keys = {final.key for final in finals if self._last_content(final) in written}
+        return {self._last_content(one) for one in self._clean if one.key in complete_keys}
 
     def reordered(self, records: Records) -> list[tuple[TopicRecord, TopicRecord]]:
         """Return the pairs of records with the same key whose outputs were written in the wrong order.
@@ -366,6 +442,7 @@ class Reference:
         """True if the order can be checked: some key has several records, and the clean runs agree on their order."""
         if self._method.name == BY_LAST_VALUE:
             return True
+        # The inputs define the order if they are known. Otherwise the clean runs do, and they must agree on it.
         is_stable = self._method.is_by_input or not any(map(self.reordered, self._samples))
         return is_stable and any(len(sequence) > 1 for sequence in self._sequences(self._clean))
 
@@ -397,18 +474,28 @@ class Reference:
         For example, a program may send a record to a dead-letter topic after the broker has rejected it. `records` are
         the surplus records of that other topic. Return those of them that replace a missing record.
         """
+        # The missing records are named by their inputs if those are known, and otherwise by a clean run's records.
         matching = match(self._inputs if difference.matches else self._clean, records)
-        if matching.only_counted and len(records) >= len(difference.missing):
+        if matching.only_counted:
+            if len(records) < len(difference.missing):
+                return []  # whichever records these replace, some are lost
             difference.doubt = f"the records in {records[0].topic} cannot be tied to those missing from {self.topic}"
-        elif matching.only_counted:
-            return []
         accepted = []
-        for names, copies in matching.matches:
-            for name, copy in zip([one for one in difference.missing if one in names], copies, strict=False):
-                difference.missing.remove(name)
-                next((one.inputs for one in difference.matches if name in one.inputs), [name]).remove(name)
-                accepted.append(copy)
+        for originals, replacements in matching.matches:
+            missing = [one for one in difference.missing if one in originals]
+            for original, replacement in zip(missing, replacements, strict=False):
+                _stop_requiring(original, difference)
+                accepted.append(replacement)
         return accepted
+
+
+def _stop_requiring(missing: TopicRecord, difference: Difference) -> None:
+    """Take a record off the missing ones, and off the inputs whose commit needs an output in this topic."""
+    difference.missing.remove(missing)
+    for one in difference.matches:
+        if missing in one.inputs:
+            one.inputs.remove(missing)
+            return
 
 
 def _check_nothing_is_missing(difference: Difference, groups: Sequence[_Group]) -> None:
@@ -417,8 +504,11 @@ def _check_nothing_is_missing(difference: Difference, groups: Sequence[_Group]) 
 
 
 def _check_nothing_is_repeated(difference: Difference, groups: Sequence[_Group]) -> None:
-    """Check that no group has more records than in a clean run."""
-    difference.twice = [name for group in groups for name in group.required[:1] * (len(group.found) - group.most)]
+    """Check that no group has more records than in a clean run. A group is named once for each surplus record."""
+    for group in groups:
+        surplus = len(group.found) - group.most
+        if group.required and surplus > 0:
+            difference.twice += [group.required[0]] * surplus
 
 
 def _check_nothing_is_unexpected(difference: Difference, groups: Sequence[_Group]) -> None:
@@ -428,12 +518,15 @@ def _check_nothing_is_unexpected(difference: Difference, groups: Sequence[_Group
 
 def _by_identifier(anchors: Records, outputs: Records, id_field: str | None) -> _Method | None:
     """Return the method that groups outputs by an identifier that they share with `anchors`, if there is one."""
-    matcher = Matcher(id_field)
-    if not anchors or not outputs or (matching := matcher.match(anchors, outputs)).only_counted:
+    if not anchors or not outputs:
         return None
-    matcher.settle()
+    matcher = Matcher(id_field)
+    if (matching := matcher.match(anchors, outputs)).only_counted:
+        return None
+    matcher.settle()  # every run must be grouped by the identifier that the clean run has shown
 
     def groups(records: Records) -> Groups:
+        """Group records under the first anchor with their identifier, and the remaining ones under None."""
         matched: dict[Hashable, list[TopicRecord]]
         matched = {one.inputs[0]: one.outputs for one in matcher.match(anchors, records).matches if one.outputs}
         known = {record for group in matched.values() for record in group}
@@ -444,6 +537,7 @@ def _by_identifier(anchors: Records, outputs: Records, id_field: str | None) -> 
 
 
 def _by_content(records: Records, content: Content = exact) -> Groups:
+    """Group the records that have the same content."""
     groups: defaultdict[Hashable, list[TopicRecord]] = defaultdict(list)
     for record in records:
         groups[content(record)].append(record)
@@ -454,6 +548,12 @@ def _last_of_each_key(records: Records) -> Records:
     return list({record.key: record for record in records}.values())
 
 
+def _last_records_by_key(records: Records) -> Groups:
+    """Return one group for each key, with its last record. Headers are no part of an aggregate's value."""
+    return {last.key: [last._replace(headers=())] for last in _last_of_each_key(records)}
+
+
 def _agree(samples: Iterable[Groups]) -> bool:
+    """Return whether all clean runs have the same groups, with the same number of records in each."""
     first, *others = (Counter({group: len(records) for group, records in groups.items()}) for groups in samples)
     return all(other == first for other in others)
