@@ -22,6 +22,7 @@ from brokerdemo.kafka.request_faults import KAFKA_OUTAGE_MS
 from brokerdemo.topic_partition import PartitionKey
 
 REJECTED_S = 3.0
+"""How long `kill_two_brokers` leaves too few replicas for a write with `acks=all`."""
 OUTAGE_MS = KAFKA_OUTAGE_MS
 WITHIN = "60s"
 """The timeout for each step of the cluster itself, such as a failover. It allows for an overloaded machine."""
@@ -40,10 +41,13 @@ class Used:
     inputs: tuple[PartitionKey, ...] = ()
     """The partitions that the program reads, except those in the same topic as `partition`."""
     last_read: PartitionKey | None = None
+    """The partition from which the program last got a record, or None if it has read none."""
     transaction_coordinator: int = -1
+    """The broker that ended the program's last transaction, or -1."""
 
     @property
     def leader(self) -> str:
+        """The leader of `partition` as the target of a fault, such as `leader:invoices/0`."""
         return "leader:{}/{}".format(*self.partition)
 
 
@@ -52,6 +56,7 @@ Fault: TypeAlias = Callable[[Cluster, Used], AbstractAsyncContextManager[None]]
 
 @asynccontextmanager
 async def _dead(cluster: Cluster, kill: InjectedFault) -> AsyncIterator[None]:
+    """Enter the block when the cluster has recovered from a kill, and restart the killed broker after the block."""
     await cluster.recovered(kill, within=WITHIN)
     yield
     await cluster.restart(kill.target, within=WITHIN)
@@ -65,21 +70,24 @@ async def separate_output_leader(cluster: Cluster, used: Used) -> bool:
     True if the leadership was moved.
     """
     view, (topic, number) = await cluster.refresh(), used.partition
-    inputs = [(name, index) for name, index in used.inputs if index == number % len(view.topic(name))]
-    busy = {used.coordinator, *(view.leader(*partition) for partition in inputs)}
-    free = [broker for broker in view.isr(topic, number) if broker not in busy]
-    if used.weakest_write is None or view.leader(topic, number) not in busy or not free:
+    if used.weakest_write is None:
+        return False  # the program has no output
+    matching_inputs = [(name, index) for name, index in used.inputs if index == number % len(view.topic(name))]
+    busy = {used.coordinator, *(view.leader(*partition) for partition in matching_inputs)}
+    successor = next((broker for broker in view.isr(topic, number) if broker not in busy), None)
+    if view.leader(topic, number) not in busy or successor is None:
         return False
-    replicas = sorted(view.replicas(topic, number), key=lambda broker: broker != free[0])
+    # An election prefers the first replica.
+    replicas = [successor, *(broker for broker in view.replicas(topic, number) if broker != successor)]
     async with connected(parse_bootstrap(cluster.bootstrap)) as (connections, _):
         admin = AdminClient(connections)
 
         async def has_moved() -> bool:
             await admin.elect([used.partition])
-            return (await cluster.refresh()).leader(topic, number) == free[0]
+            return (await cluster.refresh()).leader(topic, number) == successor
 
         await admin.move({used.partition: replicas})
-        await cluster.until(has_moved, f"broker {free[0]} to lead {topic}/{number}", within=WITHIN)
+        await cluster.until(has_moved, f"broker {successor} to lead {topic}/{number}", within=WITHIN)
     await cluster.steady(within=WITHIN)
     return True
 
@@ -123,7 +131,8 @@ async def cut_leader(cluster: Cluster, used: Used) -> AsyncIterator[None]:
 @asynccontextmanager
 async def kill_two_brokers(cluster: Cluster, used: Used) -> AsyncIterator[None]:
     """Kill all brokers but one, so that writes are rejected for 3 s."""
-    _leader, *others = sorted(cluster.live, key=lambda broker: broker != cluster.leader(*used.partition))
+    # The survivor is the partition's leader, so that it is there to reject the writes.
+    _survivor, *others = sorted(cluster.live, key=lambda broker: broker != cluster.leader(*used.partition))
     await cluster.kill_together(*others)
     await trio.sleep(REJECTED_S)
     await cluster.restart(",".join(map(str, others)), within=WITHIN)
@@ -172,6 +181,7 @@ async def coordinator_outage(cluster: Cluster, used: Used) -> AsyncIterator[None
 
 
 async def _kill_for_outage(cluster: Cluster, target: int | str) -> InjectedFault:
+    """Kill a broker and keep it registered for `OUTAGE_MS`. Return at once, without waiting for its failover."""
     (kill,) = await cluster._inject(verbs.kill(targets=[target], wait=False, outage_ms=OUTAGE_MS))
     return kill
 

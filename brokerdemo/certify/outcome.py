@@ -22,6 +22,8 @@ _FAILURES = {
 
 @dataclass(slots=True)
 class Outcome:
+    """What the program did in one fault, or the result of `--check`."""
+
     fault: str
     findings: Findings = field(default_factory=Findings)
     missing: list[str] = field(default_factory=list)
@@ -54,6 +56,7 @@ class Outcome:
 
     @property
     def evidence(self) -> Evidence:
+        """The facts for the verdict. A stall or an exit that is only a warning about an outage does not count."""
         is_excused = self.outage_warning is not None
         return Evidence(
             is_triggered=not self.skipped, is_finished=not self.missing or is_excused, is_compared=not self.not_judged,
@@ -95,13 +98,19 @@ class Outcome:
         return notes
 
     def as_junit(self) -> Case:
+        """Return the fault as a test case. JUnit has no warning, so a warning is skipped, as is a lack of evidence."""
         notes = [*self.notes(), *map(str, self.advice)]
-        result: Literal["", "failure", "skipped"] = "failure" if self.failed else "skipped"
-        if self.survived and not self.outage_warning:
+        result: Literal["", "failure", "skipped"]
+        if self.failed:
+            result = "failure"
+        elif self.survived and not self.outage_warning:
             result = ""
+        else:
+            result = "skipped"
         return Case(self.fault, result, notes[0] if notes else "", "\n".join(notes))
 
     def as_json(self) -> dict[str, Any]:
+        """Return one element of `faults` in the output of `certify --json`."""
         findings = self.findings
         return {
             "fault": self.fault,

@@ -4,8 +4,10 @@ import os
 import shlex
 import sys
 import time
+from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Annotated
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -17,8 +19,11 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import TopicSpec, parse_load
 from brokerdemo.judge.verdict import Verdict
 
+# The functions import the rest themselves, so that the other commands do not have to load it.
 if TYPE_CHECKING:
+    from brokerdemo.certify.certification import CertifyOptions
     from brokerdemo.certify.outcome import Outcome
+    from brokerdemo.judge.advice import Advice
 
 HEADER = f"{'':<19}{'written':>8}{'read':>8}{'lost':>6}{'twice':>7}{'longest wait':>14}"
 FEED_FROM_RATE = "100/s"
@@ -82,15 +87,11 @@ def certify(
 ) -> None:
     """Run your Kafka client under load through broker failures."""
     from brokerdemo.certify import certification
-    from brokerdemo.certify.faults import OUTAGES
-    from brokerdemo.certify.outcome import on_failures, on_outages, verdict_on
+    from brokerdemo.certify.outcome import verdict_on
     from brokerdemo.harness.clients.watch import expectations, parse_expect
-    from brokerdemo.observe.junit import junit_xml
 
     program_options.check_commands(command, check)
-    names = tuple(fault or certification.TITLES)
-    if unknown := [name for name in names if name not in certification.TITLES]:
-        raise opt.usage(f"there is no fault {unknown[0]!r}", f"--fault with {', '.join(certification.TITLES)}")
+    names = _fault_names(fault)
     topics = tuple(TopicSpec.parse(text) for text in topic or ())
     feed_per_s = parse_load(feed or (FEED_FROM_RATE if feed_from else "0"))
     if feed_per_s and not topics:
@@ -118,14 +119,43 @@ def certify(
     )
     directory = state_dir.home() / "runs" / f"certify-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}"
     print_line = screen.say if as_json else screen.out
-    print_line(screen.look().paint(HEADER, "dim"))
+    outcomes = _run_and_print_table(options, directory, junit, print_line)
+    for line in _remarks(outcomes, options):
+        print_line(line)
+    print_line(f"output   {directory / certification.OUTPUT}")
+    print_line(f"verdict  {_verdict_text(outcomes)}")
+    if as_json:
+        screen.emit(_as_json(command, outcomes, directory), schema=certification.SCHEMA)
+    verdict, _ = verdict_on(outcomes)
+    raise typer.Exit(program_options.exit_code(verdict))
 
+
+def _fault_names(chosen: list[str] | None) -> tuple[str, ...]:
+    """Return the faults that `--fault` names, or else all. Raises a usage error for an unknown name."""
+    from brokerdemo.certify.faults import TITLES
+
+    for name in chosen or ():
+        if name not in TITLES:
+            raise opt.usage(f"there is no fault {name!r}", f"--fault with {', '.join(TITLES)}")
+    return tuple(chosen or TITLES)
+
+
+def _run_and_print_table(
+    options: "CertifyOptions", directory: Path, junit: str, print_line: Callable[[str], None]
+) -> list["Outcome"]:
+    """Run the certification, and print each fault's row when it is known. Save JUnit XML also after an error."""
+    from brokerdemo.certify import certification
+    from brokerdemo.certify.outcome import verdict_on
+    from brokerdemo.observe.junit import junit_xml
+
+    print_line(screen.look().paint(HEADER, "dim"))
     outcomes: list[Outcome] = []
     began_s = time.monotonic()
 
     def xml(error: str) -> str:
         cases = (outcome.as_junit() for outcome in outcomes)
-        return junit_xml("brokerdemo.certify", cases, time.monotonic() - began_s, error or verdict_on(outcomes)[1])
+        _, doubt = verdict_on(outcomes)
+        return junit_xml("brokerdemo.certify", cases, time.monotonic() - began_s, error or doubt)
 
     def show(outcome: "Outcome") -> None:
         outcomes.append(outcome)
@@ -137,38 +167,7 @@ def certify(
         cleaning_up_first("\nStopped; the program and its cluster are gone."),
     ):
         certification.certify(options, directory, show)
-    tried = [outcome for outcome in outcomes if not outcome.skipped]
-    verdict, doubt = verdict_on(outcomes)
-    warnings = list(dict.fromkeys(warning for outcome in outcomes for warning in outcome.warnings))
-    for comparison in next((one.findings.comparisons for one in reversed(tried) if one.findings.comparisons), ()):
-        print_line(f"expect   {comparison}")
-    for advice in warnings:
-        print_line(f"{screen.look().paint('warning', 'warn')}  {advice}")
-    if options.listeners.certificates and not any(outcome.fault in OUTAGES for outcome in tried):
-        print_line("note     no failover took as long as on Apache Kafka, about 10 s; see --like-kafka")
-    print_line(f"output   {directory / certification.OUTPUT}")
-    label, role = {Verdict.PASSED: ("passed", "good"), Verdict.FAILED: ("FAILED", "bad")}.get(
-        verdict, (verdict, "warn")
-    )
-    remark = f": {doubt}" if doubt else ""
-    if verdict is Verdict.FAILED:
-        remark = f": {on_failures(outcomes)}"
-    if verdict is Verdict.PASSED and (warning := on_outages(outcomes)):
-        remark = f", with a warning: {warning}"
-    print_line(f"verdict  {screen.look().paint(label, role)}{remark}")
-    if as_json:
-        result = {
-            "command": command,
-            "survived": verdict is Verdict.PASSED,
-            "verdict": verdict.value,
-            "faults": [outcome.as_json() for outcome in tried],
-            "skipped_faults": [{"fault": one.fault, "why": one.skipped} for one in outcomes if one.skipped],
-            "warnings": [warning._asdict() for warning in warnings],
-            "outage_warning": on_outages(outcomes) or None,
-            "directory": str(directory),
-        }
-        screen.emit(result, schema=certification.SCHEMA)
-    raise typer.Exit(program_options.exit_code(verdict))
+    return outcomes
 
 
 def _lines(outcome: "Outcome") -> list[str]:
@@ -180,11 +179,68 @@ def _lines(outcome: "Outcome") -> list[str]:
     if activity.longest_wait is not None:
         wait = f"{'' if activity.longest_wait.is_over else '> '}{activity.longest_wait.ms / 1000:.2f} s"
     twice = outcome.findings.stored_twice + activity.read_twice
-    end = look.paint("survived", "good") if outcome.survived else look.paint("FAILED", "bad")
-    if not outcome.is_judged:
-        end = look.paint("not judged", "warn")
-    elif outcome.outage_warning:
-        end = look.paint("warning", "warn")
-    row = f"{outcome.fault:<19}{activity.acked:>8}{activity.read:>8}{outcome.lost:>6}{twice:>7}{wait:>14}  {end}"
+    row = f"{outcome.fault:<19}{activity.acked:>8}{activity.read:>8}{outcome.lost:>6}{twice:>7}{wait:>14}"
     advice = [f"{look.paint(one.setting, 'strong')}: {one.why}" if one.setting else one.why for one in outcome.advice]
-    return [row, *(f"    {note}" for note in [*outcome.notes(), *advice])]
+    return [f"{row}  {_status(outcome)}", *(f"    {note}" for note in [*outcome.notes(), *advice])]
+
+
+def _status(outcome: "Outcome") -> str:
+    """Return the word at the end of a fault's row."""
+    paint = screen.look().paint
+    if not outcome.is_judged:
+        return paint("not judged", "warn")
+    if outcome.outage_warning:
+        return paint("warning", "warn")
+    return paint("survived", "good") if outcome.survived else paint("FAILED", "bad")
+
+
+def _remarks(outcomes: Sequence["Outcome"], options: "CertifyOptions") -> Iterator[str]:
+    """Yield the lines below the table: how outputs were matched, and what may be different on Apache Kafka."""
+    from brokerdemo.certify.faults import OUTAGES
+
+    tried = [outcome for outcome in outcomes if not outcome.skipped]
+    # The last comparison has seen the most records, so its choice of identifier is the best.
+    if compared := [outcome for outcome in tried if outcome.findings.comparisons]:
+        for comparison in compared[-1].findings.comparisons:
+            yield f"expect   {comparison}"
+    for warning in _distinct_warnings(outcomes):
+        yield f"{screen.look().paint('warning', 'warn')}  {warning}"
+    if options.listeners.certificates and not any(outcome.fault in OUTAGES for outcome in tried):
+        yield "note     no failover took as long as on Apache Kafka, about 10 s; see --like-kafka"
+
+
+def _distinct_warnings(outcomes: Sequence["Outcome"]) -> list["Advice"]:
+    """Return each warning about Apache Kafka once. Every outcome repeats those of the earlier ones."""
+    return list(dict.fromkeys(warning for outcome in outcomes for warning in outcome.warnings))
+
+
+def _verdict_text(outcomes: Sequence["Outcome"]) -> str:
+    """Return the verdict with its reason, such as `FAILED: it lost records in kill_leader_ahead`."""
+    from brokerdemo.certify.outcome import on_failures, on_outages, verdict_on
+
+    paint = screen.look().paint
+    verdict, doubt = verdict_on(outcomes)
+    if verdict is Verdict.FAILED:
+        return f"{paint('FAILED', 'bad')}: {on_failures(outcomes)}"
+    if verdict is Verdict.NOT_JUDGED:
+        return f"{paint('not judged', 'warn')}: {doubt}"
+    if warning := on_outages(outcomes):
+        return f"{paint('passed', 'good')}, with a warning: {warning}"
+    return paint("passed", "good")
+
+
+def _as_json(command: str, outcomes: Sequence["Outcome"], directory: Path) -> dict[str, Any]:
+    """Return the output of `certify --json`."""
+    from brokerdemo.certify.outcome import on_outages, verdict_on
+
+    verdict, _ = verdict_on(outcomes)
+    return {
+        "command": command,
+        "survived": verdict is Verdict.PASSED,
+        "verdict": verdict.value,
+        "faults": [one.as_json() for one in outcomes if not one.skipped],
+        "skipped_faults": [{"fault": one.fault, "why": one.skipped} for one in outcomes if one.skipped],
+        "warnings": [warning._asdict() for warning in _distinct_warnings(outcomes)],
+        "outage_warning": on_outages(outcomes) or None,
+        "directory": str(directory),
+    }

@@ -4,6 +4,7 @@ An output is safe when it is acknowledged, or when its transaction is committed.
 if it has no output, and was *at risk* if its output became safe only later: a crash in between would have lost it.
 """
 
+from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from itertools import zip_longest
@@ -11,7 +12,7 @@ from math import inf
 from typing import NamedTuple
 
 from brokerdemo.judge.history import ProgramHistory
-from brokerdemo.judge.matching import Matcher, Matching, TopicRecord, UnknownFieldError
+from brokerdemo.judge.matching import Match, Matcher, Matching, TopicRecord, UnknownFieldError, every_nth
 from brokerdemo.judge.reads import Group
 from brokerdemo.judge.records import RETRY_NS, Log, SentBatch
 from brokerdemo.topic_partition import PartitionKey
@@ -51,6 +52,10 @@ class Output(NamedTuple):
     safe_ns: float = 0
     batch: SentBatch | None = None
 
+    @property
+    def is_in_open_transaction(self) -> bool:
+        return self.safe_ns == inf
+
 
 class Violation(NamedTuple):
     """An input record whose offset was committed without an output, or before the output was acknowledged.
@@ -73,11 +78,13 @@ class Comparison:
     method: str
     group: Group | None
     is_one_to_one: bool
+    """True unless most of the processed inputs have two or more outputs."""
     rivals: list[str] = field(default_factory=list)
     """The other consumer groups that read the input and might have been the service."""
     regrouped: tuple[str, str] | None = None
     """The service's previous and new group, if it skipped inputs by changing its group at a restart."""
     safe: int = 0
+    """The number of inputs whose output was safe when they were committed."""
     gone: list[Violation] = field(default_factory=list)
     at_risk: list[Violation] = field(default_factory=list)
     commits_ns: set[int] = field(default_factory=set)
@@ -100,13 +107,7 @@ def compare(
     until_ns: int,
 ) -> Comparison:
     """Check that each input committed by `until_ns` had a safe output in time. Raises `WrongExpectationError`."""
-    for topics in ([expectation.inputs], expectation.output_topics):  # a dead letter topic may not exist yet
-        if all(name not in topics for name, _ in logs):
-            raise WrongExpectationError(f"expect {expectation}: there is no topic {topics[0]!r}")
-    if expectation.inputs not in history.reads.topics:
-        read = ", ".join(sorted(history.reads.topics)) or "nothing"
-        why = f"nobody read a record of {expectation.inputs} (read: {read})"
-        raise WrongExpectationError(f"expect {expectation}: {why}")
+    _check_topics(expectation, history, logs)
     inputs = [one for key, log in sorted(logs.items()) if key[0] == expectation.inputs for one in log.records]
     by_topic = {topic: outputs_in(topic, history, logs) for topic in expectation.output_topics}
     outputs = {record: output for written in by_topic.values() for record, output in written.items()}
@@ -120,6 +121,19 @@ def compare(
         outputs_first = f"the records of {expectation.outputs} were written before those of {expectation.inputs}"
         raise WrongExpectationError(f"expect {expectation} is the wrong way round: {outputs_first}")
     return compare_commits(expectation, matching, outputs, history, until_ns)
+
+
+def _check_topics(expectation: Expectation, history: ProgramHistory, logs: Mapping[PartitionKey, Log]) -> None:
+    """Raise `WrongExpectationError` if a topic does not exist, or if nobody has read the input."""
+    existing = {topic for topic, _ in logs}
+    # One of the output topics suffices, because a dead letter topic may not exist yet.
+    for topics in ([expectation.inputs], expectation.output_topics):
+        if existing.isdisjoint(topics):
+            raise WrongExpectationError(f"expect {expectation}: there is no topic {topics[0]!r}")
+    if expectation.inputs not in history.reads.topics:
+        read = ", ".join(sorted(history.reads.topics)) or "nothing"
+        why = f"nobody read a record of {expectation.inputs} (read: {read})"
+        raise WrongExpectationError(f"expect {expectation}: {why}")
 
 
 def compare_commits(
@@ -138,12 +152,19 @@ def compare_commits(
     best.rivals = [group.name for group in groups if group is not best.group]
     if best.group is not None and not matching.only_counted:
         _add_skipped_by_successor(best, history, matching, outputs)
-        for record in matching.missing:
-            cursor = best.group.cursors.get(record[:2])
-            is_new = history.reads.written_ns(record[:2], record.offset) > history.fault_ns
-            if is_new and cursor and cursor.had_no_offset and record.offset < (cursor.start or 0):
-                best.before_start.append(record)
+        best.before_start = [one for one in matching.missing if _is_new_and_before_start(one, best.group, history)]
     return best
+
+
+def _is_new_and_before_start(record: TopicRecord, group: Group, history: ProgramHistory) -> bool:
+    """Return whether a record was written during the fault, and a group without offsets then began after it.
+
+    Example: the orders 0 and 1 are written, and then a new group with `auto.offset.reset=latest` begins at offset 2.
+    """
+    cursor = group.cursors.get(record[:2])
+    if cursor is None or cursor.start is None or not cursor.had_no_offset:
+        return False
+    return record.offset < cursor.start and history.reads.written_ns(record[:2], record.offset) > history.fault_ns
 
 
 def outputs_in(topic: str, history: ProgramHistory, logs: Mapping[PartitionKey, Log]) -> dict[TopicRecord, Output]:
@@ -153,72 +174,107 @@ def outputs_in(topic: str, history: ProgramHistory, logs: Mapping[PartitionKey, 
         if partition[0] != topic:
             continue
         for stored, is_open in log.data_batches:
-            output = Output()
-            if (batch := history.writes.origin(partition, stored.header)) is not None:
-                # Without an acknowledgement, the client may have found out in another way that the batch was stored.
-                output = Output(batch.committed_ns or (inf if is_open else batch.acked_ns or batch.sent_ns[0]), batch)
+            batch = history.writes.origin(partition, stored.header)
+            if batch is None:
+                output = Output()
+            elif batch.committed_ns:
+                output = Output(batch.committed_ns, batch)
+            elif is_open:
+                output = Output(inf, batch)
+            elif batch.acked_ns:
+                output = Output(batch.acked_ns, batch)
+            else:  # without an acknowledgement, the client may have found out in another way that it was stored
+                output = Output(batch.sent_ns[0], batch)
             outputs |= dict.fromkeys(stored.records, output)
     return outputs
 
 
 def _is_swapped(matching: Matching, sent: Mapping[TopicRecord, Output], history: ProgramHistory) -> bool:
-    """Return whether nearly all outputs were written before their inputs, so that the topics must be swapped."""
+    """Return whether nearly all outputs were written before their inputs, so that the topics must be swapped.
+
+    Example: the user writes `--expect orders=invoices`, and a test's consumer does read `invoices`.
+    """
+    if matching.only_counted:
+        return False
 
     def written_ns(record: TopicRecord) -> int:
         if batch := sent.get(record, Output()).batch:  # with acks=0 there is no acknowledgement to go by
             return batch.sent_ns[0]
         return history.reads.written_ns(record[:2], record.offset)
 
-    pairs = [(inputs, outputs) for inputs, outputs in matching.matches if outputs and not matching.only_counted]
-    pairs = pairs[:: 1 + len(pairs) // 200]
-    earlier = sum(max(map(written_ns, outputs)) < min(map(written_ns, inputs)) for inputs, outputs in pairs)
-    return earlier > 0.9 * len(pairs)
+    sample = every_nth([one for one in matching.matches if one.outputs], at_most=200)
+    swapped = [one for one in sample if max(map(written_ns, one.outputs)) < min(map(written_ns, one.inputs))]
+    return len(swapped) > 0.9 * len(sample)
 
 
 def _service_groups(expectation: Expectation, history: ProgramHistory, batches: list[SentBatch]) -> list[Group]:
     """Return the consumer groups that may belong to the service that wrote the output `batches`.
 
-    Other groups, such as that of an audit tool, may read the same input. Unless the user has named the group, prefer
-    the groups whose offsets the outputs' producers commit in transactions, then those that were active while the
-    outputs were written, and then those with the same client id as the outputs.
+    Other groups, such as that of an audit tool, may read the same input. Unless the user has named the group, each
+    clue narrows the candidates, the strongest first. A clue that fits no candidate is ignored.
     """
-    groups = [
-        group
-        for group in history.reads.groups.values()
-        if any(topic == expectation.inputs and cursor.start is not None for (topic, _), cursor in group.cursors.items())
-    ]
+    groups = [group for group in history.reads.groups.values() if group.has_started_in(expectation.inputs)]
     if expectation.group is not None:
         if named := [group for group in groups if group.name == expectation.group]:
             return named
         readers = ", ".join(group.name for group in groups) or "none"
         raise WrongExpectationError(f"no group {expectation.group!r} read {expectation.inputs} (groups: {readers})")
-    producers = {batch.producer[0] for batch in batches if batch.producer}
+    for clue in (_committed_by_the_writer, _present_during_the_writes, _sharing_a_client_id):
+        if fitting := clue(groups, batches):
+            groups = fitting
+    return groups
+
+
+def _committed_by_the_writer(groups: list[Group], batches: list[SentBatch]) -> list[Group]:
+    """Return the groups whose offsets the producers of the outputs commit in their transactions."""
+    producer_ids = {batch.fields.producer_id for batch in batches if batch.producer is not None}
+    return [group for group in groups if group.producer_ids & producer_ids]
+
+
+def _present_during_the_writes(groups: list[Group], batches: list[SentBatch]) -> list[Group]:
+    """Return the groups that were active for at least half as many outputs as any other group.
+
+    Example: a test reads the input with a group of its own, after the service has written all of its outputs.
+    """
+    seen = {group: sum(group.first_ns <= batch.sent_ns[0] <= group.last_ns for batch in batches) for group in groups}
+    return [group for group in groups if 2 * seen[group] >= max(seen.values())]
+
+
+def _sharing_a_client_id(groups: list[Group], batches: list[SentBatch]) -> list[Group]:
+    """Return the groups whose consumers have the same `client.id` as a producer of the outputs."""
     client_ids = {batch.client_id for batch in batches}
-    groups = [group for group in groups if group.producer_ids & producers] or groups
-    present = [sum(group.first_ns <= batch.sent_ns[0] <= group.last_ns for batch in batches) for group in groups]
-    groups = [group for group, count in zip(groups, present, strict=True) if 2 * count >= max(present)]
-    return [group for group in groups if group.client_ids & client_ids] or groups
+    return [group for group in groups if group.client_ids & client_ids]
 
 
 def _add_skipped_by_successor(
     comparison: Comparison, history: ProgramHistory, matching: Matching, outputs: Mapping[TopicRecord, Output]
 ) -> None:
-    """Add the inputs that a service skipped because it continued in a new group, as with a random `group.id`."""
+    """Add the inputs that a service skipped because it continued in a new group, as with a random `group.id`.
+
+    Example: the old group has committed the offsets 0 to 2, and the new one begins at 4. Offset 3 has no output.
+    """
     groups = history.reads.groups.values()
     pairs = [(old, new) for old in groups for new in groups if comparison.group in (old, new)]
     restarts = [(old, new) for old, new in pairs if old.last_ns < new.first_ns]
     if not restarts:
         return
-    committed = {one.record for one in comparison.gone}
+    already_gone = {one.record for one in comparison.gone}
     for record in _left_out(matching, outputs, inf):
-        if record in committed:
+        if record in already_gone:
             continue
         for old, new in restarts:
-            before, after = old.cursors.get(record[:2]), new.cursors.get(record[:2])
-            if before and after and before.committed <= record.offset < (after.start or 0):
+            if _falls_between(record, old, new):
                 comparison.gone.append(Violation(record, 0, None))
                 comparison.regrouped = old.name, new.name
                 break
+
+
+def _falls_between(record: TopicRecord, old: Group, new: Group) -> bool:
+    """Return whether a record comes after the last commit of the old group, and before the start of the new one."""
+    before, after = old.cursors.get(record[:2]), new.cursors.get(record[:2])
+    if before is None or after is None or after.start is None:
+        return False
+    return before.committed <= record.offset < after.start
 
 
 def _compare_group(
@@ -228,36 +284,55 @@ def _compare_group(
     outputs: Mapping[TopicRecord, Output],
     until_ns: int,
 ) -> Comparison:
+    """Check an expectation on the assumption that `group` is the service's."""
     processed = [one for one in matching.matches if one.outputs]
-    is_one_to_one = 2 * sum(len(one.outputs) >= 2 * len(one.inputs) for one in processed) <= len(processed)
+    with_several_outputs = [one for one in processed if len(one.outputs) >= 2 * len(one.inputs)]
+    is_one_to_one = 2 * len(with_several_outputs) <= len(processed)
     comparison = Comparison(expectation, matching.method, group, is_one_to_one)
     if group is None or expectation.inputs not in group.committed_topics:
+        # Without commits, only a gap in the outputs shows that the service has moved past an input.
         comparison.gone = [Violation(record, 0, None) for record in _left_out(matching, outputs, until_ns)]
         return comparison
-    for inputs, its_outputs in matching.matches:
-        committed = []
-        for record in inputs:
-            cursor = group.cursors.get(record[:2])
-            if cursor and (commit := cursor.commit_of(record.offset)) and commit.t_ns <= until_ns:
-                committed.append((commit.t_ns, record))
-        # Where inputs share an identifier, there must be as many safe outputs as commits at any time.
-        safe = sorted((outputs[one] for one in its_outputs), key=lambda output: output.safe_ns)[: len(committed)]
-        at_risk = []
-        for (committed_ns, record), output in zip_longest(sorted(committed), safe):
-            if output is None:
-                comparison.gone.append(Violation(record, committed_ns, None))
-            elif output.safe_ns > committed_ns:
-                at_risk.append(Violation(record, committed_ns, output))
-            else:
-                comparison.safe += 1
-        if at_risk and len(its_outputs) < len(inputs):
-            # Commits and outputs are paired by order, so one missing output shifts the pairs and makes all later
-            # outputs look late. Report at most as many inputs as may lack an output and are not already `gone`.
-            unexplained = len(inputs) - max(len(its_outputs), len(committed))
-            at_risk = [one._replace(is_certain=False) for one in at_risk[:unexplained]]
-        comparison.at_risk += at_risk
+    for match in matching.matches:
+        _pair_commits_with_outputs(comparison, match, _commits_of(match.inputs, group, until_ns), outputs)
     comparison.commits_ns = {one.committed_ns for one in [*comparison.gone, *comparison.at_risk]}
     return comparison
+
+
+def _commits_of(inputs: list[TopicRecord], group: Group, until_ns: int) -> list[tuple[int, TopicRecord]]:
+    """Return the inputs that a group had committed by `until_ns`, each after the time of its commit, earliest first."""
+    commits = []
+    for record in inputs:
+        cursor = group.cursors.get(record[:2])
+        commit = None if cursor is None else cursor.commit_of(record.offset)
+        if commit is not None and commit.t_ns <= until_ns:
+            commits.append((commit.t_ns, record))
+    return sorted(commits)
+
+
+def _pair_commits_with_outputs(
+    comparison: Comparison, match: Match, commits: list[tuple[int, TopicRecord]], outputs: Mapping[TopicRecord, Output]
+) -> None:
+    """Count each committed input of one identifier as safe, at risk or gone.
+
+    Where inputs share an identifier, such as a customer's key, there must be as many safe outputs as commits at any
+    time. So the first commit is paired with the first safe output, the second with the second, and so on.
+    """
+    earliest = sorted((outputs[one] for one in match.outputs), key=lambda output: output.safe_ns)[: len(commits)]
+    at_risk = []
+    for (committed_ns, record), output in zip_longest(commits, earliest):
+        if output is None:
+            comparison.gone.append(Violation(record, committed_ns, None))
+        elif output.safe_ns > committed_ns:
+            at_risk.append(Violation(record, committed_ns, output))
+        else:
+            comparison.safe += 1
+    if len(match.outputs) < len(match.inputs):
+        # One missing output shifts the pairs and makes all later outputs look late. Report at most as many inputs as
+        # may lack an output and are not already `gone`.
+        unexplained = len(match.inputs) - max(len(match.outputs), len(commits))
+        at_risk = [one._replace(is_certain=False) for one in at_risk[:unexplained]]
+    comparison.at_risk += at_risk
 
 
 def _left_out(matching: Matching, outputs: Mapping[TopicRecord, Output], until_ns: float) -> list[TopicRecord]:
@@ -265,9 +340,10 @@ def _left_out(matching: Matching, outputs: Mapping[TopicRecord, Output], until_n
 
     Only outputs that are older than `RETRY_NS` count, so that a retry of the missing output has had its time.
     """
-    done: dict[int, tuple[int, int]] = {}  # the first and the last offset in each partition
+    done: defaultdict[int, list[int]] = defaultdict(list)  # by partition: the offsets that have an output
     for inputs, its_outputs in matching.matches:
+        # If inputs share an identifier, an output does not show which of them was processed.
         if len(inputs) == 1 and any(outputs[one].safe_ns < until_ns - RETRY_NS for one in its_outputs):
-            first, last = done.get(inputs[0].partition, (inputs[0].offset, 0))
-            done[inputs[0].partition] = min(first, inputs[0].offset), max(last, inputs[0].offset)
-    return [one for one in matching.missing if one.offset in range(*done.get(one.partition, (0, 0)))]
+            done[inputs[0].partition].append(inputs[0].offset)
+    spans = {partition: range(min(offsets), max(offsets)) for partition, offsets in done.items()}
+    return [one for one in matching.missing if one.offset in spans.get(one.partition, ())]

@@ -9,10 +9,9 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from math import inf
 from typing import Any
 
-from brokerdemo.judge.expectations import Comparison, Expectation, compare, compare_commits, outputs_in
+from brokerdemo.judge.expectations import Comparison, Expectation, Violation, compare, compare_commits, outputs_in
 from brokerdemo.judge.history import Activity, ProgramHistory
 from brokerdemo.judge.matching import Matcher, Matching, TopicRecord
 from brokerdemo.judge.records import Log, SentBatch
@@ -30,7 +29,9 @@ class Findings:
 
     activity: Activity = field(default_factory=Activity)
     lost: list[SentBatch] = field(default_factory=list)
+    """Batches that the producer took for delivered, and that are missing from the log."""
     given_up: list[SentBatch] = field(default_factory=list)
+    """Batches that no broker has stored, and that the producer no longer retries."""
     redone: list[SentBatch] = field(default_factory=list)
     """Batches that the producer abandoned harmlessly, because the service processes their inputs again."""
     skipped: dict[str, list[TopicRecord]] = field(default_factory=dict)
@@ -52,21 +53,27 @@ class Findings:
 
     @property
     def gone(self) -> list[TopicRecord]:
-        """The records that are provably missing. A lost output and the input that it belonged to count as one."""
+        """The records that are provably missing. A lost output and the input that it belonged to count as one.
+
+        Example: one committed order has no invoice, and three invoices were acknowledged and then lost. One of the
+        three is taken to be that order's, so the result is the order and two invoices.
+        """
         inputs = {record for records in self.skipped.values() for record in records}
-        without_output: Counter[str] = Counter()
+        named_by_input: Counter[str] = Counter()  # for each output topic, how many missing records are in `inputs`
         for comparison in self.comparisons:
             inputs.update(one.record for one in comparison.gone)
-            without_output[comparison.expectation.output_topics[0]] += len(comparison.gone)
+            named_by_input[comparison.expectation.output_topics[0]] += len(comparison.gone)
         if self.is_complete:
             for difference in self.differences:
                 inputs.update(difference.missing)
-                without_output[difference.topic] = len(difference.missing)
+                named_by_input[difference.topic] = len(difference.missing)  # they include the committed ones
+        # In a comparison with clean runs, those or the check show whether an abandoned record was needed.
+        failed = self.lost if self.outputs else [*self.lost, *self.given_up]
         outputs = []
-        failed = [] if self.outputs else self.given_up  # the clean runs or the check show which records are needed
-        for record in (record for batch in [*self.lost, *failed] for record in batch.named_records()):
-            without_output[record.topic] -= 1
-            if without_output[record.topic] < 0:
+        for record in _records_of(failed):
+            if named_by_input[record.topic] > 0:
+                named_by_input[record.topic] -= 1
+            else:
                 outputs.append(record)
         return [*sorted(inputs, key=lambda record: record[:3]), *outputs]
 
@@ -82,8 +89,8 @@ class Findings:
     def lines(self) -> list[str]:
         """Return one line for each kind of loss, naming the first few records."""
         lines: list[str] = []
-        for batches, what in ((self.lost, "acknowledged and then lost"), (self.given_up, "given up by the producer")):
-            lines += _finding([record for batch in batches for record in batch.named_records()], what)
+        lines += _finding(_records_of(self.lost), "acknowledged and then lost")
+        lines += _finding(_records_of(self.given_up), "given up by the producer")
         for group, records in self.skipped.items():
             passed = [one for one in records if one not in self.expired]
             lines += _finding(passed, f"passed by the group {group} and never fetched")
@@ -121,7 +128,12 @@ def records_were(count: int) -> str:
     return plural(count, "record was", "records were")
 
 
+def _records_of(batches: Sequence[SentBatch]) -> list[TopicRecord]:
+    return [record for batch in batches for record in batch.named_records()]
+
+
 def _finding(records: Sequence[TopicRecord], what: str) -> Iterator[str]:
+    """Yield one line that counts the records and names the first few, or nothing if there are none."""
     if records:
         names = list(dict.fromkeys(map(str, records[:RECORDS_SHOWN])))
         more = ", ..." if len(records) > RECORDS_SHOWN else ""
@@ -144,8 +156,11 @@ class Judge:
         self.expectations = expectations
         self.references = references
         self._matchers: dict[Expectation, dict[str, Matcher]] = {}
+        """The matcher of each output topic. It is kept between verdicts, because finding an identifier is slow."""
         self._reported: set[object] = set()
+        """The identities of the batches, skipped records and violations that `mark_reported` was given."""
         self._stored_twice = self._stored_twice_by_retries = 0
+        """The numbers of duplicates that have been reported."""
 
     @property
     def topics(self) -> set[str]:
@@ -160,31 +175,56 @@ class Judge:
         `logs` must have been read after `until_ns`. The batches in `pending` may still be retried, so they do not count
         as given up. Raises `WrongExpectationError`.
         """
-        writes, reads = self.history.writes, self.history.reads
         findings = Findings(self.history.activity)
-        if reads.topics or writes.batches:
-            for expectation in self.expectations:
-                comparison = self._compare(expectation, logs, until_ns)
-                # The deletion of an output topic has removed the outputs of the inputs that were committed before.
-                deleted_ns = max(self.history.deleted_ns.get(topic, -1) for topic in expectation.output_topics)
-                gone = [one for one in comparison.gone if one.committed_ns > deleted_ns]
-                gone = [one for one in gone if (expectation, one.record) not in self._reported]
-                at_risk = [one for one in comparison.at_risk if (expectation, one.record) not in self._reported]
-                findings.comparisons.append(replace(comparison, gone=gone, at_risk=at_risk))
+        # Before the program has read or written, every expectation would look like a mistake.
+        if self.history.reads.topics or self.history.writes.batches:
+            findings.comparisons = [self._new_violations(one, logs, until_ns) for one in self.expectations]
         if self.references is not None:
             self._compare_with_clean_runs(self.references, logs, until_ns, findings)
-        for batch in writes.lost(logs, until_ns):
+        # The comparisons come first, because they decide whether a failed write matters.
+        self._add_lost_batches(findings, logs, until_ns)
+        self._add_abandoned_batches(findings, logs, until_ns, pending)
+        self._add_skipped_records(findings, logs)
+        self._add_duplicates(findings, logs)
+        return findings
+
+    def _new_violations(self, expectation: Expectation, logs: Mapping[PartitionKey, Log], until_ns: int) -> Comparison:
+        """Check an expectation, and keep only the violations that have not been reported."""
+        comparison = self._compare(expectation, logs, until_ns)
+
+        def unreported(violations: list[Violation]) -> list[Violation]:
+            return [one for one in violations if (expectation, one.record) not in self._reported]
+
+        # The deletion of an output topic has removed the outputs of the inputs that were committed before.
+        deleted_ns = max(self.history.deleted_ns.get(topic, -1) for topic in expectation.output_topics)
+        gone = [one for one in comparison.gone if one.committed_ns > deleted_ns]
+        return replace(comparison, gone=unreported(gone), at_risk=unreported(comparison.at_risk))
+
+    def _add_lost_batches(self, findings: Findings, logs: Mapping[PartitionKey, Log], until_ns: int) -> None:
+        """Add the batches that the producer took for delivered, and that the logs lack."""
+        for batch in self.history.writes.lost(logs, until_ns):
+            if _identity(batch) in self._reported:
+                continue
             # A batch with acks=0 was never acknowledged, so the clean runs decide whether its records are needed.
-            is_needed = batch.acks or self.references is None or self._matters(batch, findings)
-            if is_needed and _identity(batch) not in self._reported:
-                findings.lost.append(batch)
-        for batch in writes.given_up(logs, pending):
+            if batch.acks == 0 and self.references is not None and not _lacks_records(batch.partition[0], findings):
+                continue
+            findings.lost.append(batch)
+
+    def _add_abandoned_batches(
+        self, findings: Findings, logs: Mapping[PartitionKey, Log], until_ns: int, pending: Sequence[SentBatch]
+    ) -> None:
+        """Add each batch that the producer gave up, as a loss or as harmless."""
+        for batch in self.history.writes.given_up(logs, pending):
             if batch.sent_ns[0] > until_ns or _identity(batch) in self._reported:
                 continue
-            if self._matters(batch, findings):
+            if self._is_loss(batch, findings):
                 findings.given_up.append(batch)
             else:
                 findings.redone.append(batch)
+
+    def _add_skipped_records(self, findings: Findings, logs: Mapping[PartitionKey, Log]) -> None:
+        """Add the records that a group has moved past unread, whether they are still in the log or have expired."""
+        reads = self.history.reads
         for group in reads.groups.values():
             skipped = []
             for partition in sorted(group.cursors.keys() & logs.keys()):
@@ -193,13 +233,19 @@ class Judge:
                     expired = self._expired_records(partition, range(begin, min(end, log.start)))
                     findings.expired.update(expired)
                     skipped += [*expired, *log.between(begin, end)]
-            if skipped := [record for record in skipped if (group.name, record[:3]) not in self._reported]:
-                findings.skipped[group.name] = skipped
-        twice = [pair for partition, log in logs.items() for pair in writes.stored_twice(partition, log)]
-        findings.stored_twice = max(0, sum(count for _, count in twice) - self._stored_twice)
-        by_retries = sum(count for batch, count in twice if batch.producer is None)
+            if new := [record for record in skipped if (group.name, record[:3]) not in self._reported]:
+                findings.skipped[group.name] = new
+
+    def _add_duplicates(self, findings: Findings, logs: Mapping[PartitionKey, Log]) -> None:
+        """Count the duplicates beyond those that have been reported. Retention can make the total fall."""
+        total = by_retries = 0
+        for partition, log in logs.items():
+            for batch, duplicates in self.history.writes.stored_twice(partition, log):
+                total += duplicates
+                if batch.producer is None:
+                    by_retries += duplicates
+        findings.stored_twice = max(0, total - self._stored_twice)
         findings.stored_twice_by_retries = max(0, by_retries - self._stored_twice_by_retries)
-        return findings
 
     def _expired_records(self, partition: PartitionKey, offsets: range) -> list[TopicRecord]:
         """Return the records that had these offsets before retention deleted them.
@@ -219,51 +265,79 @@ class Judge:
         return [TopicRecord(*partition, offset) for offset in offsets]
 
     def _compare(self, expectation: Expectation, logs: Mapping[PartitionKey, Log], until_ns: int) -> Comparison:
+        """Check an expectation. If outputs are missing, first make sure that the identifier is the right one.
+
+        Example: the invoices' running number equals the order id until the service restarts, and was chosen by then.
+        """
         matchers = self._matchers.setdefault(expectation, defaultdict(partial(Matcher, expectation.id_field)))
         comparison = compare(expectation, matchers, self.history, logs, until_ns)
-        if comparison.gone and sum(matcher.reconsider() for matcher in matchers.values()):
-            return compare(expectation, matchers, self.history, logs, until_ns)
-        return comparison
+        if not comparison.gone:
+            return comparison
+        reconsidered = [matcher.reconsider() for matcher in matchers.values()]  # a list, so that each one is asked
+        return compare(expectation, matchers, self.history, logs, until_ns) if any(reconsidered) else comparison
 
     def _compare_with_clean_runs(
         self, references: Sequence[Reference], logs: Mapping[PartitionKey, Log], until_ns: int, findings: Findings
     ) -> None:
+        """Add the outputs, their differences from the clean runs, and the commits that came too early for them."""
         history = self.history
         outputs = {topic: outputs_in(topic, history, logs) for topic, _ in sorted(history.writes.partitions)}
-        findings.outputs = {
-            topic: [record for record, output in written.items() if output.safe_ns < inf]
-            for topic, written in outputs.items()
-        }
+        for topic, written in outputs.items():
+            findings.outputs[topic] = [
+                record for record, output in written.items() if not output.is_in_open_transaction
+            ]
         findings.differences = [one.compare(findings.outputs.get(one.topic, ())) for one in references]
-        surplus = findings.outputs | {one.topic: one.unexpected for one in findings.differences}
-        rejected = {batch.partition[0] for batch in history.writes.batches if not batch.acked_ns and batch.acks}
+        self._accept_dead_letters(references, findings)
         for reference, difference in zip(references, findings.differences, strict=True):
-            for topic, records in surplus.items():
-                if reference.topic in rejected and topic != reference.topic and records and difference.missing:
-                    diverted = reference.divert(difference, records)
-                    surplus[topic] = [record for record in records if record not in diverted]
+            # The clean runs show which inputs need an output, which is all that `--expect` would say.
             matches = [one for one in difference.matches if one.inputs]
-            if matches and (inputs := matches[0].inputs[0].topic) in history.reads.committed_topics:
-                expectation, matching = Expectation(reference.topic, inputs), Matching(reference.method, matches)
+            if not matches:
+                continue
+            input_topic = matches[0].inputs[0].topic
+            if input_topic in history.reads.committed_topics:
+                expectation, matching = Expectation(reference.topic, input_topic), Matching(reference.method, matches)
                 written = outputs.get(reference.topic, {})
                 findings.comparisons.append(compare_commits(expectation, matching, written, history, until_ns))
+
+    def _accept_dead_letters(self, references: Sequence[Reference], findings: Findings) -> None:
+        """Let the surplus records of other topics replace the records that are missing after a failed write.
+
+        Example: `invoices` rejects a record with MESSAGE_TOO_LARGE, and the program writes it to `rejected`. That
+        record is then neither missing in the one topic nor unexpected in the other.
+        """
+        # All records of a topic are surplus if the clean runs did not write to it.
+        surplus = findings.outputs | {one.topic: one.unexpected for one in findings.differences}
+        with_failed_write = {one.partition[0] for one in self.history.writes.batches if one.lacks_acknowledgement}
+        for reference, difference in zip(references, findings.differences, strict=True):
+            if reference.topic not in with_failed_write:
+                continue
+            for topic, records in surplus.items():
+                if topic != reference.topic and records and difference.missing:
+                    diverted = reference.divert(difference, records)
+                    surplus[topic] = [record for record in records if record not in diverted]
         for difference in findings.differences:
             difference.unexpected = surplus[difference.topic]
 
-    def _matters(self, failed: SentBatch, findings: Findings) -> bool:
-        """Return whether an abandoned write is a loss. It is not if the service processes its input again."""
+    def _is_loss(self, failed: SentBatch, findings: Findings) -> bool:
+        """Return whether an abandoned write is a loss. It is not if the service processes its input again.
+
+        The strongest evidence that is available decides.
+        """
         reads, topic = self.history.reads, failed.partition[0]
         if self.references is not None:
-            return any(one.topic == topic and one.missing for one in findings.differences)
+            return _lacks_records(topic, findings)
+        # A transaction that holds the service's offsets takes them with it when it aborts.
         is_aborted = failed.fields.transactional and not failed.committed_ns
         if is_aborted and any(failed.fields.producer_id in group.producer_ids for group in reads.groups.values()):
             return False
+        # An expectation notices a missing output, unless an input has several, of which any one satisfies it.
         for comparison in findings.comparisons:
             if topic in comparison.expectation.output_topics and comparison.group and comparison.is_one_to_one:
                 return bool(comparison.gone)
         return not reads.is_redone(topic, failed.sent_ns[-1])
 
     def mark_reported(self, findings: Findings) -> None:
+        """Leave these findings out of later verdicts, so that each loss is blamed on one fault."""
         self._reported.update(map(_identity, [*findings.lost, *findings.given_up, *findings.redone]))
         for group, records in findings.skipped.items():
             self._reported.update((group, record[:3]) for record in records)  # an expired record has lost its content
@@ -274,5 +348,11 @@ class Judge:
         self._stored_twice_by_retries += findings.stored_twice_by_retries
 
 
+def _lacks_records(topic: str, findings: Findings) -> bool:
+    """Return whether a topic lacks records that the clean runs wrote."""
+    return any(one.topic == topic and one.missing for one in findings.differences)
+
+
 def _identity(batch: SentBatch) -> object:
+    """Return what identifies a batch in every verdict. `Writes.given_up` makes a new object each time."""
     return batch.partition, batch.fields.crc, batch.sent_ns[0]

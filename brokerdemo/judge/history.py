@@ -8,6 +8,7 @@ from bisect import bisect_left
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, KeysView, Mapping
 from dataclasses import dataclass, replace
+from typing import Literal
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.judge.libraries import Client, Library
@@ -38,13 +39,14 @@ SIGNS_MIN = 3
 class Wait:
     """An interval during which a record was waiting to be written to a partition, or to be read from it."""
 
-    verb: str
+    verb: Literal["write", "read"]
     partition: PartitionKey
     begin_ns: int
     end_ns: int
     is_over: bool = True
     """False if the record was still waiting at `end_ns`, the time of the verdict."""
     client_id: str | None = None
+    """The client that wrote or fetched the record, or None if no request for it has come."""
 
     @property
     def ms(self) -> float:
@@ -83,6 +85,7 @@ class Recurrence:
         self._times_ns.append(max(t_ns, self.last_ns))
 
     def is_alive(self, now_ns: int) -> bool:
+        """Return whether the activity is still going on: it has not paused for much longer than usual."""
         return bool(self._times_ns) and now_ns - self.last_ns <= max(ALIVE_NS, 2 * self.pause_ns)
 
     def has_resumed(self, since_ns: int) -> bool:
@@ -104,6 +107,7 @@ class ProgramHistory:
         self.wall_clock_ns = wall_clock_ns
         self.start_ns = start_ns
         self.fault_ns = 0
+        """When the current fault began, or 0 if there has been none since the program was last started."""
         self.stopped_ns = 0
         """When the program was sent SIGTERM during the current fault, or exited because its buffer was full; or 0."""
         self.progress_ns = 0
@@ -137,17 +141,24 @@ class ProgramHistory:
         self.deleted_ns: dict[str, int] = {}
         """When each deleted topic was last deleted."""
         self._run_ns = start_ns
+        """When the program was last started or killed."""
         self._claims_ns: defaultdict[str, dict[object, int]] = defaultdict(dict)
         """For each `transactional.id=...` or `group.instance.id=...` in use, when each client first used it."""
         self._withheld: set[tuple[int, str, int]] = set()
+        """The requests that have taken effect while a fault was holding back their response."""
         self.killed_ns = 0
+        """When the program was last killed, or 0."""
         self._dead_connections: set[tuple[int, str]] = set()
+        """The broker and the client address of each connection of the killed program."""
         self._sets_timestamps: set[str] = set()
         """The clients that set their own record timestamps, which therefore do not show when a record was created."""
         self._previous: dict[tuple[str, PartitionKey], SentBatch] = {}
+        """The latest new batch of each client id for each partition."""
         self._first_sent_ns: dict[tuple[PartitionKey, int], int] = {}
+        """By partition and record id: when a record that is still unacknowledged was first sent, in whichever batch."""
         self._writing = Recurrence()
         self._fetching: defaultdict[PartitionKey, Recurrence] = defaultdict(Recurrence)
+        # What the program was doing when the current fault began, and must therefore resume:
         self._expects_writes = False
         self._expected_fetches: list[PartitionKey] = []
         self._expects_commits = False
@@ -170,21 +181,34 @@ class ProgramHistory:
         self.requests.append(entry)
         self.clients[entry.client_id].add(entry)
         if entry.struck:
-            self.strike, self.struck_ns = self.strike or entry, entry.t_ns
-        if entry.session_timeout_ms and not entry.asked_ns:
-            self._joins_ns[entry.request] = entry.t_ns + entry.session_timeout_ms * NS_PER_MS
-        elif self._joins_ns.pop(entry.request, None) or (entry.step == "assigned" and not entry.error):
-            self._advanced_ns = entry.t_ns
+            self.struck_ns = entry.t_ns
+            if self.strike is None:
+                self.strike = entry
+        self._follow_rebalance(entry)
         for fields in entry.batches:
             self._sent(self.writes.sent(entry, fields))
+        # Only the entries of an effect or a response have `asked_ns`. A delayed response has one of each, and its
+        # effect must count once: a delayed EndTxn must not end the producer's next transaction too.
         if entry.asked_ns and entry.request not in self._withheld:
             self._took_effect(entry)
         if entry.withheld:
             self._withheld.add(entry.request)
-        elif entry.asked_ns:
+        if entry.is_response:
             self._responded(entry)
 
+    def _follow_rebalance(self, entry: LogEntry) -> None:
+        """Record the arrival of a JoinGroup request, and count its response and an assignment as progress."""
+        is_arrival_of_join = entry.session_timeout_ms and not entry.asked_ns
+        if is_arrival_of_join:
+            self._joins_ns[entry.request] = entry.t_ns + entry.session_timeout_ms * NS_PER_MS
+        elif entry.request in self._joins_ns:
+            del self._joins_ns[entry.request]
+            self._advanced_ns = entry.t_ns
+        elif entry.step == "assigned" and not entry.error:
+            self._advanced_ns = entry.t_ns
+
     def _fed(self, entry: LogEntry) -> None:
+        """Update `fed_ends` for a write of our own clients. The request has its size, and the response its offset."""
         for batch in entry.batches:
             self._fed_records[entry.client, batch[:2]] = batch.records
         for response in entry.produced:
@@ -200,7 +224,7 @@ class ProgramHistory:
             self.reads.membership(entry)
             if entry.step == "join" and entry.instance and entry.member:
                 self._claims_ns[f"group.instance.id={entry.instance}"].setdefault(entry.member, entry.t_ns)
-        elif entry.producer and not entry.error:
+        elif entry.producer and not entry.error:  # EndTxn
             committed_ns = entry.asked_ns if entry.commits else 0
             self.writes.transaction_ended(entry.producer, committed_ns)
             self.reads.transaction_ended(entry.producer, committed_ns)
@@ -241,23 +265,19 @@ class ProgramHistory:
 
     def sent(self, api: str, since_ns: int = 0) -> list[LogEntry]:
         """Return the first entry of each request of one type that arrived after `since_ns`."""
-        entries = (entry for entry in reversed(self.requests) if entry.api == api and not entry.struck)
-        return [one for one in {entry.request: entry for entry in entries}.values() if one.arrived_ns > since_ns][::-1]
+        # Going backwards, an earlier entry of a request replaces its later one, and keeps that one's place.
+        first_entries = {one.request: one for one in reversed(self.requests) if one.api == api and not one.struck}
+        return [one for one in reversed(first_entries.values()) if one.arrived_ns > since_ns]
 
     def library(self, client_id: str) -> Library:
         return self.clients[client_id].library
 
     def _sent(self, batch: SentBatch) -> None:
+        """Record what the first attempt at a batch shows about the time for which its records have waited."""
         if len(batch.sent_ns) > 1:
             return
-        sent_ns, created_ns = batch.sent_ns[0], self._created_ns(batch)
-        previous = self._previous.get((batch.client_id, batch.partition))
-        is_stale = (
-            previous is not None
-            and 0 < previous.acked_ns < sent_ns - NS_PER_S
-            and created_ns <= self._created_ns(previous)
-        )
-        if is_stale or not self.start_ns - NS_PER_S < created_ns < sent_ns + NS_PER_S:
+        sent_ns = batch.sent_ns[0]
+        if self._has_impossible_timestamp(batch) or self._has_stale_timestamp(batch):
             self._sets_timestamps.add(batch.client_id)
         self._previous[batch.client_id, batch.partition] = batch
         for record_id in batch.fields.ids:
@@ -265,7 +285,24 @@ class ProgramHistory:
         if not batch.acks:
             self._acknowledged(batch, sent_ns)
 
+    def _has_impossible_timestamp(self, batch: SentBatch) -> bool:
+        """Return whether a batch claims to be from before the history began or from the future, by a second or more."""
+        return not self.start_ns - NS_PER_S < self._created_ns(batch) < batch.sent_ns[0] + NS_PER_S
+
+    def _has_stale_timestamp(self, batch: SentBatch) -> bool:
+        """Return whether a batch claims to be as old as one that was acknowledged more than a second ago.
+
+        Example: a program gives all records one timestamp. A producer that really had the second record in its queue
+        would have sent it right after the first.
+        """
+        previous = self._previous.get((batch.client_id, batch.partition))
+        if previous is None or not previous.acked_ns:
+            return False
+        was_idle = previous.acked_ns < batch.sent_ns[0] - NS_PER_S
+        return was_idle and self._created_ns(batch) <= self._created_ns(previous)
+
     def _acknowledged(self, batch: SentBatch, t_ns: int) -> None:
+        """Count a batch as written, and end the wait of its records."""
         self.activity.acked += batch.records
         self._note(Wait("write", batch.partition, self.wanted_ns(batch), t_ns, client_id=batch.client_id))
         for record_id in batch.fields.ids:
@@ -274,16 +311,17 @@ class ProgramHistory:
         self.progress_ns = self._advanced_ns = t_ns
 
     def _fetched(self, entry: LogEntry, fetched: PartitionResult) -> None:
+        """Count the records of a Fetch response as read, and end their wait."""
         partition, t_ns = fetched.key, entry.t_ns
-        records, again, waited_since_ns = self.reads.fetched(entry, fetched)
+        delivery = self.reads.fetched(entry, fetched)
         self._fetching[partition].add(t_ns, is_usual=not self.fault_ns)
-        self.positions[partition] = fetched.next_offset or fetched.offset
-        if records > again:
+        self.positions[partition] = fetched.next_offset or fetched.offset  # an empty response has no next offset
+        if delivery.records > delivery.repeated:
             self._advanced_ns = t_ns
-        if records:
-            self.activity.read += records
-            self.activity.read_twice += again
-            self._note(Wait("read", partition, waited_since_ns, t_ns, client_id=entry.client_id))
+        if delivery.records:
+            self.activity.read += delivery.records
+            self.activity.read_twice += delivery.repeated
+            self._note(Wait("read", partition, delivery.waited_since_ns, t_ns, client_id=entry.client_id))
             self.progress_ns, self.last_read = t_ns, partition
 
     # --- progress
@@ -300,7 +338,8 @@ class ProgramHistory:
 
     @property
     def group_ids(self) -> set[str]:
-        return {entry.group for entry in self.requests} - {""} | self.reads.groups.keys()
+        """The names of all groups that the program has mentioned, even if only in FindCoordinator."""
+        return {entry.group for entry in self.requests if entry.group} | self.reads.groups.keys()
 
     @property
     def exclusive_ids(self) -> KeysView[str]:
@@ -327,25 +366,29 @@ class ProgramHistory:
         for batch in self.writes.batches:
             if batch.is_delivered:
                 ends[batch.partition] = max(ends.get(batch.partition, 0), batch.offset + batch.records)
-        topics = {topic for topic, _ in inputs}
-        if not any(topics & group.committed_topics for group in self.groups):
+        input_topics = {topic for topic, _ in inputs}
+        if not any(input_topics & group.committed_topics for group in self.groups):
             return False
         for group in self.groups:
-            for partition, end in ends.items():
-                is_consumed = partition in group.cursors
-                if partition in inputs:
-                    is_consumed = partition[0] in group.committed_topics
-                if is_consumed and group.cursors.get(partition, Cursor()).committed < end:
-                    return False
+            # A group that commits an input topic answers for all of its partitions, also those that it has not read.
+            fed = [partition for partition in inputs if partition[0] in group.committed_topics]
+            own = [partition for partition in ends if partition not in inputs and partition in group.cursors]
+            if any(group.cursors.get(partition, Cursor()).committed < ends[partition] for partition in [*fed, *own]):
+                return False
         return True
 
     # --- waits
 
     def _created_ns(self, batch: SentBatch) -> int:
+        """Return the timestamp of a batch's first record on the monotonic clock."""
         return batch.fields.first_timestamp_ms * NS_PER_MS - self.wall_clock_ns
 
     def wanted_ns(self, batch: SentBatch) -> int:
-        """Estimate when the program first tried to write a batch."""
+        """Estimate when the program first tried to write a batch.
+
+        That is its timestamp, unless the program sets timestamps itself. Then it is the first attempt at one of its
+        records, or the time at which a regular writer's next write was due, if that is earlier.
+        """
         if batch.client_id not in self._sets_timestamps:
             return self._created_ns(batch)
         sent_ns = min(self._first_sent_ns.get((batch.partition, one), batch.sent_ns[0]) for one in batch.fields.ids)
@@ -353,28 +396,41 @@ class ProgramHistory:
 
     @property
     def _next_write_ns(self) -> int:
+        """When the next write is due at the latest, going by the program's longest usual pause."""
         return self._writing.last_ns + self._writing.pause_ns
 
     def _note(self, wait: Wait) -> None:
-        wait, longest = replace(wait, begin_ns=max(wait.begin_ns, self.fault_ns)), self.activity.longest_wait
-        is_in_flight = not wait.is_over and wait.end_ns - wait.begin_ns <= RESUMED_NS_MIN  # an ordinary request
-        if not is_in_flight and (longest is None or wait.ms > longest.ms):
+        """Keep the part of a wait that lies within the current fault, if it is the longest so far."""
+        wait = replace(wait, begin_ns=max(wait.begin_ns, self.fault_ns))
+        if not wait.is_over and wait.end_ns - wait.begin_ns <= RESUMED_NS_MIN:
+            return  # an ordinary request is in flight
+        longest = self.activity.longest_wait
+        if longest is None or wait.ms > longest.ms:
             self.activity.longest_wait = wait
 
     def note_open_waits(self, given_up: Iterable[SentBatch], now_ns: int, *, runs: bool) -> None:
-        """Record the waits that have not ended. An abandoned record counts as waiting until its last attempt failed."""
-        open_writes = [(batch, max(batch.sent_ns[-1], batch.answered_ns)) for batch in given_up]
-        if runs:
-            open_writes += [(batch, now_ns) for batch in self.writes.unsettled(now_ns)]
-        for batch, end_ns in open_writes:
-            self._note(Wait("write", batch.partition, self.wanted_ns(batch), end_ns, False, batch.client_id))
+        """Record the waits that have not ended. `runs` says whether the program is still running.
+
+        An abandoned record counts as waiting until its last attempt failed. Any other record waits only for a program
+        that runs.
+        """
+        for batch in given_up:
+            self._note_unfinished_write(batch, max(batch.sent_ns[-1], batch.answered_ns))
         if not runs:
             return
-        if self._expects_writes and self.writes.batches and now_ns > self._next_write_ns + self._writing.pause_ns:
+        for batch in self.writes.unsettled(now_ns):
+            self._note_unfinished_write(batch, now_ns)
+        # A regular writer that has been silent for two of its pauses has a record that no request shows.
+        is_write_overdue = self._expects_writes and now_ns > self._next_write_ns + self._writing.pause_ns
+        if is_write_overdue and self.writes.batches:
             self._note(Wait("write", self.writes.batches[-1].partition, self._next_write_ns, now_ns, is_over=False))
         for partition in self._expected_fetches:
             if since_ns := self.reads.unread_since_ns(partition):
                 self._note(Wait("read", partition, since_ns, now_ns, is_over=False))
+
+    def _note_unfinished_write(self, batch: SentBatch, end_ns: int) -> None:
+        begin_ns = self.wanted_ns(batch)
+        self._note(Wait("write", batch.partition, begin_ns, end_ns, is_over=False, client_id=batch.client_id))
 
     # --- faults
 
@@ -409,15 +465,19 @@ class ProgramHistory:
         """Return whether the program has written, fetched and committed often enough to establish a baseline."""
         if any(not group.committed_topics for group in self.groups):
             return False  # the first commit may take some seconds
-        if (must_write or self._writing.last_ns) and not self._writing.is_known:
+        is_writer = must_write or self._writing.last_ns > 0
+        if is_writer and not self._writing.is_known:
             return False
-        return bool(self.groups) or all(fetches.is_known for fetches in self._fetching.values())
+        if self.groups:
+            return True  # a group is judged by its commits, so the interval of its fetches need not be known
+        return all(fetches.is_known for fetches in self._fetching.values())
 
     def begin(self, now_ns: int) -> None:
         """Mark the start of a fault: reset the counters, and note which activities the program must resume."""
         self.fault_ns, self.stopped_ns = now_ns, 0
         self.activity = Activity()
-        self._expects_writes = self._writing.is_alive(now_ns) and self._writing.pause_ns > 0
+        has_written_repeatedly = self._writing.pause_ns > 0
+        self._expects_writes = has_written_repeatedly and self._writing.is_alive(now_ns)
         self._expected_fetches = [partition for partition, one in self._fetching.items() if one.is_alive(now_ns)]
         self._expects_commits = any(group.committed_topics for group in self.groups)
 
@@ -431,55 +491,87 @@ class ProgramHistory:
 
         The result has the form `transactional.id=billing`, or is None if no id was reused.
         """
-        claims = self._claims_ns.items()
-        return next((setting for setting, t in claims if min(t.values()) < started_ns < max(t.values())), None)
+        for setting, claims_ns in self._claims_ns.items():
+            if min(claims_ns.values()) < started_ns < max(claims_ns.values()):
+                return setting
+        return None
 
     def has_worked_since(self, since_ns: int) -> bool:
         """Return whether the program has written, read or committed a record since `since_ns`."""
         return max(self.progress_ns, self.reads.committed_ns) > since_ns
 
-    def unfinished(self, since_ns: int, now_ns: int, *, commits: bool = True) -> list[str]:
+    def unfinished(self, since_ns: int, now_ns: int) -> list[str]:
         """List the activities from before the fault that the program has not resumed since `since_ns`.
 
         The items are phrases such as "to write a record" and "to read orders/0". A consumer has resumed once it commits
-        a record that was written after `since_ns`. If it never commits or has no new input, it only has to fetch. If
-        `commits` is false, no commit is required: a program that wrote before the fault only has to write again, and
-        any other program only has to fetch again.
+        a record that was written after `since_ns`. If it never commits or has no new input, it only has to fetch.
         """
-        missing = []
-        judged_by_commits: set[PartitionKey] = set()
-        if commits and self._expects_commits:
-            groups = [group for group in self.groups if group.committed_topics]
-            # Ignore groups whose members had all left, unless there is no other group.
-            groups = [group for group in groups if not _has_ended(group, self.fault_ns)] or groups
-            targets = [dict(self._commit_targets(group, since_ns)) for group in groups]
-            judged_by_commits.update(*targets)
-            if not groups or any(_is_behind(*pair, since_ns) for pair in zip(groups, targets, strict=True)):
-                missing.append("to commit what it reads")
+        targets = {group: self._commit_targets(group, since_ns) for group in self._groups_that_must_commit()}
+        with_new_input = {partition for offsets in targets.values() for partition in offsets}
+        has_lost_its_groups = self._expects_commits and not targets
+        lacks_commit = has_lost_its_groups or any(_is_behind(group, targets[group], since_ns) for group in targets)
         # A commit of new input proves that the program is not just draining a buffer, so one write is enough.
-        has_written = judged_by_commits and not missing and self._writing.last_ns > since_ns
-        if self._expects_writes and not has_written and not self._writing.has_resumed(since_ns):
-            missing.insert(0, "to write a record")
-        must_fetch = self._expected_fetches if commits or not self._expects_writes else []
-        fetched = (partition for partition in must_fetch if partition not in judged_by_commits)
-        if unread := [partition for partition in fetched if not self._fetching[partition].has_resumed(since_ns)]:
-            missing.append(f"to read {_names(unread)}")
-        if unsettled := [batch for batch in self.writes.unsettled(now_ns) if batch.sent_ns[0] <= since_ns]:
-            missing.append(f"to write to {_names({batch.partition for batch in unsettled})}")
+        has_processed_new_input = bool(with_new_input) and not lacks_commit and self._writing.last_ns > since_ns
+
+        missing = []
+        if self._expects_writes and not has_processed_new_input and not self._writing.has_resumed(since_ns):
+            missing.append("to write a record")
+        if lacks_commit:
+            missing.append("to commit what it reads")
+        missing += self._unresumed_fetches(
+            [one for one in self._expected_fetches if one not in with_new_input], since_ns
+        )
+        missing += self._unsettled_writes(since_ns, now_ns)
         return missing
 
-    def _commit_targets(self, group: Group, since_ns: int) -> Iterator[tuple[PartitionKey, int]]:
-        """Yield each partition of the group with records written after `since_ns`, and the first such offset."""
-        topics = group.committed_topics
+    def unfinished_without_commits(self, since_ns: int, now_ns: int) -> list[str]:
+        """List what the program has yet to do to show that it has followed a failover, in the words of `unfinished`.
+
+        A program that wrote before the fault only has to write again, and any other program only has to fetch again.
+        """
+        missing: list[str] = []
+        if not self._expects_writes:
+            missing += self._unresumed_fetches(self._expected_fetches, since_ns)
+        elif not self._writing.has_resumed(since_ns):
+            missing.append("to write a record")
+        missing += self._unsettled_writes(since_ns, now_ns)
+        return missing
+
+    def _groups_that_must_commit(self) -> list[Group]:
+        """Return the groups that must commit again after the fault.
+
+        Example: the members of `billing` left before the fault, and `audit` goes on. Only `audit` must commit. If
+        `billing` is the only group, the program has stopped consuming, and `billing` must.
+        """
+        if not self._expects_commits:
+            return []
+        committing = [group for group in self.groups if group.committed_topics]
+        active = [group for group in committing if not _has_ended(group, self.fault_ns)]
+        return active or committing
+
+    def _unresumed_fetches(self, partitions: Iterable[PartitionKey], since_ns: int) -> Iterator[str]:
+        """Yield one phrase that names those of the partitions that are not being fetched again, if there are any."""
+        if unread := [partition for partition in partitions if not self._fetching[partition].has_resumed(since_ns)]:
+            yield f"to read {_names(unread)}"
+
+    def _unsettled_writes(self, since_ns: int, now_ns: int) -> Iterator[str]:
+        """Yield one phrase that names the partitions with a pending write from before `since_ns`, if there are any."""
+        if pending := {batch.partition for batch in self.writes.unsettled(now_ns) if batch.sent_ns[0] <= since_ns}:
+            yield f"to write to {_names(pending)}"
+
+    def _commit_targets(self, group: Group, since_ns: int) -> dict[PartitionKey, int]:
+        """Return the first offset written after `since_ns`, for each partition of the group that has such a record."""
+        topics, targets = group.committed_topics, {}
         for partition, cursor in group.cursors.items():
             offset = self.reads.first_written_after(partition, since_ns)
             if partition[0] in topics and cursor.start is not None and offset is not None:
-                yield partition, offset
+                targets[partition] = offset
+        return targets
 
 
 def _has_ended(group: Group, fault_ns: int) -> bool:
     """Return whether all members of a group had left before the fault."""
-    return bool(group.members) and group.last_ns < fault_ns and all(one.has_left for one in group.members.values())
+    return bool(group.members) and not group.has_member and group.last_ns < fault_ns
 
 
 def _is_behind(group: Group, targets: dict[PartitionKey, int], since_ns: int) -> bool:
@@ -494,10 +586,13 @@ def _is_behind(group: Group, targets: dict[PartitionKey, int], since_ns: int) ->
         for partition in targets
     }
     times_ns = [t_ns for times in commits_ns.values() for t_ns in times]
-    if not times_ns or max(times_ns) - min(times_ns) < BUSY_NS:
+    is_busy = bool(times_ns) and max(times_ns) - min(times_ns) >= BUSY_NS
+    if not is_busy:
         return bool(behind)
     # A slow consumer lags everywhere. One that catches up on some partitions and ignores others is stuck.
-    return len(behind) < len(targets) and any(not commits_ns[partition] for partition in behind)
+    has_caught_up_somewhere = len(behind) < len(targets)
+    ignores_a_partition = any(not commits_ns[partition] for partition in behind)
+    return has_caught_up_somewhere and ignores_a_partition
 
 
 def _names(partitions: Iterable[PartitionKey]) -> str:

@@ -9,14 +9,14 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from math import inf
 from typing import Final, NamedTuple
 
-from brokerdemo.durations import NS_PER_S, format_ms
-from brokerdemo.judge.advice import TIMEOUT_NS_MIN, Advice, for_their_libraries
+from brokerdemo.durations import NS_PER_MS, NS_PER_S, format_ms
+from brokerdemo.judge.advice_on_writes import TIMEOUT_NS_MIN
 from brokerdemo.judge.expectations import Comparison
 from brokerdemo.judge.history import ProgramHistory
-from brokerdemo.judge.records import RETRY_NS
+from brokerdemo.judge.records import RETRY_NS, SentBatch
+from brokerdemo.judge.suggestion import Advice, for_their_libraries
 from brokerdemo.judge.unsent_records import Downtime, explain_expiry
 from brokerdemo.kafka.request_faults import KAFKA_OUTAGE_MS
 
@@ -74,8 +74,10 @@ def advise_on_outage(outage: Outage) -> Advice | None:
     """Return the setting that made a program exit, stall or lose records in an outage, with the evidence, or None."""
     if advice := advise_on_full_buffer(outage.history, outage.output):
         return advice
-    advice = next(filter(None, (rule(outage) for rule in _RULES)), None)
-    return advice and for_their_libraries([advice], outage.history)[0]
+    for rule in _RULES:
+        if advice := rule(outage):
+            return for_their_libraries([advice], outage.history)[0]
+    return None
 
 
 def advise_on_full_buffer(history: ProgramHistory, output: str) -> Advice | None:
@@ -110,16 +112,30 @@ def _write_was_abandoned(outage: Outage) -> Advice | None:
     carries that setting, and an exit after `flush(5)` looks the same, so the advice names both. The dead broker need
     not be the leader: a write with `acks=all` also waits for a dead follower.
     """
-    history, until_ns = outage.history, outage.exited_ns or outage.ended_ns
-    writes = (one for one in history.writes.batches if outage.began_ns - TIMEOUT_NS_MIN < one.sent_ns[0] < until_ns)
-    batch = next((one for one in writes if one.acks and not 0 < one.acked_ns < (outage.exited_ns or inf)), None)
-    if batch is None or (waited_ns := until_ns - batch.sent_ns[0]) < TIMEOUT_NS_MIN:
+    until_ns = outage.ended_ns if outage.exited_ns is None else outage.exited_ns
+    # A write that was sent just before the broker died may still have been waiting for its response.
+    writes = (
+        one for one in outage.history.writes.batches if outage.began_ns - TIMEOUT_NS_MIN < one.sent_ns[0] < until_ns
+    )
+    batch = next((one for one in writes if _missed_acknowledgement(one, outage.exited_ns)), None)
+    if batch is None:
         return None
-    why = "a write to {}/{} was given up during the outage".format(*batch.partition)
-    if outage.exited_ns is not None:
-        why = "it exited when a write to {}/{} had waited for ".format(*batch.partition)
-        why += f"{waited_ns / NS_PER_S:.1f} s"
+    waited_ns = until_ns - batch.sent_ns[0]
+    if waited_ns < TIMEOUT_NS_MIN:
+        return None  # no timeout is that short
+    where = "{}/{}".format(*batch.partition)
+    if outage.exited_ns is None:
+        why = f"a write to {where} was given up during the outage"
+    else:
+        why = f"it exited when a write to {where} had waited for {waited_ns / NS_PER_S:.1f} s"
     return Advice("delivery.timeout.ms", f"{why}; a short timeout of flush() or of a future has the same effect")
+
+
+def _missed_acknowledgement(batch: SentBatch, exited_ns: int | None) -> bool:
+    """Return whether a batch was never acknowledged, or only when its program had already exited."""
+    if batch.lacks_acknowledgement:
+        return True
+    return exited_ns is not None and batch.acked_ns >= exited_ns
 
 
 def _output_expired_unsent(outage: Outage) -> Advice | None:
@@ -142,14 +158,16 @@ def _session_timeout_is_shorter(outage: Outage) -> Advice | None:
     Example: JoinGroup asks for 6 s. After 6 s without a response to a heartbeat, the consumer gives up its partitions,
     and its commit raises an exception.
     """
-    lasted_ns = min(outage.exited_ns or outage.ended_ns, outage.ended_ns) - outage.began_ns
     joins = (one for one in outage.history.sent("JoinGroup") if one.broker == outage.broker)
     join = next((one for one in joins if one.t_ns < outage.began_ns and one.session_timeout_ms), None)
-    if join is None or join.session_timeout_ms * NS_PER_S // 1000 > lasted_ns + _HEARTBEAT_NS:
+    if join is None:
+        return None  # the dead broker was not the group's coordinator
+    until_ns = outage.ended_ns if outage.exited_ns is None else min(outage.exited_ns, outage.ended_ns)
+    earliest_expiry_ns = outage.began_ns - _HEARTBEAT_NS + join.session_timeout_ms * NS_PER_MS
+    if earliest_expiry_ns > until_ns:
         return None
-    why = (
-        f"the group {join.group} had no coordinator for longer than its session of {join.session_timeout_ms / 1000:g} s"
-    )
+    session_s = join.session_timeout_ms / 1000
+    why = f"the group {join.group} had no coordinator for longer than its session of {session_s:g} s"
     return Advice("session.timeout.ms", f"{why}: raise it, or handle a failed commit and lost partitions")
 
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any, NamedTuple
 
-from brokerdemo.durations import NS_PER_MS
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.kafka.request_log_entry import LogEntry, PartitionResult, ProducerEpoch
 from brokerdemo.topic_partition import PartitionKey
 
@@ -32,6 +32,7 @@ class OffsetRanges:
     def add(self, begin: int, end: int) -> None:
         """Add the offsets in the half-open range [begin, end)."""
         if begin < end:
+            # The ranges from `first` until before `last` overlap or touch the new one, and are merged with it.
             first = bisect_left(self._ranges, begin, key=lambda one: one[1])
             last = bisect_right(self._ranges, end, key=lambda one: one[0])
             bounds = [begin, end, *chain(*self._ranges[first:last])]
@@ -39,16 +40,19 @@ class OffsetRanges:
 
     def common(self, begin: int, end: int) -> int:
         """Count the offsets in [begin, end) that are in the set."""
-        return sum(max(0, min(end, r[1]) - max(begin, r[0])) for r in self._ranges)
+        return sum(max(0, min(end, its_end) - max(begin, its_begin)) for its_begin, its_end in self._ranges)
 
     def missing(self, begin: int, end: int) -> list[Range]:
         """Return the parts of [begin, end) that are not in the set."""
         gaps = []
-        for first, last in self._ranges:
-            if first > begin and begin < end:
-                gaps.append((begin, min(first, end)))
-            begin = max(begin, last)
-        return [*gaps, (begin, end)] if begin < end else gaps
+        position = begin  # the offsets before it are accounted for
+        for its_begin, its_end in self._ranges:
+            if position < min(its_begin, end):
+                gaps.append((position, min(its_begin, end)))
+            position = max(position, its_end)
+        if position < end:
+            gaps.append((position, end))
+        return gaps
 
 
 class Commit(NamedTuple):
@@ -69,13 +73,16 @@ class Cursor:
     end: int = 0
     """The offset after the last record that the reader has fetched."""
     fetched_ns: int = 0
+    """When the reader last got a Fetch response, with or without records; or 0."""
     delivered_ns: int = 0
     """When the reader was last known to have records to process, or when it began to fetch."""
     passed: OffsetRanges = field(default_factory=OffsetRanges)
     """The offsets that the reader certainly received, because it later fetched from a higher offset."""
     received: OffsetRanges = field(default_factory=OffsetRanges)
+    """The offsets in the responses to the reader. A response may have been lost on its way."""
     commits: list[Commit] = field(default_factory=list)
     rewinds_ns: list[int] = field(default_factory=list)
+    """The times of the responses with records that the reader had been sent before."""
     rewound_by_ns: int = 0
     """The reader's longest rewind, as the time between the writes of the first and the last record that it repeats."""
     had_no_offset: bool = False
@@ -88,7 +95,7 @@ class Cursor:
         return self.commits[-1].offset if self.commits else 0
 
     def commit_of(self, offset: int) -> Commit | None:
-        """Return the first commit that covered a record."""
+        """Return the first commit that covered a record, or None. No commit covers a record before the `start`."""
         if self.start is None or offset < self.start:
             return None
         index = bisect_right(self.commits, offset, key=lambda commit: commit.offset)
@@ -97,6 +104,8 @@ class Cursor:
 
 @dataclass(slots=True)
 class Member:
+    """A member of a consumer group, from its first request until its latest. A time is 0 if it is not known."""
+
     first_ns: int
     last_ns: int = 0
     assigned_ns: int = 0
@@ -107,11 +116,15 @@ class Member:
 
 @dataclass(slots=True, eq=False)
 class Group:
+    """A consumer group, from its first request until its latest."""
+
     name: str
     first_ns: int
     last_ns: int = 0
     coordinator: int = -1
+    """The broker that has last accepted a commit or a request of a member, or -1."""
     has_joined: bool = False
+    """True if a member has joined since the history began."""
     client_ids: set[str] = field(default_factory=set)
     producer_ids: set[int] = field(default_factory=set)
     """The ids of the transactional producers that commit this group's offsets."""
@@ -124,8 +137,32 @@ class Group:
     leaves_ns: list[int] = field(default_factory=list)
 
     @property
+    def lifetime_s(self) -> float:
+        """The time from the group's first request until its latest."""
+        return (self.last_ns - self.first_ns) / NS_PER_S
+
+    @property
     def committed_topics(self) -> set[str]:
         return {topic for (topic, _), cursor in self.cursors.items() if cursor.commits}
+
+    @property
+    def has_member(self) -> bool:
+        """True if some member has not left the group. It may have died without leaving."""
+        return any(not member.has_left for member in self.members.values())
+
+    def has_started_in(self, topic: str) -> bool:
+        """Return whether the group has a start offset in some partition of a topic."""
+        return any(name == topic and cursor.start is not None for (name, _), cursor in self.cursors.items())
+
+
+class Delivery(NamedTuple):
+    """What one Fetch response has delivered from one partition."""
+
+    records: int
+    repeated: int
+    """How many of the records the reader had certainly received before."""
+    waited_since_ns: int
+    """Since when the first new record had been waiting to be read."""
 
 
 class Reads:
@@ -142,11 +179,15 @@ class Reads:
         self.out_of_range: dict[PartitionKey, int] = {}
         """The first fetch offset in each partition that got OFFSET_OUT_OF_RANGE."""
         self._ungrouped: defaultdict[tuple[str, PartitionKey], Cursor] = defaultdict(Cursor)
+        """By client id and partition: the cursor of the fetches that belong to no known group."""
         self._by_connection: dict[tuple[int, str, PartitionKey], Cursor] = {}
+        """By broker, client address and partition: the cursor to which that connection's fetches are attributed."""
         self._about_to_fetch: defaultdict[tuple[str, PartitionKey], dict[str, int]] = defaultdict(dict)
         """By client id and partition: the groups that have just requested their offset, and the offset returned."""
         self._received: defaultdict[tuple[str, PartitionKey], OffsetRanges] = defaultdict(OffsetRanges)
+        """By client id and partition: the fetched offsets, whichever group they were attributed to."""
         self._in_transaction: defaultdict[ProducerEpoch, list[LogEntry]] = defaultdict(list)
+        """The offset commits in each producer's open transaction."""
         self._written: defaultdict[PartitionKey, list[tuple[int, int]]] = defaultdict(list)
         """For each partition, the base offset and acknowledgement time of every batch, including the feed's."""
 
@@ -157,6 +198,7 @@ class Reads:
     # --- what there is to read
 
     def written(self, partition: PartitionKey, offset: int, t_ns: int) -> None:
+        """Record that the batch with this base offset was acknowledged."""
         insort(self._written[partition], (offset, t_ns))
 
     def written_ns(self, partition: PartitionKey, offset: int) -> int:
@@ -181,6 +223,7 @@ class Reads:
     # --- requests
 
     def _group(self, name: str, entry: LogEntry) -> Group:
+        """Return the group with this name, and record that it has sent a request."""
         group = self.groups.setdefault(name, Group(name, entry.asked_ns))
         group.last_ns = entry.t_ns
         group.client_ids.add(entry.client_id)
@@ -203,7 +246,7 @@ class Reads:
         elif step == "leave":
             member.has_left = True
             group.leaves_ns.append(entry.asked_ns)
-            if all(one.has_left for one in group.members.values()):
+            if not group.has_member:
                 for cursor in group.cursors.values():
                     cursor.delivered_ns = 0  # no record is waiting for a group without members
 
@@ -222,33 +265,45 @@ class Reads:
             # A commit took effect, and its coordinator died before it could log that.
             cursor.commits.append(Commit(position.offset, entry.asked_ns))
 
-    def fetched(self, entry: LogEntry, fetched: PartitionResult) -> tuple[int, int, int]:
-        """Record a fetch response for one partition.
-
-        Return the number of its records, how many of them had been fetched before, and the time since which the first
-        one had been waiting to be read.
-        """
+    def fetched(self, entry: LogEntry, fetched: PartitionResult) -> Delivery:
+        """Record a fetch response for one partition."""
         partition, offset, t_ns = fetched.key, fetched.offset, entry.t_ns
-        end, markers = fetched.next_offset or offset, fetched.markers
+        end = fetched.next_offset or offset  # an empty response has no next offset
+        has_records = end > offset
         cursor = self._cursor(entry, partition, offset)
         cursor.start = offset if cursor.start is None else min(offset, cursor.start)
+
+        # A fetch from offset 5 proves that the response with the offsets 0 to 4 has arrived. If the reader asks for
+        # offset 0 again instead, that response may have been lost, and its records are not read twice.
         for begin, received_end in cursor.received:
             if begin < offset <= received_end:
                 cursor.passed.add(begin, offset)
-        again = cursor.passed.common(offset, end) - sum(cursor.passed.common(at, at + 1) for at in markers)
-        if offset < cursor.end and end > offset:
-            cursor.rewinds_ns.append(t_ns)
-            rewound_by_ns = self.written_ns(partition, cursor.end - 1) - self.written_ns(partition, offset)
-            cursor.rewound_by_ns = max(rewound_by_ns, cursor.rewound_by_ns)
-        waited_since_ns = max(self.waiting_since_ns(partition, cursor.end) or t_ns, cursor.delivered_ns or t_ns)
-        if end > offset:
+        repeated_markers = sum(cursor.passed.common(at, at + 1) for at in fetched.markers)
+        delivery = Delivery(
+            records=end - offset - len(fetched.markers),
+            repeated=cursor.passed.common(offset, end) - repeated_markers,
+            waited_since_ns=self._waited_since_ns(cursor, partition, t_ns),
+        )
+
+        if has_records:
+            if offset < cursor.end:
+                cursor.rewinds_ns.append(t_ns)
+                rewound_by_ns = self.written_ns(partition, cursor.end - 1) - self.written_ns(partition, offset)
+                cursor.rewound_by_ns = max(rewound_by_ns, cursor.rewound_by_ns)
             self.topics.add(partition[0])
             self._received[entry.client_id, partition].add(offset, end)
             cursor.received.add(offset, end)
-        if end > offset or not cursor.delivered_ns:
+        if has_records or not cursor.delivered_ns:
             cursor.delivered_ns = t_ns
         cursor.asked, cursor.end, cursor.fetched_ns = max(offset, cursor.asked), max(end, cursor.end), t_ns
-        return end - offset - len(markers), again, waited_since_ns
+        return delivery
+
+    def _waited_since_ns(self, cursor: Cursor, partition: PartitionKey, now_ns: int) -> int:
+        """Return since when a reader's next record has existed while the reader had nothing else to do."""
+        written_ns = self.waiting_since_ns(partition, cursor.end)
+        if not written_ns or not cursor.delivered_ns:
+            return now_ns  # there is no such record, or the reader has only just begun to fetch
+        return max(written_ns, cursor.delivered_ns)
 
     def fetched_out_of_range(self, entry: LogEntry, fetched: PartitionResult) -> None:
         """Record that a consumer wanted to continue at an offset that the log does not have.
@@ -274,21 +329,30 @@ class Reads:
 
     def _cursor(self, entry: LogEntry, partition: PartitionKey, offset: int) -> Cursor:
         """Return the cursor of the consumer group, or groupless client, that most likely sent a fetch."""
-        client_id, connection = entry.client_id, (entry.broker, entry.client, partition)
-        starting = self._about_to_fetch[client_id, partition]
+        connection = entry.broker, entry.client, partition
         if connection not in self._by_connection:
-            readers = [group.cursors.get(partition) for group in self.groups.values() if client_id in group.client_ids]
-            readers.append(self._ungrouped.get((client_id, partition)))
-            continuing = [one for one in readers if one and one.fetched_ns and one.asked <= offset <= one.end]
-            if starting:
-                cursor = self.groups[max(starting, key=lambda name: starting[name] == offset)].cursors[partition]
-            else:
-                cursor = min(continuing, key=lambda one: one.fetched_ns, default=self._ungrouped[client_id, partition])
-            self._by_connection[connection] = cursor
+            self._by_connection[connection] = self._guess_reader(entry.client_id, partition, offset)
         cursor = self._by_connection[connection]
+        # The group has begun to fetch, so it is no longer a candidate for the next new connection.
+        starting = self._about_to_fetch[entry.client_id, partition]
         for name in [name for name in starting if self.groups[name].cursors[partition] is cursor]:
             del starting[name]
         return cursor
+
+    def _guess_reader(self, client_id: str, partition: PartitionKey, offset: int) -> Cursor:
+        """Return the cursor of the reader that a new connection belongs to, given its first fetch offset."""
+        # A consumer starts. Example: the groups billing and audit have just got the offsets 0 and 5, and this fetch
+        # asks for 5, so it is audit's. If no offset agrees, as after `auto.offset.reset`, the first group is taken.
+        if starting := self._about_to_fetch[client_id, partition]:
+            name = next((name for name, committed in starting.items() if committed == offset), next(iter(starting)))
+            return self.groups[name].cursors[partition]
+        # A consumer continues at a new leader. Of several at this offset, the longest silent one has lost its leader.
+        readers = [group.cursors.get(partition) for group in self.groups.values() if client_id in group.client_ids]
+        readers.append(self._ungrouped.get((client_id, partition)))
+        continuing = [one for one in readers if one and one.fetched_ns and one.asked <= offset <= one.end]
+        if continuing:
+            return min(continuing, key=lambda one: one.fetched_ns)
+        return self._ungrouped[client_id, partition]
 
     def commit_request(self, entry: LogEntry) -> None:
         """Record an offset commit. A transactional commit takes effect later, in `transaction_ended`."""
@@ -307,6 +371,7 @@ class Reads:
                 self._commit(entry, committed_ns)
 
     def _commit(self, entry: LogEntry, t_ns: int) -> None:
+        """Apply the offsets that the coordinator has accepted in a commit request. They took effect at `t_ns`."""
         group = self.groups[entry.group]
         for committed in entry.committed:
             if committed.error:
@@ -314,11 +379,7 @@ class Reads:
             partition, offset = committed.key, committed.offset
             cursor = group.cursors[partition]
             if cursor.start is None:
-                # The consumer started before the history began, or a tool is setting the group's start offset.
-                # A transactional commit comes from the producer, whose client id may differ from the consumer's.
-                readers = group.client_ids if entry.producer else [entry.client_id]
-                earlier = [self._ungrouped.get((client_id, partition)) for client_id in readers]
-                cursor.start = min([offset, *(one.start for one in earlier if one and one.start is not None)])
+                cursor.start = self._start_before_first_commit(group, entry, committed)
             group.coordinator = entry.broker
             if offset > cursor.committed:
                 cursor.commits.append(Commit(offset, t_ns))
@@ -329,13 +390,26 @@ class Reads:
             if entry.member in group.members:
                 group.members[entry.member].has_committed = True
 
+    def _start_before_first_commit(self, group: Group, entry: LogEntry, committed: PartitionResult) -> int:
+        """Return the start offset of a group that commits a partition although no fetch was attributed to it.
+
+        Example: a consumer was running before the history began, so its fetches from offset 2 seemed to have no group.
+        When it commits 5, its start is 2. If a tool sets the group's offset to 5 without fetching, the start is 5.
+        """
+        # A transactional commit comes from the producer, whose client id may differ from the consumer's.
+        client_ids = group.client_ids if entry.producer else [entry.client_id]
+        earlier = [self._ungrouped.get((client_id, committed.key)) for client_id in client_ids]
+        return min([committed.offset, *(one.start for one in earlier if one and one.start is not None)])
+
     # --- conclusions
 
     def unread_since_ns(self, partition: PartitionKey) -> int | None:
         """Return since when a record has been waiting for the idle readers of a partition, or None if no record is."""
         cursors = [cursor for key, cursor in self._by_connection.items() if key[2] == partition]
         written_ns = self.waiting_since_ns(partition, max((cursor.end for cursor in cursors), default=0))
-        return written_ns and max([written_ns, *(cursor.delivered_ns for cursor in cursors)])
+        if written_ns is None:
+            return None
+        return max([written_ns, *(cursor.delivered_ns for cursor in cursors)])
 
     def consumed_until(self, partition: PartitionKey) -> int:
         """Return the offset up to which a partition was committed or, if no group commits its topic, fetched."""
@@ -349,26 +423,34 @@ class Reads:
         A group that still has a member will have to skip the offsets before `log_start`, which retention has deleted.
         """
         cursor = group.cursors[partition]
-        if cursor.start is None or not (group.members or cursor.commits):
+        if cursor.start is None:
             return []
-        has_member = any(not member.has_left for member in group.members.values())
-        gaps = [(cursor.start, max(cursor.committed, cursor.asked, log_start if has_member else 0))]
+        if not group.members and not cursor.commits:
+            return []  # a consumer that neither joins nor commits is free to seek
+        position = max(cursor.committed, cursor.asked)
+        if group.has_member:
+            position = max(position, log_start)
+        gaps = [(cursor.start, position)]
         for client_id in group.client_ids:
             gaps = [smaller for gap in gaps for smaller in self._received[client_id, partition].missing(*gap)]
         return gaps
 
     def is_redone(self, output_topic: str, failed_ns: int) -> bool:
         """Return whether a failed write is harmless because the service rereads its input before it commits."""
-        for group in self.groups.values():
-            if group.committed_topics - {output_topic}:
-                cursors = group.cursors.values()
-                commits = [commit.t_ns for cursor in cursors for commit in cursor.commits if commit.t_ns > failed_ns]
-                rewinds = [t_ns for cursor in cursors for t_ns in cursor.rewinds_ns if t_ns > failed_ns]
-                if not commits and any(cursor.end > cursor.committed for cursor in cursors):
-                    return True
-                if commits and rewinds and min(rewinds) < min(commits):
-                    return True
-        return False
+        # A group that commits only the output topic is downstream of the write, and cannot cause it again.
+        upstream = (group for group in self.groups.values() if group.committed_topics - {output_topic})
+        return any(_rereads_before_commit(group, failed_ns) for group in upstream)
+
+
+def _rereads_before_commit(group: Group, failed_ns: int) -> bool:
+    """Return whether a group has read its input again since a write failed, or is still bound to."""
+    cursors = group.cursors.values()
+    commits_ns = [commit.t_ns for cursor in cursors for commit in cursor.commits if commit.t_ns > failed_ns]
+    if not commits_ns:
+        # Example: the service exits on the delivery error. Its next start fetches the uncommitted records again.
+        return any(cursor.end > cursor.committed for cursor in cursors)
+    # Example: the service seeks back to its committed offset, and only then commits again.
+    return any(failed_ns < t_ns < min(commits_ns) for cursor in cursors for t_ns in cursor.rewinds_ns)
 
 
 def _note_backlog(group: Group, t_ns: int) -> None:

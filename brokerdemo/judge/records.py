@@ -28,7 +28,10 @@ OWN_CLIENT_ID = "prober"
 """The client id of brokerdemo's own producers and consumers, whose requests are excluded from verdicts."""
 RETRY_NS = 2 * NS_PER_S
 """A batch that is not resent within this time was abandoned: clients back off for at most 1 s by default."""
+AT_ONCE_NS = NS_PER_S // 10
+"""Requests this close together belong to one action of a client, whose shortest backoff is 100 ms."""
 _COMMIT_MARKER = b"\0\1"
+"""The type of a control record that commits a transaction. It follows the two bytes of the version in the key."""
 
 
 def _signature(header: BatchHeader) -> Signature:
@@ -48,12 +51,17 @@ class SentBatch:
     indexes: list[int]
     """The indexes of the records that this object stands for: all of them, or only those affected by a finding."""
     sent_ns: list[int] = field(default_factory=list)
+    """When each attempt arrived at a broker."""
     error: int = 0
+    """The error code of the latest response."""
     answered_ns: int = 0
+    """When the latest response was sent, or 0 if there was none."""
     acked_ns: int = 0
+    """When the batch was first acknowledged, or 0."""
     acked_to: str = ""
     """The address of the client connection that received the most recent acknowledgement."""
     offset: int = -1
+    """The base offset in the most recent acknowledgement, or -1."""
     committed_ns: int = 0
     """When the batch's transaction was committed, or 0 if it was not."""
     restamped: list["SentBatch"] = field(default_factory=list)
@@ -65,12 +73,18 @@ class SentBatch:
 
     @property
     def ids(self) -> Counter[int]:
+        """The ids of all records in the batch. Records with the same timestamp and content have the same id."""
         return Counter(self.fields.ids)
 
     @property
     def producer(self) -> ProducerEpoch | None:
         """The producer id and epoch, or None if the producer is not idempotent."""
         return (self.fields.producer_id, self.fields.producer_epoch) if self.fields.producer_id >= 0 else None
+
+    @property
+    def lacks_acknowledgement(self) -> bool:
+        """True if the batch asks for an acknowledgement, and no broker has given one."""
+        return self.acks != 0 and not self.acked_ns
 
     @property
     def is_delivered(self) -> bool:
@@ -88,10 +102,12 @@ class SentBatch:
             return True
         is_rewritten = (header.attributes, header.record_count) != (self.fields.attributes, self.fields.records)
         if is_rewritten and header.delete_horizon_ms is not None:
+            # Compaction has put the delete horizon in the place of the base timestamp.
             return _signature(header)[:-1] == self.signature[:-1]
         return _signature(header) == self.signature and (is_rewritten or header.crc == self.fields.crc)
 
     def named_records(self) -> Iterator[TopicRecord]:
+        """Yield the records at `indexes` for a report. The request log has the start of each key, but no values."""
         for index in self.indexes:
             key = self.fields.keys[index]
             offset = self.offset + index if self.offset >= 0 else -1
@@ -131,10 +147,11 @@ class Log:
     ) -> None:
         self.start = start
         self._segments: list[tuple[bytes, list[StoredBatch]]] = []
+        """For each segment, the bytes of its complete batches, and those batches."""
         parsed = iter(previous._segments if previous else ())
         for segment in map(bytes, segments):
             prefix, batches = next(parsed, (b"", []))
-            if not segment.startswith(prefix):
+            if not segment.startswith(prefix):  # the segment was truncated, compacted or deleted
                 prefix, batches = b"", []
             new = [
                 StoredBatch(partition, header, bytes(data))
@@ -156,6 +173,7 @@ class Log:
         return batch.offset >= self.end if header is None else not batch.is_stored_as(header)
 
     def has(self, batch: SentBatch) -> bool:
+        """Return whether the log has a batch at any offset. Without an acknowledgement, its offset is not known."""
         signatures = (one.signature for one in (batch, *batch.restamped))
         return any(batch.is_stored_as(header) for one in signatures for header in self._by_signature.get(one, ()))
 
@@ -169,14 +187,18 @@ class Log:
     @cached_property
     def data_batches(self) -> list[tuple[StoredBatch, bool]]:
         """The batches except markers and aborted transactions, each with whether its transaction is still open."""
-        is_committed: dict[int, bool] = {}  # by producer id: the outcome of the next marker
+        # A transaction's marker follows its batches, so the log is read backwards.
+        next_marker_commits: dict[int, bool] = {}  # by producer id
         batches = []
         for batch in reversed(self._batches):
             header = batch.header
             if header.is_control:
-                is_committed[header.producer_id] = all((one.key or b"")[2:4] == _COMMIT_MARKER for one in batch.records)
-            elif not header.is_transactional or is_committed.get(header.producer_id, True):
-                batches.append((batch, header.is_transactional and header.producer_id not in is_committed))
+                commits = all((one.key or b"")[2:4] == _COMMIT_MARKER for one in batch.records)
+                next_marker_commits[header.producer_id] = commits
+                continue
+            is_open = header.is_transactional and header.producer_id not in next_marker_commits
+            if not header.is_transactional or is_open or next_marker_commits[header.producer_id]:
+                batches.append((batch, is_open))
         return batches[::-1]
 
     @cached_property
@@ -198,9 +220,12 @@ class Writes:
         self.partitions: set[PartitionKey] = set()
         self._by_signature: defaultdict[tuple[PartitionKey, Signature], list[SentBatch]] = defaultdict(list)
         self._by_sequence: dict[tuple[object, ...], SentBatch] = {}
+        """The first batch with each combination of partition, producer, sequence number and contents."""
         self._by_request: dict[tuple[tuple[int, str, int], PartitionKey], SentBatch] = {}
         self._by_content: defaultdict[tuple[str, int], list[SentBatch]] = defaultdict(list)
+        """By topic and content hash: the batches with such a record."""
         self._accepted_by_id: defaultdict[int, list[SentBatch]] = defaultdict(list)
+        """By record id: the acknowledged batches with that record."""
         self.last_sent_ns = 0
         self.last_acked_ns: dict[PartitionKey, int] = {}
         self._open: dict[SentBatch, None] = {}
@@ -210,29 +235,44 @@ class Writes:
     def sent(self, entry: LogEntry, fields: Batch) -> SentBatch:
         """Record a batch from a Produce request, and return it, or the original batch if this is a retry."""
         batch = SentBatch(fields[:2], entry.client_id, entry.acks or 0, fields, list(range(len(fields.ids))))
-        similar = self._by_signature[batch.partition, batch.signature]
-        equal = next((one for one in reversed(similar) if one.fields.crc == fields.crc), None)
-        if equal is None and (original := self._restamped_original(batch)) is not None:
-            original.restamped.append(batch)
-            similar.append(original)
-            equal = original
+        equal = self._equal_batch(batch)
+        # A client retries nothing with acks=0, and nothing that was acknowledged on the same connection. On another
+        # connection, it may never have received that acknowledgement.
         if equal is not None and batch.acks and equal.acked_to != entry.client:
             batch = equal
         else:
-            similar.append(batch)
-            self.batches.append(batch)
-            self.partitions.add(batch.partition)
-            for content in fields.contents:
-                self._by_content[batch.partition[0], content].append(batch)
-            if batch.acks:
-                self._open[batch] = None
-            if fields.transactional:
-                self._in_transaction[batch.producer].append(batch)
+            self._add_new(batch)
         batch.sent_ns.append(entry.t_ns)
         self.last_sent_ns = entry.t_ns
         if batch.acks:
             self._by_request[entry.request, batch.partition] = batch
         return batch
+
+    def _equal_batch(self, batch: SentBatch) -> SentBatch | None:
+        """Return the latest earlier batch with the same bytes, or the original of a restamped batch, or None.
+
+        An original is from now on also found by the signature of its restamped retry.
+        """
+        similar = self._by_signature[batch.partition, batch.signature]
+        for earlier in reversed(similar):
+            if earlier.fields.crc == batch.fields.crc:
+                return earlier
+        if (original := self._restamped_original(batch)) is not None:
+            original.restamped.append(batch)
+            similar.append(original)
+        return original
+
+    def _add_new(self, batch: SentBatch) -> None:
+        """Add a batch that is no retry to all tables."""
+        self.batches.append(batch)
+        self.partitions.add(batch.partition)
+        self._by_signature[batch.partition, batch.signature].append(batch)
+        for content in batch.fields.contents:
+            self._by_content[batch.partition[0], content].append(batch)
+        if batch.acks:
+            self._open[batch] = None
+        if batch.fields.transactional:
+            self._in_transaction[batch.producer].append(batch)
 
     def _restamped_original(self, batch: SentBatch) -> SentBatch | None:
         """Return the earlier batch that this one retries with new timestamps, as kafkajs does, or None."""
@@ -240,14 +280,16 @@ class Writes:
             return None
         key = (batch.partition, batch.producer, batch.fields.sequence, *batch.fields.contents)
         first = self._by_sequence.setdefault(key, batch)
-        if first is batch or (first.fields.transactional and first not in self._in_transaction[first.producer]):
+        if first is batch:
             return None
+        if first.fields.transactional and first not in self._in_transaction[first.producer]:
+            return None  # its transaction has ended, so the producer is reusing a sequence number for a new write
         return first
 
     def produced(self, entry: LogEntry, response: PartitionResult) -> SentBatch | None:
         """Record a Produce response for one partition. Return the batch if this is its first acknowledgement."""
         if (batch := self._by_request.get((entry.request, response.key))) is None:
-            return None
+            return None  # the request came before the history began
         batch.error, batch.answered_ns = response.error, entry.t_ns
         if not batch.error:
             batch.acked_to, batch.offset = entry.client, response.offset
@@ -274,16 +316,22 @@ class Writes:
         self.batches = [batch for batch in self.batches if not is_obsolete(batch)]
 
     def origin(self, partition: PartitionKey, header: BatchHeader) -> SentBatch | None:
-        """Return the sent batch that was stored with this header, or None if no client under test sent it."""
+        """Return the sent batch that was stored with this header, or None if no client under test sent it.
+
+        Of several identical batches, prefer the one that was acknowledged with this offset.
+        """
         return max(self._stored_as(partition, header), key=lambda one: one.offset == header.base_offset, default=None)
 
     def _stored_as(self, partition: PartitionKey, header: BatchHeader) -> list[SentBatch]:
+        """Return all sent batches that a stored batch with this header could be."""
         return [one for one in self._by_signature.get((partition, _signature(header)), ()) if one.is_stored_as(header)]
 
     def reuses_sequence(self, batch: SentBatch) -> bool:
         """Return whether an earlier batch of the same producer had the same sequence number, but other records."""
+        if batch.producer is None:
+            return False
         earlier = (one for one in self.batches if one.partition == batch.partition and one.sent_ns < batch.sent_ns)
-        return batch.producer is not None and any(one.signature[:3] == batch.signature[:3] for one in earlier)
+        return any(one.producer == batch.producer and one.fields.sequence == batch.fields.sequence for one in earlier)
 
     def unsettled(self, now_ns: int) -> list[SentBatch]:
         """Return the unacknowledged batches that their client may still retry."""
@@ -291,7 +339,9 @@ class Writes:
 
     def _is_left(self, batch: SentBatch, now_ns: int) -> bool:
         """Return whether the client has stopped retrying a batch and has since written later records."""
-        return batch.sent_ns[-1] < min(now_ns - RETRY_NS, self.last_acked_ns.get(batch.partition, 0))
+        last_attempt_ns = batch.sent_ns[-1]
+        has_written_since = last_attempt_ns < self.last_acked_ns.get(batch.partition, 0)
+        return has_written_since and last_attempt_ns < now_ns - RETRY_NS
 
     def _never_accepted(self, batch: SentBatch) -> Counter[int]:
         """Return the ids of a batch's records that no later batch has delivered.
@@ -300,10 +350,12 @@ class Writes:
         batch, so its later batches are new writes even if their records are identical.
         """
         missing = batch.ids
-        for later in {later for record_id in missing for later in self._accepted_by_id.get(record_id, ())}:
-            is_retry = later.partition == batch.partition and min(later.acked_ns, later.sent_ns[-1]) >= batch.sent_ns[0]
-            if is_retry and (batch.producer is None or later.producer != batch.producer):
-                missing -= later.ids
+        with_same_records = {other for record_id in missing for other in self._accepted_by_id.get(record_id, ())}
+        for other in with_same_records:
+            is_later = min(other.acked_ns, other.sent_ns[-1]) >= batch.sent_ns[0]
+            has_same_producer_epoch = batch.producer is not None and other.producer == batch.producer
+            if other.partition == batch.partition and is_later and not has_same_producer_epoch:
+                missing -= other.ids
         return missing
 
     # --- comparison with the logs
@@ -315,6 +367,7 @@ class Writes:
                 continue
             if 0 < batch.acked_ns <= until_ns and log.has_lost(batch):
                 yield batch
+            # With acks=0, a producer takes a batch for delivered as soon as it has sent it.
             if not batch.acks and batch.sent_ns[0] <= until_ns and not log.has(batch):
                 yield batch
 
@@ -327,18 +380,14 @@ class Writes:
         skipped = set(pending)
         yielded: defaultdict[PartitionKey, Counter[int]] = defaultdict(Counter)
         for batch in self._open:
-            if batch.partition not in logs or batch in skipped or logs[batch.partition].has(batch):
+            if batch.partition not in logs or batch in skipped:
                 continue
+            if logs[batch.partition].has(batch):
+                continue  # it was stored, and only its acknowledgement is missing
             missing = self._never_accepted(batch)
             new = missing - yielded[batch.partition]
             yielded[batch.partition] |= missing
-            rewritten = self._rewritten(batch) if new else set()
-            indexes = []
-            for index, (record_id, content) in enumerate(zip(batch.fields.ids, batch.fields.contents, strict=True)):
-                if new[record_id] > 0 and content not in rewritten:
-                    new[record_id] -= 1
-                    indexes.append(index)
-            if indexes:
+            if new and (indexes := _indexes_of(batch, new, except_contents=self._rewritten(batch))):
                 yield replace(batch, indexes=indexes)
 
     def _rewritten(self, failed: SentBatch) -> set[int]:
@@ -361,18 +410,34 @@ class Writes:
 
     def stored_twice(self, partition: PartitionKey, log: Log) -> Iterator[tuple[SentBatch, int]]:
         """Yield each batch that stored duplicates of earlier records, with the number of duplicates."""
-        unacknowledged, copies = Counter[int](), Counter[tuple[Signature, int]]()
         if partition not in self.partitions:
             return
+        copies = Counter[tuple[Signature, int]]()  # how often each batch has occurred in the log so far
+        unacknowledged = Counter[
+            int
+        ]()  # the ids of the records so far whose producer does not know that they are stored
         for stored, _ in log.data_batches:
-            header, signature = stored.header, _signature(stored.header)
-            if not (sent := self._stored_as(partition, header)):
+            header = stored.header
+            if not (writes := self._stored_as(partition, header)):
+                continue  # no client under test has sent it
+            batch, identity = writes[0], (_signature(header), header.crc)
+            copies[identity] += 1
+            # A retry byte for byte: the log has the batch more often than the program has written it.
+            if copies[identity] > len(writes):
+                yield batch, header.record_count
                 continue
-            copies[signature, header.crc] += 1
-            if copies[signature, header.crc] > len(sent):
-                yield sent[0], header.record_count
-                continue
-            if unacknowledged and (repeated := (sent[0].ids & unacknowledged).total()):
-                yield sent[0], repeated
-            if sent[0].acks and not sent[0].acked_ns:
-                unacknowledged |= sent[0].ids
+            # A retry in another batch: `a b` and `c` are stored without a response, and then `a b c e` is stored.
+            if unacknowledged and (repeated := (batch.ids & unacknowledged).total()):
+                yield batch, repeated
+            if batch.lacks_acknowledgement:
+                unacknowledged |= batch.ids
+
+
+def _indexes_of(batch: SentBatch, ids: Counter[int], except_contents: set[int]) -> list[int]:
+    """Return the indexes of a batch's records with these ids. An id that is counted once selects its first record."""
+    remaining, indexes = ids.copy(), []
+    for index, (record_id, content) in enumerate(zip(batch.fields.ids, batch.fields.contents, strict=True)):
+        if remaining[record_id] > 0 and content not in except_contents:
+            remaining[record_id] -= 1
+            indexes.append(index)
+    return indexes

@@ -87,13 +87,15 @@ def test_a_program_must_resume_only_what_it_did_regularly_before_the_fault(befor
     program = Program(f"{before} fault")
     since_ms = program.now_ms
     program.play("feed")
-    assert (program.unfinished(since_ms), program.history.was_active) == (unfinished, bool(unfinished))
+    assert program.unfinished(since_ms) == unfinished
+    assert program.history.was_active == bool(unfinished)
 
 
 @pytest.mark.parametrize("script", ["", f"{COMMITS} {WRITES} fault start"])
 def test_a_program_that_has_just_started_has_nothing_to_resume(script):
     program = Program(script)
-    assert (program.history.was_active, program.unfinished(program.now_ms)) == (False, [])
+    assert program.history.was_active is False
+    assert program.unfinished(program.now_ms) == []
 
 
 @pytest.mark.parametrize(
@@ -122,7 +124,8 @@ def test_what_a_program_has_yet_to_resume(before, after, commits, unfinished):
     program = Program(f"{before} fault")
     since_ns = program.now_ns
     program.play(f"1 {after}")
-    assert program.history.unfinished(since_ns, program.now_ns, commits=commits) == unfinished
+    list_unfinished = program.history.unfinished if commits else program.history.unfinished_without_commits
+    assert list_unfinished(since_ns, program.now_ns) == unfinished
 
 
 @pytest.mark.parametrize(
@@ -189,7 +192,8 @@ def test_a_pause_that_a_fault_caused_is_not_the_usual_one():
     program = Program(f"{WRITES} {FETCHES} fault 9000 write fetch fault")
     since_ms = program.now_ms
     program.play("1 write fetch 500 write fetch")
-    assert (program.history.was_active, program.unfinished(since_ms)) == (True, [])
+    assert program.history.was_active is True
+    assert program.unfinished(since_ms) == []
 
 
 def test_a_missing_write_is_expected_in_the_partition_of_the_last_one():
@@ -202,9 +206,13 @@ def test_a_missing_write_is_expected_in_the_partition_of_the_last_one():
 
 def test_a_program_without_requests_has_not_worked():
     history = Program("fault").history
-    assert (history.has_worked_since(0), history.last_read) == (False, None)
-    assert (history.advanced_ns, history.struck_ns, history.stopped_ns) == (0, 0, 0)
-    assert (history.writes.last_sent_ns, history.reads.assigned_ns) == (0, 0)
+    assert history.has_worked_since(0) is False
+    assert history.last_read is None
+    assert history.advanced_ns == 0
+    assert history.struck_ns == 0
+    assert history.stopped_ns == 0
+    assert history.writes.last_sent_ns == 0
+    assert history.reads.assigned_ns == 0
 
 
 def test_the_history_of_a_long_run_keeps_only_the_latest_requests():
@@ -223,7 +231,11 @@ def test_all_partitions_that_are_no_longer_read_are_named():
 def test_a_fetch_ends_the_wait_of_its_records():
     program = Program("fetch fault feed 700 fetch")
     wait = program.history.activity.longest_wait
-    assert (wait.verb, wait.partition, wait.ms, wait.client_id, wait.is_over) == ("read", ORDERS, 701, "app", True)
+    assert wait.verb == "read"
+    assert wait.partition == ORDERS
+    assert wait.ms == 701
+    assert wait.client_id == "app"
+    assert wait.is_over is True
 
 
 @pytest.mark.parametrize(
@@ -318,7 +330,8 @@ def test_the_groups_of_a_program_are_those_since_its_last_start():
     program.ask("FindCoordinator", group="mail")
     assert [group.name for group in program.history.groups] == ["audit"]
     assert program.history.group_ids == {"billing", "audit", "mail"}
-    assert (program.history.has_worked_since(program.now_ns), program.history.takeover_ns) == (False, 6000 * NS_PER_MS)
+    assert program.history.has_worked_since(program.now_ns) is False
+    assert program.history.takeover_ns == 6000 * NS_PER_MS
 
 
 def test_a_programs_own_write_to_its_input_does_not_lower_the_offset_that_it_must_commit():

@@ -1,0 +1,228 @@
+"""Advice on the longest time for which a record has waited to be written or read."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import chain
+from typing import Any, NamedTuple
+
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.judge.history import ProgramHistory, Wait
+from brokerdemo.judge.reads import Member
+from brokerdemo.judge.records import AT_ONCE_NS
+from brokerdemo.judge.suggestion import Advice
+from brokerdemo.kafka.request_log_entry import LogEntry
+
+SILENCE_NS = NS_PER_S
+"""Delays shorter than this, such as in finding a new leader, are too small to give advice about."""
+IDLE_SCAN_NS = 300 * NS_PER_MS
+"""A reconnection that takes longer than this is attributed to librdkafka's search for a broker once a second.
+
+An ordinary retry would have come sooner.
+"""
+_SILENT_FAULTS = ("pause", "cut")
+"""The faults that leave a broker's connections open."""
+_SETUP_REQUESTS = ("ApiVersions", "Metadata", "InitProducerId")
+"""The requests that a client sends to any broker, so they do not show which brokers it works with."""
+
+Event = Mapping[str, Any]
+
+
+def on_wait(wait: Wait, history: ProgramHistory, events: Sequence[Event]) -> Advice | None:
+    """Return the advice of the first rule that explains a wait, or None."""
+    rules = chain(_open_transaction(wait, history), _dead_member(wait, history), _late_failover(wait, history, events))
+    return next(rules, None)
+
+
+def _open_transaction(wait: Wait, history: ProgramHistory) -> Iterator[Advice]:
+    """Yield advice if a consumer spent most of the wait asking for offsets that an open transaction had locked.
+
+    Example: an instance is killed after it has sent its offsets to a transaction. Its successor has another
+    `transactional.id`, and gets UNSTABLE_OFFSET_COMMIT until that transaction times out.
+    """
+    rejected = [entry for entry in history.requests if entry.locked_groups and entry.t_ns > wait.begin_ns]
+    if not rejected:
+        return
+    locked_ns = rejected[-1].t_ns - rejected[0].t_ns
+    if locked_ns > max(SILENCE_NS, (wait.end_ns - wait.begin_ns) / 2):
+        yield Advice(
+            "transaction.timeout.ms",
+            f"the group {rejected[0].locked_groups[0]} got UNSTABLE_OFFSET_COMMIT for {locked_ns / NS_PER_S:.1f} s, "
+            "because another instance had left a transaction open; reusing its transactional.id aborts that at once",
+        )
+
+
+def _dead_member(wait: Wait, history: ProgramHistory) -> Iterator[Advice]:
+    """Yield advice if the wait ended when the session of a dead group member expired.
+
+    Example: a consumer with a session of 6 s is killed. The coordinator holds its successor's JoinGroup for those 6 s.
+    """
+    for join in (entry for entry in history.requests if entry.step == "join"):
+        overlap_ns = min(join.t_ns, wait.end_ns) - max(join.arrived_ns, wait.begin_ns)
+        if overlap_ns < SILENCE_NS:
+            continue
+        for member in history.reads.groups[join.group].members.values():
+            if _has_held_up(member, join):
+                yield Advice(
+                    "session.timeout.ms",
+                    f"the group {join.group} waited {overlap_ns / NS_PER_S:.1f} s for a member that had ended "
+                    f"without leaving it, until its session of {member.session_timeout_ns / NS_PER_S:g} s expired",
+                )
+
+
+def _has_held_up(member: Member, join: LogEntry) -> bool:
+    """Return whether a member fell silent before a join, and the join was answered when its session expired."""
+    if member.has_left or member.last_ns >= join.asked_ns:
+        return False
+    expired_ns = member.last_ns + member.session_timeout_ns
+    return abs(join.t_ns - expired_ns) < SILENCE_NS
+
+
+# --- a client that is slow to follow a failover
+
+
+class _Failover(NamedTuple):
+    """A change of leader that a client had to follow."""
+
+    fault: Event
+    """The fault of the broker that the client had been using."""
+    leader: int
+    begin_ns: int
+    """When the new leader was ready, and the client had a record to write or to read."""
+    end_ns: int
+    """When the client first asked the new leader for the partition."""
+
+    @property
+    def delay_ns(self) -> int:
+        return self.end_ns - self.begin_ns
+
+    def requests_during(self, requests: Sequence[LogEntry]) -> list[LogEntry]:
+        return [entry for entry in requests if self.begin_ns < entry.arrived_ns <= self.end_ns]
+
+
+def _late_failover(wait: Wait, history: ProgramHistory, events: Sequence[Event]) -> Iterator[Advice]:
+    """Yield advice on why a client was slow to contact a partition's new leader after a failover."""
+    if wait.client_id is None:
+        return
+    requests = [entry for entry in history.requests if entry.client_id == wait.client_id]
+    if (failover := _failover_during(wait, requests, events)) is None:
+        return
+    if failover.fault["kind"] in _SILENT_FAULTS:
+        cause = _waited_for_silent_broker(failover, events)
+    elif wait.verb != "write":
+        return  # a consumer may have been busy
+    elif history.library(wait.client_id).name == "librdkafka" and _had_one_connection(failover, requests):
+        why = f"its only connection was to broker {failover.fault['broker']}"
+        cause = Advice("enable.sparse.connections=false", f"{why}, and librdkafka looks for another once a second")
+    else:
+        cause = _kept_stale_metadata(failover, requests) or _reconnected_late(failover, requests, events)
+    if cause is not None:
+        (topic, number), late_s = wait.partition, failover.delay_ns / NS_PER_S
+        delay = f"{topic}/{number} had a new leader for {late_s:.1f} s before the program asked it"
+        yield Advice(cause.setting, f"{delay}: {cause.why}")
+
+
+def _failover_during(wait: Wait, requests: Sequence[LogEntry], events: Sequence[Event]) -> _Failover | None:
+    """Return the failover that a client waited for, or None if the broker that it was using has not failed.
+
+    Example: a producer writes to broker 1, which is paused. Broker 2 is elected, and gets the producer's next write
+    only 5 s later. The failover spans those 5 s. `requests` are those of the client that waited.
+    """
+    election, faults = _last_election(wait, events), _broker_faults(events)
+    if election is None or not faults:
+        return None
+    if election["t_ns"] < faults[0]["t_ns"]:
+        return None  # no fault has caused this election, such as the first one of a new topic
+    new_leader, begin_ns = election["broker"], max(election["t_ns"], wait.begin_ns)
+
+    attempts = [entry for entry in requests if _is_attempt_to_end(wait, entry)]
+    before_election = [entry for entry in attempts if entry.t_ns < election["t_ns"]]
+    if not before_election:
+        return None
+    old_leader = before_election[-1].broker
+    its_faults = [fault for fault in faults if fault["broker"] == old_leader and fault["t_ns"] < begin_ns]
+    if not its_faults:
+        return None
+
+    at_new_leader = [entry for entry in attempts if entry.broker == new_leader and entry.t_ns >= begin_ns]
+    end_ns = min(at_new_leader[0].arrived_ns, wait.end_ns) if at_new_leader else wait.end_ns
+    # A request may have arrived before `begin_ns`, and have been answered after it. The client was not late then.
+    return _Failover(its_faults[-1], new_leader, begin_ns, max(begin_ns, end_ns))
+
+
+def _last_election(wait: Wait, events: Sequence[Event]) -> Event | None:
+    """Return the last start of a leader of the wait's partition before the wait ended."""
+    for event in reversed(events):
+        is_in_time = event["event"] == "leader_started" and event["t_ns"] < wait.end_ns
+        if is_in_time and (event["topic"], event["partition"]) == wait.partition:
+            return event
+    return None
+
+
+def _is_attempt_to_end(wait: Wait, entry: LogEntry) -> bool:
+    """Return whether a request writes or fetches the partition that a record was waiting for."""
+    if wait.verb == "write":
+        return any(batch[:2] == wait.partition for batch in entry.batches)
+    return any(fetched.key == wait.partition for fetched in entry.fetched)
+
+
+def _broker_faults(events: Sequence[Event]) -> list[Event]:
+    return [event for event in events if event["event"] == "fault_injected" and "broker" in event]
+
+
+def _waited_for_silent_broker(failover: _Failover, events: Sequence[Event]) -> Advice | None:
+    """Blame `request.timeout.ms` if the old leader stayed paused or cut off, so that only a timeout ended the wait.
+
+    A broker that is healed after half a second responds by itself, so it does not explain a delay of 5 s.
+    """
+    fault = failover.fault
+    healed_ns = [one["t_ns"] for one in events if one["event"] == "fault_healed" and one["fault"] == fault["fault"]]
+    silent_until_ns = min(healed_ns[0], failover.end_ns) if healed_ns else failover.end_ns
+    if silent_until_ns - failover.begin_ns <= SILENCE_NS:
+        return None
+    return Advice("request.timeout.ms", f"it waited for a response from broker {fault['broker']}, which was silent")
+
+
+def _kept_stale_metadata(failover: _Failover, requests: Sequence[LogEntry]) -> Advice | None:
+    """Blame `metadata.max.age.ms` if writes were rejected, and the client asked for metadata only at the very end.
+
+    Example: a write gets NOT_LEADER_OR_FOLLOWER. The client sends Metadata after 3.95 s, and succeeds 50 ms later.
+    """
+    if failover.delay_ns <= SILENCE_NS:
+        return None
+    during = failover.requests_during(requests)
+    rejected = [entry for entry in during if any(one.error for one in entry.produced)]
+    has_asked_earlier = any(one.api == "Metadata" and one.t_ns <= failover.end_ns - AT_ONCE_NS for one in during)
+    if not rejected or has_asked_earlier:
+        return None
+    return Advice("metadata.max.age.ms", f"{len(rejected)} writes were rejected, and it did not ask for metadata")
+
+
+def _reconnected_late(failover: _Failover, requests: Sequence[LogEntry], events: Sequence[Event]) -> Advice | None:
+    """Blame `reconnect.backoff.max.ms` if the new leader had been down itself, and the client was slow to reconnect.
+
+    Example: broker 2 is killed and restarted, and then takes over from broker 1. It hears from the client 5 s later.
+    """
+    leader = failover.leader
+    if not any(one["broker"] == leader and one["kind"] not in _SILENT_FAULTS for one in _broker_faults(events)):
+        return None
+    contacts_ns = [entry.arrived_ns for entry in failover.requests_during(requests) if entry.broker == leader]
+    if min(contacts_ns, default=failover.end_ns) - failover.begin_ns <= SILENCE_NS:
+        return None
+    return Advice("reconnect.backoff.max.ms", f"it had not reconnected since broker {leader} was down")
+
+
+def _had_one_connection(failover: _Failover, requests: Sequence[LogEntry]) -> bool:
+    """Return whether a client used only the failed broker, and was then silent until it opened a new connection.
+
+    Example: librdkafka writes only to broker 1, which is killed. Its next request is ApiVersions, with which every
+    connection begins, to broker 2 after 800 ms.
+    """
+    if failover.delay_ns <= IDLE_SCAN_NS:
+        return False
+    failed_broker, failed_ns = failover.fault["broker"], failover.fault["t_ns"]
+    used = {entry.broker for entry in requests if entry.t_ns < failed_ns and entry.api not in _SETUP_REQUESTS}
+    if used != {failed_broker}:
+        return False
+    following = next((entry for entry in requests if entry.t_ns > failed_ns and entry.broker != failed_broker), None)
+    if following is None or following.api != "ApiVersions":
+        return False
+    return following.t_ns - failover.begin_ns > IDLE_SCAN_NS

@@ -1,0 +1,190 @@
+"""Advice on records that a producer has sent, and that are missing from the log."""
+
+from collections import Counter
+from collections.abc import Iterator
+from math import inf
+
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.judge.findings import records_were
+from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.judge.records import SentBatch
+from brokerdemo.judge.suggestion import Advice
+from brokerdemo.kafka.api.produce import ACKS_ALL
+from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.plurals import plural
+
+PROMPT_NS = NS_PER_S
+"""A response that comes within this time of a record's creation is taken to have reached the client in time."""
+TIMEOUT_NS_MIN = 500 * NS_PER_MS
+"""A record that is given up sooner than this has run out of retries, not of time."""
+RECORDS_FOR_A_PATTERN = 20
+"""How many abandoned records it takes to conclude from their equal numbers of attempts that `retries` ran out.
+
+Fewer records may just have been written at about the same time, so that they also timed out together.
+"""
+
+
+def on_lost_batches(lost: list[SentBatch], history: ProgramHistory) -> Iterator[Advice]:
+    """Yield advice on batches that the producer took for delivered, and that the log lacks."""
+    # Example: a leader acknowledges a batch with acks=1, and dies before a follower has fetched it.
+    if weak := [batch for batch in lost if batch.acks != ACKS_ALL]:
+        awaited = "replication" if weak[0].acks else "an acknowledgement"
+        yield Advice("acks=all", f"{_were(weak)} sent with acks={weak[0].acks}, which does not wait for {awaited}")
+    # Example: librdkafka aborts a transaction, and gives its next batch the sequence number of an aborted one.
+    if reused := [batch for batch in lost if batch.acks == ACKS_ALL and history.writes.reuses_sequence(batch)]:
+        yield Advice(
+            "",
+            f"{_were(reused)} sent in a batch with the sequence number {reused[0].fields.sequence} of an earlier "
+            "one, so the broker took it for a retry, as Apache Kafka does. This is a bug of the client library",
+        )
+
+
+def on_abandoned_batches(batches: list[SentBatch], history: ProgramHistory) -> Iterator[Advice]:
+    """Yield at most one piece of advice on why a producer has stopped retrying these batches."""
+    if not batches:
+        return
+    abandoned = _Abandoned(batches, history)
+    if abandoned.error and not abandoned.error.retriable:
+        yield _on_fatal_error(abandoned)
+    elif history.stopped_ns:
+        return  # after SIGTERM, the program may have exited before its retries or its timeout ran out
+    elif _never_retries(abandoned):
+        yield _on_missing_retry(abandoned)
+    else:
+        yield _on_retries_or_timeout(abandoned)
+
+
+class _Abandoned:
+    """What the requests show about the batches that a producer gave up."""
+
+    def __init__(self, batches: list[SentBatch], history: ProgramHistory) -> None:
+        assert batches
+        self.batches = batches
+        self.history = history
+        self.most_sent = max(batches, key=lambda batch: len(batch.sent_ns))
+        """The batch with the most attempts. It stands for all, because it shows best how long the producer tries."""
+        self.error = ErrorCode(self.most_sent.error)  # type: ignore[call-arg]
+        """The error in the last response to `most_sent`. It is false if there was no response."""
+        self.records_by_attempts = _count_records_by_attempts(batches, history)
+        self.most_attempts = max(self.records_by_attempts, default=0)
+
+    @property
+    def failed_after_ns(self) -> float:
+        """The age of `most_sent` when its last attempt failed; infinite if the requests do not show that moment.
+
+        A paused broker logs a request only when it resumes, so only this age shows that a response was late.
+        """
+        batch = self.most_sent
+        if batch.answered_ns:
+            return batch.answered_ns - self.history.wanted_ns(batch)
+        # Without a response, the producer had moved on by the time of the partition's next acknowledgement.
+        acks_ns = [one.acked_ns for one in self.history.writes.batches if one.partition == batch.partition]
+        moved_on_ns = min((t_ns for t_ns in acks_ns if t_ns > batch.sent_ns[-1]), default=inf)
+        return moved_on_ns - self.history.wanted_ns(batch)
+
+    @property
+    def last_response(self) -> str:
+        """The last response as the client saw it. The late error of a single attempt came after its timeout."""
+        was_retried = len(self.most_sent.sent_ns) > 1
+        if self.error and (was_retried or self.failed_after_ns < PROMPT_NS):
+            return self.error.name
+        return "no response in time"
+
+
+def _on_fatal_error(abandoned: _Abandoned) -> Advice:
+    """Tell the user to handle an error that no setting helps with, such as MESSAGE_TOO_LARGE."""
+    rejected = [batch for batch in abandoned.batches if batch.error == abandoned.error]
+    why = f"{_were(rejected)} rejected with {abandoned.error.name}, which no retry fixes"
+    return Advice("", f"{why}: handle delivery errors")
+
+
+def _never_retries(abandoned: _Abandoned) -> bool:
+    """Return whether nothing shows that the program can retry a write at all.
+
+    Example: with `retries=0`, a batch gets NOT_LEADER_OR_FOLLOWER and is never sent again, and neither is any other.
+    """
+    if abandoned.most_attempts != 1:
+        return False
+    return all(_attempts_proved(batch) == 1 for batch in abandoned.history.writes.batches)
+
+
+def _on_missing_retry(abandoned: _Abandoned) -> Advice:
+    """Blame `retries` if the only attempt failed promptly. After a long wait, a timeout may have expired instead."""
+    were = _were(abandoned.batches)
+    if abandoned.failed_after_ns >= PROMPT_NS:
+        return Advice("", f"{were} not retried after a timeout: check retries and delivery.timeout.ms")
+    failure = abandoned.error.name if abandoned.error else "a lost response"
+    return Advice("retries", f"{were} not retried after {failure}")
+
+
+def _on_retries_or_timeout(abandoned: _Abandoned) -> Advice:
+    """Blame the likelier one of `retries` and `delivery.timeout.ms`, and mention the other if it fits too.
+
+    No request carries either setting, so they are told apart by the number and the times of the attempts.
+    """
+    at_most = "at most " if len(abandoned.records_by_attempts) > 1 else ""
+    attempts = f"{at_most}{plural(abandoned.most_attempts, 'attempt')}"
+    why = f"{_were(abandoned.batches)} given up after {attempts}, with {abandoned.last_response}"
+
+    def hedged(likely: str, other: str) -> Advice:
+        library = abandoned.history.library(abandoned.most_sent.client_id)
+        if library.setting(likely) == library.setting(other):  # sarama has `Producer.Retry.Max` for both
+            return Advice(likely, why)
+        return Advice(likely, f"{why}; a low value of {library.setting(other)} has the same effect")
+
+    # Example: a batch is sent twice, and gets no response either time.
+    if not abandoned.error or not _have_equal_attempts(abandoned):
+        return Advice("delivery.timeout.ms", why)
+    # Example: an idempotent producer sends a batch once, gets NOT_LEADER_OR_FOLLOWER, and times out before it has
+    # found the new leader.
+    if _had_retries_left(abandoned):
+        return hedged("delivery.timeout.ms", "retries")
+    # Example: a batch is rejected twice within a few milliseconds.
+    if abandoned.failed_after_ns < TIMEOUT_NS_MIN:
+        return Advice("retries", why)
+    # Example: two batches are each rejected twice within 1.2 s. So few can have equal attempts by chance.
+    if len(abandoned.batches) <= 2:
+        return hedged("delivery.timeout.ms", "retries")
+    if abandoned.records_by_attempts.total() < RECORDS_FOR_A_PATTERN:
+        return hedged("retries", "delivery.timeout.ms")
+    return Advice("retries", why)
+
+
+def _have_equal_attempts(abandoned: _Abandoned) -> bool:
+    """Return whether more than 80% of the records had the highest number of attempts.
+
+    A limit on retries gives each record the same number of attempts. A timeout leaves fewer to those that queued.
+    """
+    records = abandoned.records_by_attempts
+    return records[abandoned.most_attempts] > 0.8 * records.total()
+
+
+def _had_retries_left(abandoned: _Abandoned) -> bool:
+    """Return whether the same client has shown that its settings allow more attempts than these records had."""
+    client_id = abandoned.most_sent.client_id
+    own_batches = (batch for batch in abandoned.history.writes.batches if batch.client_id == client_id)
+    return abandoned.most_attempts < max(map(_attempts_proved, own_batches))
+
+
+def _attempts_proved(batch: SentBatch) -> int:
+    """Return how many attempts the settings of a batch's producer allow at least."""
+    if batch.producer is not None:
+        return max(2, len(batch.sent_ns))  # most libraries require retries for idempotence
+    return len(batch.sent_ns)
+
+
+def _count_records_by_attempts(batches: list[SentBatch], history: ProgramHistory) -> Counter[int]:
+    """Count the records of these batches by how often they were sent: `{2: 5}` means five records, each sent twice.
+
+    A client may move a record into another batch when it retries, so the attempts of all batches count.
+    """
+    attempts_by_id: Counter[int] = Counter()
+    for batch in history.writes.batches:
+        for record_id in set(batch.fields.ids):
+            attempts_by_id[record_id] += len(batch.sent_ns)
+    return Counter(attempts_by_id[batch.fields.ids[index]] for batch in batches for index in batch.indexes)
+
+
+def _were(batches: list[SentBatch]) -> str:
+    """Return the start of a sentence about the records of these batches, such as `3 records were`."""
+    return records_were(sum(batch.records for batch in batches))
