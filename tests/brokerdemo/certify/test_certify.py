@@ -40,7 +40,8 @@ def certify(program: Path, *options: str) -> tuple[int, dict[str, Any]]:
 def test_a_careful_program_survives(careful: Path) -> None:
     careful.write_text(careful.read_text() + 'print("billing ended")\n')
     code, found = certify(careful, "--fault=stop_program", "--fault=kill_leader", "--fault=second_instance")
-    assert (code, found["survived"]) == (0, True), found
+    assert code == 0, found
+    assert found["survived"] is True, found
     stopped, killed, _joined = found["faults"]
     assert found["warnings"] == [], "the example must work on Apache Kafka"
     assert killed["read"] > 0
@@ -66,7 +67,10 @@ def test_a_static_member_that_seeks_to_the_end_and_quits_on_errors_fails_for_bot
     careful.write_text(text.replace('["orders"])', f'["orders"], on_assign={seek})'))
     code, found = certify(careful, "--fault=kill_program", "--fault=second_instance", "--fault=kill_two_brokers")
     killed, quit_ = found["faults"]
-    assert (code, killed["survived"], quit_["survived"], quit_["exit_code"]) == (10, False, False, 0), found
+    assert code == 10, found
+    assert killed["survived"] is False, found
+    assert quit_["survived"] is False, found
+    assert quit_["exit_code"] == 0, found
     assert "do not seek to the end" in killed["advice"][0]["why"]
     assert "group.instance.id=only" in found["skipped_faults"][0]["why"]
     assert "a service must keep running" in quit_["notes"][0]
@@ -76,7 +80,9 @@ def test_a_crash_is_reported_with_its_output_and_nothing_is_lost(careful: Path) 
     careful.write_text(careful.read_text().replace("print(message.value())", "sys.exit('not JSON')"))
     code, found = certify(careful, "--topic", "invoices", "--expect", "invoices=orders")
     (crashed,) = found["faults"]
-    assert (code, crashed["gone"], crashed["advice"]) == (10, 0, [])
+    assert code == 10
+    assert crashed["gone"] == 0
+    assert crashed["advice"] == []
     assert crashed["notes"][0].startswith("it crashed")
     assert "not JSON" in "".join(crashed["notes"])
 
@@ -86,7 +92,8 @@ def test_a_crash_is_reported_with_its_output_and_nothing_is_lost(careful: Path) 
 )
 def test_the_check_decides_the_verdict_and_the_junit_file(careful: Path, tmp_path: Path, check: str, code: int) -> None:
     result = certify(careful, "--fault=stop_program", "--check", check, "--junit", str(tmp_path / "junit.xml"))
-    assert (result[0], result[1]["verdict"]) == (code, "failed" if code else "passed")
+    assert result[0] == code
+    assert result[1]["verdict"] == ("failed" if code else "passed")
     failures = [one.get("message") for one in ElementTree.parse(tmp_path / "junit.xml").iter("failure")]
     assert failures == ["the check failed: a row is missing"] * bool(code)
 

@@ -33,9 +33,14 @@ OUTCOMES = {
 def test_json_and_junit_agree_with_the_verdict_on_a_fault(name, verdict, junit, notes):
     outcome = OUTCOMES[name]
     report = outcome.as_json()
-    assert (outcome.verdict, report["fault"], report["notes"]) == (verdict, outcome.fault, notes)
-    assert (report["exit_code"], report["gone"], outcome.warnings) == (None, 0, [])
-    assert (report["survived"], report["judged"]) == (verdict == "passed", verdict != "not judged")
+    assert outcome.verdict == verdict
+    assert report["fault"] == outcome.fault
+    assert report["notes"] == notes
+    assert report["exit_code"] is None
+    assert report["gone"] == 0
+    assert outcome.warnings == []
+    assert report["survived"] == (verdict == "passed")
+    assert report["judged"] == (verdict != "not judged")
     assert tuple(outcome.as_junit())[:4] == (outcome.fault, junit, "".join(notes[:1]), "\n".join(notes))
 
 

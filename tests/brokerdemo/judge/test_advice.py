@@ -3,7 +3,7 @@
 import pytest
 
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.judge.advice import advise, advise_on_symptoms, portability_warnings
+from brokerdemo.judge.advice import Advice, advise, advise_on_symptoms, portability_warnings
 from brokerdemo.judge.findings import Findings
 from brokerdemo.judge.history import Activity, Wait
 from brokerdemo.judge.matching import TopicRecord
@@ -23,6 +23,7 @@ def clients():
 
 @pytest.fixture
 def billing(clients):
+    """A service that must write an invoice for each order, and has fetched ten orders."""
     clients.expect()
     clients.feed(*range(100, 110))
     clients.join()
@@ -31,66 +32,94 @@ def billing(clients):
 
 
 def advice(clients):
+    """Run the judge, and return its advice as text. The settings alone are then in `clients.settings`."""
     clients.findings()
     return clients.advice
 
 
-@pytest.mark.parametrize(
-    ("software", "errors", "pause_ms", "header", "expected"),
-    [
-        ("", [NOT_LEADER], 0, None, "retries: 1 record was not retried after NOT_LEADER_OR_FOLLOWER"),
-        (
-            "",
-            [NOT_LEADER],
-            0,
-            IDEMPOTENT,
-            "delivery.timeout.ms: {} 1 attempt, with NOT_LEADER_OR_FOLLOWER; {}retries{}",
-        ),
-        ("", [NOT_LEADER] * 2, 0, None, "retries: {} 2 attempts, with NOT_LEADER_OR_FOLLOWER"),
-        ("", [None] * 2, 0, None, "delivery.timeout.ms: {} 2 attempts, with no response in time"),
-        (
-            "",
-            [NOT_LEADER],
-            2000,
-            IDEMPOTENT,
-            "delivery.timeout.ms: {} 1 attempt, with no response in time; {}retries{}",
-        ),
-        ("sarama 1.6", [NOT_LEADER] * 2, 600, None, "Producer.Retry.Max: {} 2 attempts, with NOT_LEADER_OR_FOLLOWER"),
-        (
-            "kgo 1.6",
-            [6, 6],
-            600,
-            None,
-            "RecordDeliveryTimeout: {} 2 attempts, with NOT_LEADER_OR_FOLLOWER; {}RecordRetries{}",
-        ),
-    ],
-)
-def test_the_attempts_at_an_abandoned_write_are_quoted(clients, software, errors, pause_ms, header, expected):
-    clients.software = software
-    for error in errors:
+# --- abandoned writes
+
+
+def abandon(clients, responses, *, pause_ms=0, header=None):
+    """Send one record once for each response, after a pause each time. None stands for no response."""
+    for error in responses:
         clients.now_ms += pause_ms
         clients.write("invoices", "a", made_ms=100_000, error=error, header=header)
-    assert advice(clients) == expected.format("1 record was given up after", "a low value of ", " has the same effect")
+
+
+def test_a_producer_that_never_retries_is_told_so(clients):
+    abandon(clients, [NOT_LEADER])
+    assert advice(clients) == "retries: 1 record was not retried after NOT_LEADER_OR_FOLLOWER"
+
+
+def test_an_idempotent_producer_has_retries_so_a_single_attempt_points_to_the_timeout(clients):
+    abandon(clients, [NOT_LEADER], header=IDEMPOTENT)
+    assert advice(clients) == (
+        "delivery.timeout.ms: 1 record was given up after 1 attempt, with NOT_LEADER_OR_FOLLOWER; "
+        "a low value of retries has the same effect"
+    )
+
+
+def test_a_record_that_is_given_up_at_once_has_run_out_of_retries(clients):
+    abandon(clients, [NOT_LEADER, NOT_LEADER])
+    assert advice(clients) == "retries: 1 record was given up after 2 attempts, with NOT_LEADER_OR_FOLLOWER"
+
+
+def test_attempts_without_a_response_point_to_the_timeout(clients):
+    abandon(clients, [None, None])
+    assert advice(clients) == "delivery.timeout.ms: 1 record was given up after 2 attempts, with no response in time"
+
+
+def test_a_late_error_is_not_quoted_because_the_client_had_given_up_before(clients):
+    abandon(clients, [NOT_LEADER], pause_ms=2000, header=IDEMPOTENT)
+    assert advice(clients) == (
+        "delivery.timeout.ms: 1 record was given up after 1 attempt, with no response in time; "
+        "a low value of retries has the same effect"
+    )
+
+
+def test_a_library_with_one_setting_for_retries_and_timeout_gets_no_alternative(clients):
+    clients.software = "sarama 1.6"
+    abandon(clients, [NOT_LEADER, NOT_LEADER], pause_ms=600)
+    assert advice(clients) == "Producer.Retry.Max: 1 record was given up after 2 attempts, with NOT_LEADER_OR_FOLLOWER"
+
+
+def test_the_alternative_setting_is_translated_too(clients):
+    clients.software = "kgo 1.6"
+    abandon(clients, [NOT_LEADER, NOT_LEADER], pause_ms=600)
+    assert advice(clients) == (
+        "RecordDeliveryTimeout: 1 record was given up after 2 attempts, with NOT_LEADER_OR_FOLLOWER; "
+        "a low value of RecordRetries has the same effect"
+    )
+
+
+def test_records_with_different_numbers_of_attempts_are_quoted_with_the_highest(clients):
+    abandon(clients, [NOT_LEADER, NOT_LEADER])
+    clients.write("invoices", "b", error=NOT_LEADER)
+    assert "2 records were given up after at most 2 attempts," in advice(clients)
 
 
 @pytest.mark.parametrize(
-    ("attempts", "pause_ms", "setting"),
+    ("attempts", "pause_ms", "setting", "is_hedged"),
     [
-        ([2] * 5 + [1], 0, "retries"),
-        ([2] * 4 + [1], 0, "delivery.timeout.ms"),
-        ([2] * 3, 600, "retries"),
-        ([2] * 19, 600, "retries"),
-        ([2] * 20, 600, "retries"),
-        ([2] * 2, 600, "delivery.timeout.ms"),
+        pytest.param([2] * 5 + [1], 0, "retries", False, id="five of six are equal"),
+        pytest.param([2] * 4 + [1], 0, "delivery.timeout.ms", False, id="only four of five are equal"),
+        pytest.param([2] * 2, 600, "delivery.timeout.ms", True, id="2 slow records"),
+        pytest.param([2] * 3, 600, "retries", True, id="3 slow records"),
+        pytest.param([2] * 19, 600, "retries", True, id="19 slow records"),
+        pytest.param([2] * 20, 600, "retries", False, id="20 slow records"),
     ],
 )
-def test_retries_are_blamed_if_enough_records_had_the_same_number_of_attempts(clients, attempts, pause_ms, setting):
+def test_retries_are_blamed_if_enough_records_had_the_same_number_of_attempts(
+    clients, attempts, pause_ms, setting, is_hedged
+):
     for value, count in enumerate(attempts):
         for _ in range(count):
             clients.now_ms += pause_ms
             clients.write("invoices", value, made_ms=100_000, error=NOT_LEADER)
     text = advice(clients)
-    assert (text.startswith(f"{setting}: "), "same effect" in text) == (True, pause_ms > 0 and len(attempts) < 20)
+    assert text.startswith(f"{setting}: ")
+    assert ("has the same effect" in text) is is_hedged
 
 
 @pytest.mark.parametrize(
@@ -113,6 +142,32 @@ def test_retries_are_not_blamed_if_the_producer_has_sent_another_batch_more_ofte
     assert advice(clients).startswith(f"{setting}: 1 record was given up after 2 attempts")
 
 
+def test_only_the_records_with_an_error_are_said_to_be_rejected_with_it(clients):
+    clients.write("invoices", "a", error=MESSAGE_TOO_LARGE)
+    clients.write("invoices", "b", "c", error=NOT_ENOUGH_REPLICAS)
+    clients.findings()
+    assert clients.advice.startswith("1 record was rejected with MESSAGE_TOO_LARGE")
+
+
+@pytest.mark.parametrize(("batches", "is_ambiguous"), [(2, True), (3, False)])
+def test_equally_many_attempts_prove_a_limit_on_retries_only_in_more_than_two_batches(clients, batches, is_ambiguous):
+    for batch in range(batches):
+        made_ms = clients.now_ms
+        for _ in range(2):
+            clients.now_ms += 600
+            clients.write("invoices", *range(10 * batch, 10 * batch + 10), made_ms=made_ms, error=NOT_LEADER)
+    assert ("same effect" in advice(clients)) is is_ambiguous
+
+
+# --- lost writes
+
+
+def test_a_write_without_acks_is_lost_because_nothing_was_awaited(clients):
+    clients.write("invoices", "a", acks=0, stored=False)
+    clients.findings()
+    assert clients.advice.endswith("acks=0, which does not wait for an acknowledgement")
+
+
 def test_a_reused_sequence_number_has_no_setting(clients):
     clients.write("invoices", "aborted", header=TRANSACTION)
     clients.write("invoices", "committed", header=TRANSACTION, stored=False)
@@ -124,6 +179,9 @@ def test_a_setting_is_translated_only_if_the_program_has_one_known_library(clien
     clients.ask("Metadata", client_id="other", software=other)
     clients.write("invoices", "a", acks=1, stored=False, software="sarama 1.6")
     assert ("(in sarama: Producer.RequiredAcks = WaitForAll)" in advice(clients)) is is_translated
+
+
+# --- skipped input and wrong results
 
 
 @pytest.mark.parametrize(
@@ -145,45 +203,62 @@ def test_a_jump_to_the_end_of_the_log_is_explained_by_the_offset_that_the_group_
     assert advice(clients).startswith(expected)
 
 
+def advice_on_totals(clients, symptom, *, has_wrong_results=True, read_twice=0):
+    """Return the advice for one symptom of a run in which a total differs from that of the clean runs."""
+    record = TopicRecord("totals", 0, 0)
+    difference = Difference("totals", changed=[(record, record)], has_wrong_results=has_wrong_results)
+    findings = Findings(Activity(read_twice=read_twice), differences=[difference])
+    return advise_on_symptoms(findings, clients.history, [symptom])
+
+
 @pytest.mark.parametrize(
-    ("is_killed", "is_changed", "read_twice", "start"),
+    ("read_twice", "evidence"),
     [
-        (True, True, 0, "the values are wrong after a restart: store"),
-        (True, True, 2, "the values are wrong after a restart, at which 2 records were read again: store"),
-        (False, True, 0, None),
-        (True, False, 0, None),
+        (0, "the values are wrong after a restart"),
+        (2, "the values are wrong after a restart, at which 2 records were read again"),
     ],
 )
-def test_wrong_values_are_blamed_on_state_only_after_a_restart(clients, is_killed, is_changed, read_twice, start):
-    record = TopicRecord("totals", 0, 0)
-    findings = Findings(differences=[Difference("totals", changed=[(record, record)], has_wrong_results=is_changed)])
-    findings.activity.read_twice = read_twice
+def test_wrong_values_after_a_restart_are_blamed_on_the_state(clients, read_twice, evidence):
+    clients.history.killed(clients.now_ns)
+    expected = Advice("", f"{evidence}: store the state atomically with the offsets, and restore both")
+    assert advice_on_totals(clients, "changed", read_twice=read_twice) == [expected]
+    assert advice_on_totals(clients, "stuck", read_twice=read_twice) == []
+
+
+@pytest.mark.parametrize(("is_killed", "has_wrong_results"), [(False, True), (True, False)])
+@pytest.mark.parametrize("symptom", ["changed", "stuck"])
+def test_the_state_is_not_blamed_without_a_restart_or_a_wrong_result(clients, is_killed, has_wrong_results, symptom):
     if is_killed:
         clients.history.killed(clients.now_ns)
-    found = [
-        (one.setting, one.why[: len(start or "")]) for one in advise_on_symptoms(findings, clients.history, ["changed"])
-    ]
-    assert found == [("", start)] * bool(start)
-    assert advise_on_symptoms(findings, clients.history, ["stuck"]) == []
+    assert advice_on_totals(clients, symptom, has_wrong_results=has_wrong_results) == []
+
+
+# --- early commits
+
+
+def test_a_commit_that_overtook_a_write_in_flight_explains_a_loss_at_a_crash(billing):
+    billing.write("invoices", "other", error=None)
+    billing.now_ms += 1
+    billing.commit(2)
+    billing.history.killed(billing.now_ns)
+    expected = "orders/0 offset 0 key 'k' was committed before its output was acknowledged: commit an offset only"
+    assert advice(billing).startswith(expected)
 
 
 @pytest.mark.parametrize(
-    ("how", "is_killed", "is_explained"),
+    ("topic", "error", "is_killed_after_commit"),
     [
-        ({"error": None}, True, True),
-        ({"error": None}, False, False),
-        ({"error": None, "topic": "audit"}, True, False),
-        ({}, True, False),
+        pytest.param("invoices", None, False, id="the kill came earlier"),
+        pytest.param("audit", None, True, id="the write is no output"),
+        pytest.param("invoices", 0, True, id="the write was acknowledged"),
     ],
 )
-def test_a_commit_that_overtook_a_write_in_flight_explains_a_loss_at_a_crash(billing, how, is_killed, is_explained):
-    how = dict(how)
-    billing.write(how.pop("topic", "invoices"), "other", **how)
+def test_no_commit_is_blamed_unless_a_crash_caught_an_output_in_flight(billing, topic, error, is_killed_after_commit):
+    billing.write(topic, "other", error=error)
     billing.now_ms += 1
     billing.commit(2)
-    billing.history.killed(billing.now_ns if is_killed else 1)
-    expected = "orders/0 offset 0 key 'k' was committed before its output was acknowledged: commit an offset only"
-    assert advice(billing).startswith(expected) if is_explained else "was committed" not in advice(billing)
+    billing.history.killed(billing.now_ns if is_killed_after_commit else 1)
+    assert "was committed" not in advice(billing)
 
 
 def test_an_output_without_an_acknowledgement_is_no_evidence_of_an_early_commit(billing):
@@ -192,16 +267,20 @@ def test_an_output_without_an_acknowledgement_is_no_evidence_of_an_early_commit(
     assert advice(billing) == ""
 
 
-@pytest.mark.parametrize(("commits", "start"), [([5], "the one early commit came as"), ([5, 6], "all 2 early commits")])
-def test_commits_at_a_shutdown_are_counted_unless_a_lost_write_explains_them(billing, commits, start):
+@pytest.mark.parametrize(
+    ("commits", "start", "lost_later"), [([5], "the one early commit came as", 2), ([5, 6], "all 2 early commits", 1)]
+)
+def test_commits_at_a_shutdown_are_counted_unless_a_lost_write_explains_them(billing, commits, start, lost_later):
     for offset in commits:
         billing.commit(offset)
     billing.step("leave")
     assert advice(billing).startswith(start)
+
     billing.write("invoices", *invoices([6]), acks=1, stored=False)
     billing.commit(7)
     billing.step("leave")
-    assert (billing.findings().lost_records, billing.settings) == (len(range(max(commits), 7)), ["acks=all"])
+    assert billing.findings().lost_records == lost_later
+    assert billing.settings == ["acks=all"]
 
 
 @pytest.mark.parametrize(
@@ -218,6 +297,9 @@ def test_offsets_belong_in_the_transaction_of_their_output(billing):
     billing.commit(1)
     billing.write("invoices", *invoices([0]), header=TRANSACTION)
     assert advice(billing).startswith("orders/0 offset 0 key 'k' was committed outside the transaction of its output")
+
+
+# --- repeated input
 
 
 @pytest.mark.parametrize(
@@ -259,7 +341,8 @@ def test_repeated_reads_are_blamed_on_auto_commit_if_half_of_the_commits_have_it
         billing.commit(0)
     billing.read(10, 10)
     billing.read(0, 10)
-    assert ("10 records were read again" in advice(billing), billing.settings) == (bool(settings), settings)
+    assert ("10 records were read again" in advice(billing)) is bool(settings)
+    assert billing.settings == settings
 
 
 @pytest.mark.parametrize(
@@ -271,6 +354,9 @@ def test_a_group_that_never_commits_is_told_so_after_two_intervals(billing, seco
     billing.read(0, 10)
     billing.step("heartbeat", took_ms=seconds * 1000)
     assert advice(billing) == expected
+
+
+# --- waits
 
 
 @pytest.mark.parametrize(("locked_ms", "is_blamed"), [(6000, True), (4000, False)])
@@ -292,7 +378,7 @@ def test_the_wait_for_a_dead_member_is_quoted(billing):
 
 
 def failover(clients, kind, *events):
-    """Let broker 1 fail under a producer. Return the time of the write that must wait."""
+    """Let broker 1 fail under a producer, after the faults in `events`. Return the time of the write that must wait."""
     clients.write("invoices", "first")
     clients.events += [{"event": "fault_injected", "fault": "f0", "t_ns": clients.now_ns, **one} for one in events]
     clients.fail_over(kind)
@@ -300,6 +386,7 @@ def failover(clients, kind, *events):
 
 
 def arrives(clients, made_ms, after_ms):
+    """Deliver the record that was made at `made_ms` to broker 2, `after_ms` later. Return the advice."""
     clients.now_ms = made_ms + after_ms
     clients.write("invoices", "late", made_ms=made_ms, broker=2)
     return advice(clients)
@@ -367,7 +454,12 @@ def test_sparse_connections_are_blamed_if_only_the_failed_broker_was_in_use(clie
 
 
 @pytest.mark.parametrize(
-    ("event", "change"), [(0, {"broker": 3}), (1, {"topic": "audit"}), (1, {"t_ns": 100_002_500_000})]
+    ("event", "change"),
+    [
+        pytest.param(0, {"broker": 3}, id="another broker has failed"),
+        pytest.param(1, {"topic": "audit"}, id="the election is for another topic"),
+        pytest.param(1, {"t_ns": 100_002_500_000}, id="the election came before the fault"),
+    ],
 )
 def test_a_wait_is_explained_only_by_a_fault_of_the_broker_in_use_and_a_later_election(clients, event, change):
     made_ms = failover(clients, "pause")
@@ -401,6 +493,9 @@ def test_a_record_that_never_reached_the_new_leader_is_explained_too(clients, wa
     assert [one.setting for one in found] == settings
 
 
+# --- what Apache Kafka would reject
+
+
 @pytest.mark.parametrize(("timeout_ms", "warnings"), [(1, 1), (5999, 1), (6000, 0)])
 def test_a_session_timeout_must_be_six_seconds_at_least(clients, timeout_ms, warnings):
     clients.join(session_timeout_ms=timeout_ms)
@@ -412,26 +507,3 @@ def test_timestamps_may_be_an_hour_ahead_of_the_wall_clock(clients, ahead_ms, wa
     clients.history.wall_clock_ns = 10**15
     clients.write("invoices", "a", made_ms=10**9 + clients.now_ms + 1 + ahead_ms, error=NOT_ENOUGH_REPLICAS)
     assert [one.why[:20] for one in portability_warnings(clients.history)] == ["records for invoices"] * warnings
-
-
-def test_only_the_records_with_an_error_are_said_to_be_rejected_with_it(clients):
-    clients.write("invoices", "a", error=MESSAGE_TOO_LARGE)
-    clients.write("invoices", "b", "c", error=NOT_ENOUGH_REPLICAS)
-    clients.findings()
-    assert clients.advice.startswith("1 record was rejected with MESSAGE_TOO_LARGE")
-
-
-def test_a_write_without_acks_is_lost_because_nothing_was_awaited(clients):
-    clients.write("invoices", "a", acks=0, stored=False)
-    clients.findings()
-    assert clients.advice.endswith("acks=0, which does not wait for an acknowledgement")
-
-
-@pytest.mark.parametrize(("batches", "is_ambiguous"), [(2, True), (3, False)])
-def test_equally_many_attempts_prove_a_limit_on_retries_only_in_more_than_two_batches(clients, batches, is_ambiguous):
-    for batch in range(batches):
-        made_ms = clients.now_ms
-        for _ in range(2):
-            clients.now_ms += 600
-            clients.write("invoices", *range(10 * batch, 10 * batch + 10), made_ms=made_ms, error=NOT_LEADER)
-    assert ("same effect" in advice(clients)) is is_ambiguous

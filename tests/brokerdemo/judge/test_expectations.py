@@ -92,4 +92,5 @@ def test_inputs_that_share_a_key_may_have_one_output_each_in_one_transaction(cli
     clients.commit(4, producer=[7, 0])
     clients.end_transaction(commits=True)
     found = comparison(clients)
-    assert (found.safe, found.is_one_to_one) == (4, True)
+    assert found.safe == 4
+    assert found.is_one_to_one is True

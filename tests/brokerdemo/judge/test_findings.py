@@ -53,10 +53,13 @@ def test_each_kind_of_loss_has_a_line_that_names_up_to_three_records(billing):
 
 
 def test_the_json_lists_ten_records_and_the_longest_wait(clients):
-    assert (clients.findings().as_json()["longest_wait_ms"], clients.findings().as_json()["still_waits"]) == (0, False)
+    assert clients.findings().as_json()["longest_wait_ms"] == 0
+    assert clients.findings().as_json()["still_waits"] is False
     clients.write("invoices", *range(11), acks=1, stored=False, took_ms=49)
     report = clients.findings().as_json()
-    assert (report["gone"], len(report["gone_records"]), report["longest_wait_ms"]) == (11, 10, 100)
+    assert report["gone"] == 11
+    assert len(report["gone_records"]) == 10
+    assert report["longest_wait_ms"] == 100
 
 
 def test_the_judge_asks_for_the_logs_of_all_topics_in_use(billing):
@@ -135,13 +138,15 @@ def test_a_retry_in_another_batch_stores_its_records_twice_and_each_duplicate_is
         clients.write("invoices", "d", made_ms=made_ms)
         clients.write("invoices", "a", "b", "c", "e", made_ms=made_ms)
         findings = clients.findings()
-        assert (findings.stored_twice, findings.stored_twice_by_retries) == (3, 3)
+        assert findings.stored_twice == 3
+        assert findings.stored_twice_by_retries == 3
 
 
 def test_every_identical_retry_that_is_stored_is_a_duplicate(clients):
     for error in (None, None, 0):
         clients.write("invoices", "a", made_ms=1, error=error, stored=True)
-    assert (clients.findings().stored_twice, len(clients.history.writes.batches)) == (2, 1)
+    assert clients.findings().stored_twice == 2
+    assert len(clients.history.writes.batches) == 1
 
 
 @pytest.mark.parametrize(
@@ -211,7 +216,8 @@ def test_a_batch_with_a_delete_horizon_is_recognised_without_its_timestamp(clien
     clients.write("invoices", "a", "b")
     header = clients.read_logs()["invoices", 0].header_at(0)._replace(base_timestamp_ms=999, **changes)
     (batch,) = clients.history.writes.batches
-    assert (batch.is_stored_as(header), batch.is_stored_as(header._replace(last_offset_delta=5))) == (is_same, False)
+    assert batch.is_stored_as(header) == is_same
+    assert batch.is_stored_as(header._replace(last_offset_delta=5)) is False
 
 
 @pytest.mark.parametrize(("end", "visible", "is_open"), [(None, 2, True), (True, 2, False), (False, 0, False)])
@@ -230,7 +236,8 @@ def test_only_the_new_batches_of_a_growing_log_are_parsed():
     batches = [record_batch.build([Record(b"a", None, 1)], base_offset=offset) for offset in range(3)]
     first = Log(("invoices", 0), [b"".join(batches[:2])])
     second = Log(("invoices", 0), [b"".join(batches)], previous=first)
-    assert (second.records[1] is first.records[1], len(second.records)) == (True, 3)
+    assert second.records[1] is first.records[1]
+    assert len(second.records) == 3
 
 
 # --- abandoned writes of a service
@@ -320,7 +327,8 @@ def test_an_output_of_an_unknown_writer_is_safe(billing):
     billing.commit(1)
     billing.write("invoices", *invoices([0]), client_id="prober")
     findings = billing.findings()
-    assert (findings.lost_records, str(findings.comparisons[0]).endswith("of the output")) == (0, True)
+    assert findings.lost_records == 0
+    assert str(findings.comparisons[0]).endswith("of the output") is True
 
 
 def test_a_lost_output_counts_once_if_several_expectations_share_its_topic(billing):
@@ -436,7 +444,8 @@ def test_a_missing_output_counts_once_and_only_if_it_was_committed_or_all_work_i
     billing.write("audit", "a", **FAILS)
     billing.commit(1)
     findings = billing.findings()
-    assert (offsets(findings.gone), [batch.partition[0] for batch in findings.given_up]) == ([0], ["invoices"])
+    assert offsets(findings.gone) == [0]
+    assert [batch.partition[0] for batch in findings.given_up] == ["invoices"]
     assert str(findings.comparisons[0]) == "invoices was matched to orders by key and value"
     findings.is_complete = True
     assert [str(record) for record in findings.gone] == [f"orders/0 offset {at} key 'k'" for at in (0, 8, 9)]
@@ -468,4 +477,5 @@ def test_an_equal_record_that_was_sent_at_the_same_moment_is_no_second_attempt(c
 def test_a_fault_that_was_never_tried_has_no_findings():
     findings = Findings(differences=[Difference("out", missing=[TopicRecord("out", 0, 0)])])
     counts = [findings.as_json()[name] for name in ("written", "read", "gone", "stored_twice")]
-    assert (counts, findings.stored_twice_by_retries) == ([0, 0, 0, 0], 0)
+    assert counts == [0, 0, 0, 0]
+    assert findings.stored_twice_by_retries == 0

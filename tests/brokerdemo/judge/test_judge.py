@@ -87,7 +87,8 @@ def test_a_batch_that_the_broker_rewrote_or_compacted_is_not_lost(clients):
 def test_a_record_that_was_given_up(clients, errors, setting):
     for error in errors:
         clients.write("invoices", "a", made_ms=1, error=error)
-    assert (clients.findings().lost_records, clients.settings) == (1, [setting])
+    assert clients.findings().lost_records == 1
+    assert clients.settings == [setting]
 
 
 @pytest.mark.parametrize(("attempts", "setting"), [([3, 3, 3], "retries"), ([3, 2, 1], "delivery.timeout.ms")])
@@ -108,13 +109,15 @@ def test_a_write_without_acknowledgement_is_judged_however_young_it_is(clients):
 def test_a_lost_response_without_a_retry_is_not_blamed_on_a_timeout(clients):
     clients.write("invoices", "a", error=None)
     clients.write("invoices", "b")
-    assert (clients.findings().lost_records, clients.settings) == (1, ["retries"])
+    assert clients.findings().lost_records == 1
+    assert clients.settings == ["retries"]
 
 
 def test_a_late_error_from_a_paused_broker_is_not_blamed_on_retries(clients):
     clients.now_ms += 9000
     clients.write("invoices", "a", made_ms=1, error=NOT_LEADER)
-    assert (clients.findings().lost_records, clients.settings) == (1, [""])
+    assert clients.findings().lost_records == 1
+    assert clients.settings == [""]
 
 
 def test_a_record_that_was_given_up_in_several_batches_counts_once(clients):
@@ -142,10 +145,12 @@ def test_equal_records_are_several_unless_one_is_a_retry(clients):
     for _ in range(3):
         clients.write("invoices", "a", made_ms=7)
     findings = clients.findings()
-    assert (findings.activity.acked, findings.stored_twice) == (3, 0)
+    assert findings.activity.acked == 3
+    assert findings.stored_twice == 0
     clients.write("invoices", "b", made_ms=8, error=None, stored=True)
     clients.write("invoices", "b", made_ms=8)
-    assert (clients.findings().stored_twice, clients.settings) == (1, ["enable.idempotence=true"])
+    assert clients.findings().stored_twice == 1
+    assert clients.settings == ["enable.idempotence=true"]
 
 
 # --- inputs and their outputs
@@ -155,7 +160,9 @@ def test_a_healthy_service_has_no_findings(billing):
     billing.write("invoices", *invoices(range(8)))
     billing.commit(8)
     findings = billing.findings()
-    assert (findings.lost_records, findings.lines(), billing.advice) == (0, [], "")
+    assert findings.lost_records == 0
+    assert findings.lines() == []
+    assert billing.advice == ""
 
 
 def test_judging_again_parses_only_the_new_records(billing, monkeypatch):
@@ -171,7 +178,8 @@ def test_judging_again_parses_only_the_new_records(billing, monkeypatch):
     monkeypatch.setattr(record_batch, "records", Mock(wraps=record_batch.records))
     monkeypatch.setattr(matching, "texts_of", Mock(wraps=matching.texts_of))
     assert billing.findings().comparisons[0].safe == 301
-    assert (record_batch.records.call_count, matching.texts_of.call_count) == (2, 2)
+    assert record_batch.records.call_count == 2
+    assert matching.texts_of.call_count == 2
 
 
 def test_a_log_that_was_truncated_since_the_last_verdict_is_parsed_again(clients):
@@ -179,7 +187,8 @@ def test_a_log_that_was_truncated_since_the_last_verdict_is_parsed_again(clients
     assert clients.findings().gone == []
     clients.segments["invoices"].clear()
     clients.write("invoices", "b")
-    assert (offsets(clients.findings().gone), clients.settings) == ([0], ["acks=all"])
+    assert offsets(clients.findings().gone) == [0]
+    assert clients.settings == ["acks=all"]
 
 
 def test_a_counter_that_agreed_with_the_identifier_until_a_restart_fails_nobody(clients):
@@ -198,7 +207,8 @@ def test_gone_and_at_risk_are_told_apart_and_named(billing):
     billing.commit(5)
     billing.write("invoices", *invoices([2, 4]))
     findings = billing.findings()
-    assert (offsets(findings.gone), offsets(findings.at_risk)) == ([3], [2, 4])
+    assert offsets(findings.gone) == [3]
+    assert offsets(findings.at_risk) == [2, 4]
     assert findings.lines()[0] == "1 record was committed with no output in invoices: orders/0 offset 3 key 'k'"
     assert "orders/0 offset 2 key 'k' was committed 2 ms before its output was sent" in billing.advice
     assert billing.findings().lost_records == 0, "each is reported once"
@@ -207,7 +217,8 @@ def test_gone_and_at_risk_are_told_apart_and_named(billing):
 def test_a_lost_output_and_its_input_count_once(billing):
     billing.write("invoices", *invoices(range(10)), acks=1, stored=False)
     billing.commit(10)
-    assert (billing.findings().lost_records, billing.settings) == (10, ["acks=all"])
+    assert billing.findings().lost_records == 10
+    assert billing.settings == ["acks=all"]
 
 
 def test_outputs_without_acknowledgements_are_not_taken_for_a_swapped_expectation(billing):
@@ -222,14 +233,16 @@ def test_a_missing_output_that_is_only_counted_does_not_make_the_later_ones_earl
         billing.write("invoices", "paid")
         billing.commit(min(offset, 9))
     findings = billing.findings()
-    assert (findings.lost_records, billing.advice) == (1, "")
+    assert findings.lost_records == 1
+    assert billing.advice == ""
     assert "missing or late" in findings.lines()[0]
 
 
 def test_missing_outputs_without_a_visible_cause_get_no_advice(billing):
     billing.write("invoices", *invoices([0, 2]))
     billing.commit(3)
-    assert (billing.findings().lost_records, billing.advice) == (1, "")
+    assert billing.findings().lost_records == 1
+    assert billing.advice == ""
 
 
 @pytest.mark.parametrize(("step", "cause"), [("join", "in a rebalance"), ("leave", "shut down")])
@@ -246,7 +259,8 @@ def test_auto_commit_is_recognised_by_its_interval(billing):
         billing.commit(offset)
         billing.write("invoices", *invoices([offset - 1]))
         billing.now_ms += 5000
-    assert (billing.findings().lost_records, billing.settings) == (3, ["enable.auto.commit=false"])
+    assert billing.findings().lost_records == 3
+    assert billing.settings == ["enable.auto.commit=false"]
 
 
 def test_a_commit_counts_although_its_response_was_withheld(billing):
@@ -262,7 +276,8 @@ def test_a_commit_that_no_broker_logged_counts_when_the_group_resumes_from_it(bi
 def test_a_withheld_response_acknowledges_nothing(billing):
     billing.write("invoices", *invoices([0]), withheld=True)
     billing.ask("Fetch", withheld=True, fetched=[{"topic": "orders", "partition": 0, "offset": 10, "next_offset": 11}])
-    assert (billing.history.activity.acked, billing.history.activity.read) == (0, 10)
+    assert billing.history.activity.acked == 0
+    assert billing.history.activity.read == 10
 
 
 def test_a_delayed_end_of_a_transaction_does_not_end_the_next_one(billing):
@@ -308,7 +323,8 @@ def test_offsets_in_a_transaction_count_when_it_commits(billing):
         billing.write("invoices", *invoices(numbers), header=TRANSACTION)
         billing.end_transaction(commits=commits)
     findings = billing.findings()
-    assert (offsets(findings.gone), findings.at_risk) == ([2], [])
+    assert offsets(findings.gone) == [2]
+    assert findings.at_risk == []
 
 
 def test_an_output_is_not_safe_before_its_transaction_commits(billing):
@@ -328,7 +344,9 @@ def test_another_group_neither_fails_nor_excuses_the_service(billing, billed, go
     billing.commit(8)
     billing.step("heartbeat", "audit")
     findings = billing.findings()
-    assert (offsets(findings.gone), findings.at_risk, findings.activity.read_twice) == (gone, [], 0)
+    assert offsets(findings.gone) == gone
+    assert findings.at_risk == []
+    assert findings.activity.read_twice == 0
     assert re.match("invoices was matched .* the group billing, and not audit", str(findings.comparisons[0]))
 
 
@@ -342,7 +360,8 @@ def test_a_service_that_restarts_in_a_new_group_loses_what_it_skips(billing, bef
     billing.read(start, 10, "restarted")
     billing.write("invoices", *invoices([7, 8]))
     billing.commit(start and 9, "random")
-    assert (offsets(billing.findings().gone), billing.settings) == (list(range(before, start)), settings)
+    assert offsets(billing.findings().gone) == list(range(before, start))
+    assert billing.settings == settings
 
 
 def test_a_reader_that_comes_after_the_outputs_is_not_the_service(billing):
@@ -409,7 +428,8 @@ def test_markers_are_not_records_and_a_lost_response_is_not_read_twice(clients):
     assert clients.history.activity.read_twice == 0
     clients.read(3, 3)
     clients.read(0, 3, markers=[2])
-    assert (clients.history.activity.read, clients.history.activity.read_twice) == (6, 2)
+    assert clients.history.activity.read == 6
+    assert clients.history.activity.read_twice == 2
 
 
 def test_offset_ranges():
@@ -442,7 +462,8 @@ def test_one_more_record_is_not_a_resumed_producer(producer):
     assert producer.unfinished(since_ms) == ["to write a record"]
     producer.history.note_open_waits([], producer.now_ns, runs=True)
     wait = producer.history.activity.longest_wait
-    assert (wait.is_over, wait.ms) == (False, 7900)
+    assert wait.is_over is False
+    assert wait.ms == 7900
     producer.write("invoices", "f")
     assert producer.unfinished(since_ms) == []
 
@@ -595,7 +616,5 @@ def test_what_apache_kafka_would_reject(clients):
     clients.join(session_timeout_ms=2000)
     clients.write("invoices", "a", made_ms=4_000_000)
     session, timestamps = portability_warnings(clients.history)
-    assert (str(session).startswith("session.timeout.ms: the group billing uses 2000"), timestamps.setting) == (
-        True,
-        "",
-    )
+    assert str(session).startswith("session.timeout.ms: the group billing uses 2000")
+    assert timestamps.setting == ""

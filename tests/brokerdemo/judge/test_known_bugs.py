@@ -105,7 +105,8 @@ def test_advice_names_a_setting_that_the_library_has(clients, software, setting,
     clients.write("invoices", "a", acks=1, stored=False)
     clients.write("invoices", "b", acks=1, error=NOT_ENOUGH_REPLICAS)
     clients.findings()
-    assert (clients.settings, spelling in clients.advice) == (["acks=all", setting], True)
+    assert clients.settings == ["acks=all", setting]
+    assert spelling in clients.advice
 
 
 def moved_coordinator(clients, point="OffsetFetch:before:COORDINATOR_NOT_AVAILABLE"):
@@ -291,7 +292,8 @@ def test_a_library_is_recognised_by_its_name_or_its_request_versions(clients, so
     ],
 )
 def test_a_library_may_replace_a_setting_lack_it_or_spell_it_differently(name, setting, own, spelling):
-    assert (Library(name).setting(setting), Library(name).spelling(own)) == (own, spelling)
+    assert Library(name).setting(setting) == own
+    assert Library(name).spelling(own) == spelling
 
 
 @pytest.mark.parametrize("name", ["sarama", "franz-go", "KafkaJS"])

@@ -59,7 +59,9 @@ def test_lost_and_repeated_inputs_are_named(order, invoice, method):
     matching = match(topic("orders", map(order, range(60))), topic("invoices", map(invoice, PROCESSED)))
     assert [record.offset for record in matching.missing] == LOST
     assert sorted(inputs[0].offset for inputs, outputs in matching.matches if len(outputs) > len(inputs)) == TWICE
-    assert (method in matching.method, matching.only_counted, "can hide" in matching.method) == (True, False, False)
+    assert method in matching.method
+    assert matching.only_counted is False
+    assert "can hide" not in matching.method
 
 
 def test_a_counter_is_not_mistaken_for_the_identifier():
@@ -99,7 +101,8 @@ def test_repeated_keys_are_counted_for_each_key():
 def test_unrelated_outputs_are_counted_and_the_method_says_so():
     random.seed(1)
     matching = match(topic("orders", map(str, range(60))), topic("invoices", (noise() for _ in range(58))))
-    assert (matching.only_counted, len(matching.missing)) == (True, 2)
+    assert matching.only_counted is True
+    assert len(matching.missing) == 2
     assert "counting" in matching.method
 
 
@@ -113,7 +116,8 @@ def test_the_digits_within_a_random_id_identify_nothing_but_the_whole_id_does(fo
 
 def test_without_outputs_every_input_is_missing():
     orders = topic("orders", "abc")
-    assert (match(orders, []).missing, match(orders, [], "id").method[:10]) == (orders, "by nothing")
+    assert match(orders, []).missing == orders
+    assert match(orders, [], "id").method[:10] == "by nothing"
 
 
 def test_a_header_may_hold_the_identifier_and_values_need_not_be_text():
@@ -192,11 +196,13 @@ def test_a_field_is_no_identifier_if_another_one_names_more_than_twice_as_many_i
 def test_an_input_without_the_identifier_gets_the_outputs_that_match_no_other():
     orders = topic("orders", [{"id": 1}, {"id": 2}, {"ping": True}])
     matching = match(orders, topic("invoices", [{"id": 1}, {"id": 2}, "pong"]))
-    assert (matching.missing, len(matching.matches)) == ([], 3)
+    assert matching.missing == []
+    assert len(matching.matches) == 3
 
 
 def test_a_long_key_is_cut_when_a_record_is_named():
-    assert (str(record := TopicRecord("orders", 0, 1)), record.value) == ("orders/0 offset 1", None)
+    assert str(record := TopicRecord("orders", 0, 1)) == "orders/0 offset 1"
+    assert record.value is None
     assert str(TopicRecord("orders", 0, 1, b"k" * 99)).endswith(f" '{'k' * 40}'")
 
 

@@ -33,7 +33,8 @@ def test_ranges_that_touch_are_merged(added, ranges, missing):
     found = OffsetRanges()
     for begin, end in added:
         found.add(begin, end)
-    assert (list(found), found.missing(1, 6)) == (ranges, missing)
+    assert list(found) == ranges
+    assert found.missing(1, 6) == missing
     assert found.common(1, 6) == 5 - sum(end - begin for begin, end in missing)
 
 
@@ -51,7 +52,8 @@ def test_a_group_that_was_running_before_the_history_starts_at_its_first_fetch_o
     if fetches:
         clients.read(2, 10)
     clients.commit(5)
-    assert (offsets(clients.findings().gone), cursor(clients).start) == (gone, 2 if fetches else 5)
+    assert offsets(clients.findings().gone) == gone
+    assert cursor(clients).start == (2 if fetches else 5)
 
 
 @pytest.mark.parametrize(("position", "commits"), [(2, [2]), (5, [2, 5]), (6, [2])])
@@ -134,11 +136,16 @@ def test_the_membership_of_a_group(clients):
     clients.step("join", broker=2)
     (group,) = clients.history.groups
     member = group.members["m1"]
-    assert (list(group.members), group.coordinator, member.has_committed, member.has_left) == (["m1"], 2, False, False)
+    assert list(group.members) == ["m1"]
+    assert group.coordinator == 2
+    assert member.has_committed is False
+    assert member.has_left is False
     assert member.assigned_ns == 0
     clients.step("revoked")
     clients.commit(1, broker=3)
-    assert (group.coordinator, member.has_committed, len(group.rebalances_ns)) == (3, True, 2)
+    assert group.coordinator == 3
+    assert member.has_committed is True
+    assert len(group.rebalances_ns) == 2
     clients.step("leave")
     assert member.has_left
 

@@ -49,7 +49,8 @@ def offsets(records):
 def test_a_duplicate_does_not_hide_a_loss(inputs, random):
     clean = reference(invoices(NUMBERS, random=random), invoices(NUMBERS, random=random), inputs=inputs)
     found = clean.compare(invoices([*NUMBERS[:4], *NUMBERS[5:], NUMBERS[0]], random=random))
-    assert (offsets(found.missing), offsets(found.twice)) == ([4], [0])
+    assert offsets(found.missing) == [4]
+    assert offsets(found.twice) == [0]
     assert found.missing[0].topic == ("orders" if inputs else "out")
     assert clean.method == BY_CONTENT if not random else "'order'" in clean.method
 
@@ -62,10 +63,8 @@ def test_a_filter_must_pass_the_same_inputs():
 
 def test_a_duplicate_in_a_clean_run_is_not_required():
     clean = reference(invoices(NUMBERS), invoices([*NUMBERS, NUMBERS[0]]))
-    assert (clean.compare(invoices(NUMBERS)).missing, offsets(clean.compare(invoices(NUMBERS[1:])).missing)) == (
-        [],
-        [0],
-    )
+    assert clean.compare(invoices(NUMBERS)).missing == []
+    assert offsets(clean.compare(invoices(NUMBERS[1:])).missing) == [0]
 
 
 @pytest.mark.parametrize("other", [[], NUMBERS[1:]])
@@ -76,20 +75,25 @@ def test_clean_runs_that_disagree_have_no_method_even_with_a_check(other):
 
 def test_outputs_that_are_not_tied_to_inputs_are_left_to_the_check():
     sums = topic([21, 57])
-    assert (reference(sums, sums).method, reference(sums, sums, has_check=True).method) == (BY_CONTENT, BY_CHECK)
+    assert reference(sums, sums).method == BY_CONTENT
+    assert reference(sums, sums, has_check=True).method == BY_CHECK
     assert reference(invoices(NUMBERS), invoices(NUMBERS), has_check=True).method == BY_CONTENT
 
 
 def test_sums_of_regrouped_input_are_neither_lost_nor_judged():
     found = reference(topic([21, 57]), topic([21, 57])).compare(topic([3, 75]))
-    assert (found.missing, bool(found.doubt), found.may_depend_on_timing) == ([], True, True)
+    assert found.missing == []
+    assert found.doubt
+    assert found.may_depend_on_timing is True
 
 
 def test_counting_proves_nothing_once_there_are_duplicates():
     clean = reference(opaque(12), opaque(12))
-    assert (clean.method, len(clean.compare(opaque(11)).missing)) == (BY_COUNTING, 1)
+    assert clean.method == BY_COUNTING
+    assert len(clean.compare(opaque(11)).missing) == 1
     assert clean.compare(opaque(11)).is_counted
-    assert (bool(clean.compare(opaque(12)).doubt), bool(clean.compare(opaque(13)).doubt)) == (False, True)
+    assert not (clean.compare(opaque(12)).doubt)
+    assert clean.compare(opaque(13)).doubt
 
 
 @pytest.mark.parametrize("stamped", [False, True])
@@ -101,7 +105,10 @@ def test_an_aggregate_is_compared_by_the_last_value_of_each_key(written, missing
     clean = reference(counts("a3", "b3", "a6", "b6", stamped=stamped), counts("b5", "a6", "b6", stamped=stamped))
     found = clean.compare(counts(*written.split(), stamped=stamped))
     assert clean.method == BY_LAST_VALUE == "by the last value of each key"
-    assert (len(found.missing), len(found.changed), found.unexpected, found.doubt) == (missing, changed, [], "")
+    assert len(found.missing) == missing
+    assert len(found.changed) == changed
+    assert found.unexpected == []
+    assert found.doubt == ""
 
 
 def test_an_aggregate_whose_clean_runs_wrote_only_final_values_may_write_intermediate_ones():
@@ -124,7 +131,8 @@ def test_a_running_total_that_starts_again_is_wrong_although_each_input_has_an_o
         return topic(rows, lambda _: b"anna")
 
     clean = reference(running(99), running(99))
-    assert (clean.compare(running(99)).changed, clean.compare(running(6)).missing) == ([], [])
+    assert clean.compare(running(99)).changed == []
+    assert clean.compare(running(6)).missing == []
     assert len(clean.compare(running(6)).changed) == (1 if stamped else 6)
 
 
@@ -148,7 +156,9 @@ def test_a_check_replaces_counting_but_not_a_comparison_by_key():
 def test_every_output_of_an_input_is_required_if_the_clean_runs_agree_on_their_number():
     clean = reference(invoices([*NUMBERS] * 2, random=True), invoices([*NUMBERS] * 2, random=True))
     found = clean.compare(invoices([*NUMBERS, *NUMBERS[1:], NUMBERS[5]], random=True))
-    assert (found.topic, offsets(found.missing), offsets(found.twice)) == ("out", [0], [5])
+    assert found.topic == "out"
+    assert offsets(found.missing) == [0]
+    assert offsets(found.twice) == [5]
 
 
 @pytest.mark.parametrize(("second", "changed"), [("reserved", [1]), ("billed", []), ("cancelled", [1])])
@@ -200,7 +210,8 @@ def test_each_output_with_other_content_is_changed():
     wrong = topic({"order": number, "id": "x" * (number in NUMBERS[2:4])} for number in NUMBERS)
     found = clean.compare(wrong)
     assert [(new.offset, old.offset) for new, old in found.changed] == [(2, 2), (3, 3)]
-    assert (found.missing, found.may_depend_on_timing) == ([], True)
+    assert found.missing == []
+    assert found.may_depend_on_timing is True
 
 
 @pytest.mark.parametrize(
@@ -236,7 +247,8 @@ def test_an_aggregate_is_not_counted_by_key_and_may_repeat_its_last_value():
 def test_the_last_value_of_a_key_does_not_matter_if_each_record_is_compared():
     keyed = topic("ab", str.encode)
     found = reference(keyed, keyed, inputs=[]).compare([keyed[0], keyed[1]._replace(value=b"x")])
-    assert (len(found.missing), found.changed) == (1, [])
+    assert len(found.missing) == 1
+    assert found.changed == []
     assert reference(*[counts("a1", "a2")] * 2, inputs=[]).compare(counts("a2", "a1")).changed == []
 
 
@@ -252,19 +264,25 @@ def test_outputs_that_share_a_key_with_several_inputs_are_counted_for_each_key()
 
     inputs = [one._replace(key=b"customer-%c" % key) for one, key in zip(INPUTS, b"abab", strict=False)]
     clean = reference(by_key(b"abab"), by_key(b"abab"), inputs=inputs)
-    assert (clean.method.startswith("by the key,"), len(clean.compare(by_key(b"aaab")).missing)) == (True, 1)
+    assert clean.method.startswith("by the key,")
+    assert len(clean.compare(by_key(b"aaab")).missing) == 1
 
 
 def test_a_topic_without_a_method_shows_no_difference():
     clean = reference(opaque(3), opaque(4))
     found = clean.compare([])
-    assert (clean.method, found.missing, found.may_depend_on_timing, clean.reordered(opaque(3))) == ("", [], False, [])
+    assert clean.method == ""
+    assert found.missing == []
+    assert found.may_depend_on_timing is False
+    assert clean.reordered(opaque(3)) == []
 
 
 def test_all_records_that_no_clean_run_wrote_are_unexpected_and_each_copy_counts_once():
     clean = reference(topic("aab"), topic("aab"), inputs=[])
     found = clean.compare(topic("aaabxy"))
-    assert (offsets(found.twice), offsets(found.unexpected), found.doubt) == ([0], [4, 5], "")
+    assert offsets(found.twice) == [0]
+    assert offsets(found.unexpected) == [4, 5]
+    assert found.doubt == ""
 
 
 @pytest.mark.parametrize(
@@ -294,7 +312,8 @@ def test_the_order_is_that_of_the_input_or_else_of_the_clean_runs(inputs):
 def test_a_dead_letter_replaces_only_the_record_that_it_names(inputs):
     clean = reference(invoices(NUMBERS), invoices(NUMBERS), inputs=inputs)
     found, letters = clean.compare(invoices(NUMBERS[2:])), invoices([NUMBERS[1], NUMBERS[5]])
-    assert (clean.divert(found, letters), offsets(found.missing)) == (letters[:1], [0])
+    assert clean.divert(found, letters) == letters[:1]
+    assert offsets(found.missing) == [0]
 
 
 @pytest.mark.parametrize("stamped", [False, True])
@@ -332,7 +351,8 @@ def test_each_part_of_a_record_has_fields_and_need_not_be_valid_unicode():
 def test_a_single_clean_run_without_input_is_a_reference_whose_records_are_no_inputs():
     clean = reference(invoices(NUMBERS, random=True), inputs=[], id_field="order")
     found = clean.compare(invoices(NUMBERS[1:], random=True))
-    assert (offsets(found.missing), found.matches) == ([0], [])
+    assert offsets(found.missing) == [0]
+    assert found.matches == []
 
 
 @pytest.mark.parametrize(
@@ -393,7 +413,8 @@ def test_a_copy_may_repeat_any_result_of_the_clean_runs_but_no_other(copy, chang
 def test_the_wrong_one_of_several_outputs_is_named():
     rows = [(0, 10), (0, 30), (1, 50), (1, 70)]
     found = reference(totals(*rows), totals(*rows), inputs=INPUTS[:2]).compare(totals((0, 11), *rows[1:]))
-    assert ([tuple(offsets(pair)) for pair in found.changed], found.is_counted) == ([(0, 0)], False)
+    assert [tuple(offsets(pair)) for pair in found.changed] == [(0, 0)]
+    assert found.is_counted is False
 
 
 def test_the_content_of_an_output_that_belongs_to_no_input_is_not_compared():

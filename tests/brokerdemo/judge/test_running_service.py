@@ -24,4 +24,5 @@ def test_inputs_before_the_first_commit_count_if_the_producer_has_its_own_client
     bill(0, 2, commits=False)
     bill(0 if rewinds else 2, 8, commits=True)
     findings = clients.findings()
-    assert ([record.offset for record in findings.gone], findings.at_risk) == (gone, [])
+    assert [record.offset for record in findings.gone] == gone
+    assert findings.at_risk == []
