@@ -50,7 +50,7 @@ def explain_expiry(comparison: Comparison, history: ProgramHistory, downtime: Do
     down_s = (downtime.ended_ns - downtime.began_ns) / NS_PER_S
     return (
         f"no output was sent for {plural(len(fetches_ns), 'input')} that the program held while broker "
-        f"{downtime.broker} was down for {down_s:.1f} s, probably because it expired in the producer's queue: "
+        f"{downtime.broker} was down for {down_s:.1f} s, so the records have probably expired in the producer's queue: "
         "allow more time, and check delivery errors before committing; a full buffer has the same effect"
     )
 
