@@ -134,13 +134,10 @@ def _failover_during(wait: Wait, requests: Sequence[LogEntry], events: Sequence[
     new_leader, begin_ns = election["broker"], max(election["t_ns"], wait.begin_ns)
 
     attempts = [entry for entry in requests if _is_attempt_to_end(wait, entry)]
-    before_election = [entry for entry in attempts if entry.t_ns < election["t_ns"]]
-    if not before_election:
-        return None
-    old_leader = before_election[-1].broker
+    old_leader = next((entry.broker for entry in reversed(attempts) if entry.t_ns < election["t_ns"]), None)
     its_faults = [fault for fault in faults if fault["broker"] == old_leader and fault["t_ns"] < begin_ns]
     if not its_faults:
-        return None
+        return None  # the client had not used the partition, or another broker has failed
 
     at_new_leader = [entry for entry in attempts if entry.broker == new_leader and entry.t_ns >= begin_ns]
     end_ns = min(at_new_leader[0].arrived_ns, wait.end_ns) if at_new_leader else wait.end_ns
@@ -165,6 +162,7 @@ def _is_attempt_to_end(wait: Wait, entry: LogEntry) -> bool:
 
 
 def _broker_faults(events: Sequence[Event]) -> list[Event]:
+    """Return the injections of the faults whose target is a broker, in order."""
     return [event for event in events if event["event"] == "fault_injected" and "broker" in event]
 
 

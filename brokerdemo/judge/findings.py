@@ -251,17 +251,17 @@ class Judge:
         """Return the records that had these offsets before retention deleted them.
 
         Example: a service is down while retention deletes the offsets 3 to 7. It gets OFFSET_OUT_OF_RANGE, resets its
-        position and commits 10. An offset need not have been a record, so if transactions have written the partition,
-        only their committed batches count. A single offset from before the history may be a transaction's marker too.
+        position and commits 10.
         """
         if not offsets:
             return []
         batches = [batch for batch in self.history.writes.batches if batch.partition == partition]
         if any(batch.fields.transactional for batch in batches):
+            # Some of the offsets were markers or aborted records, so only the delivered batches count.
             delivered = (record for batch in batches if batch.is_delivered for record in batch.named_records())
             return [record for record in delivered if record.offset in offsets]
         if len(offsets) == 1 and not self.history.reads.written_ns(partition, offsets[0]):
-            return []
+            return []  # a single offset from before the history may have been a transaction's marker too
         return [TopicRecord(*partition, offset) for offset in offsets]
 
     def _compare(self, expectation: Expectation, logs: Mapping[PartitionKey, Log], until_ns: int) -> Comparison:

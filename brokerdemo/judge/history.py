@@ -596,4 +596,5 @@ def _is_behind(group: Group, targets: dict[PartitionKey, int], since_ns: int) ->
 
 
 def _names(partitions: Iterable[PartitionKey]) -> str:
+    """Return a text such as `orders/0, orders/1`."""
     return ", ".join(f"{topic}/{number}" for topic, number in sorted(partitions))

@@ -183,6 +183,7 @@ class _Place(NamedTuple):
         return self.part == "field" and f".{self.name}".endswith(f".{name}")
 
     def __str__(self) -> str:
+        """Return the place in words, such as `the key` or `word 2 in the value`."""
         whole = {"field": f"the JSON field {self.name!r}", "header": f"the header {self.name!r}"}
         text = whole.get(self.part, f"the {self.part}")
         if self.position == ANYWHERE:

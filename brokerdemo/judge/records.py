@@ -35,6 +35,7 @@ _COMMIT_MARKER = b"\0\1"
 
 
 def _signature(header: BatchHeader) -> Signature:
+    """Return the signature of a stored batch, which equals `SentBatch.signature` of the batch that was sent."""
     producer = header.producer_id, header.producer_epoch
     return *producer, header.base_sequence, header.last_offset_delta + 1, header.base_timestamp_ms
 

@@ -6,7 +6,7 @@ fail once one record is removed from it. A topic for which no method passes the 
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from itertools import chain, compress, cycle, islice, pairwise
@@ -389,13 +389,7 @@ class Reference:
         if self._method.is_by_input:
             wrong = [last for last in wrong if last not in difference.unexpected]  # these are already reported
         else:
-            # A key with a wrong last value is reported once, as changed, and not also as missing.
-            wrong_keys = {last.key for last in wrong}
-            difference.missing = [one for one in difference.missing if one.key not in wrong_keys]
-            # Other records of the known keys are intermediate values of the aggregate: `a3` before `a6`. They stay
-            # only beside records that are missing without a wrong value, as a sign that the input was regrouped.
-            if wrong or not difference.missing:
-                difference.unexpected = [one for one in difference.unexpected if one.key not in expected]
+            _drop_intermediate_values(difference, {last.key for last in wrong}, expected.keys())
         difference.changed = [(last, expected[last.key]) for last in wrong]
         difference.compared = self._last_fields
 
@@ -489,6 +483,20 @@ class Reference:
         return accepted
 
 
+def _drop_intermediate_values(
+    difference: Difference, wrong_keys: set[bytes | None], known_keys: Container[bytes | None]
+) -> None:
+    """Take the records that only lead up to the last value of an aggregate off the missing and the unexpected ones.
+
+    Example: the clean runs wrote only the count 6 for a key, and this run writes 3 and then 6. The 3 is not unexpected.
+    """
+    # A key with a wrong last value is reported once, as changed, and not also as missing.
+    difference.missing = [one for one in difference.missing if one.key not in wrong_keys]
+    if difference.missing and not wrong_keys:
+        return  # missing and unexpected records together suggest regrouped input, which is a doubt and no loss
+    difference.unexpected = [one for one in difference.unexpected if one.key not in known_keys]
+
+
 def _stop_requiring(missing: TopicRecord, difference: Difference) -> None:
     """Take a record off the missing ones, and off the inputs whose commit needs an output in this topic."""
     difference.missing.remove(missing)
@@ -545,6 +553,7 @@ def _by_content(records: Records, content: Content = exact) -> Groups:
 
 
 def _last_of_each_key(records: Records) -> Records:
+    """Return the last record of each key, in the order in which the keys first occur."""
     return list({record.key: record for record in records}.values())
 
 
