@@ -117,6 +117,7 @@ def test_an_injected_authentication_failure_passes(brokers: Brokers, mechanism: 
         assert producer.flush(PATIENCE_S) == 0
     assert "_AUTHENTICATION" in [error.name() for error in errors]
     assert not watched.warnings
+    assert brokers.event("login_rejected")["reason"].startswith("the injected fault SaslAuthenticate")
 
 
 @pytest.mark.skipif(not shutil.which("kcat"), reason="needs kcat")

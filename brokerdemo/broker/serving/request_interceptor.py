@@ -306,6 +306,7 @@ class _Strike:
             self.pending.connection.start_soon(self._serve_after_election, self.request)
         elif error is ErrorCode.SASL_AUTHENTICATION_FAILED:
             respond()
+            self.apis.client_notices.login_rejected(self.request.client_id or "", f"the injected fault {point}")
             self.pending.connection.end()
         elif point.request == "Metadata":
             self.pending.intercept = self._reject_topics
