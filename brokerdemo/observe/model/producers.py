@@ -43,6 +43,18 @@ class _Pace:
     def is_overdue(self, now_ns: int) -> bool:
         return self.interval_ns is not None and now_ns - self.acked_ns > OVERDUE_INTERVALS * self.interval_ns
 
+    def add(self, first_ns: int, last_ns: int, batches: int) -> None:
+        """Add a report of this many acknowledgements, with the times of the first and the last one."""
+        if batches > 1:
+            self._add_interval((last_ns - first_ns) // (batches - 1))
+        elif self.acked_ns:
+            self._add_interval(max(0, last_ns - self.acked_ns))
+        self.acked_ns = max(last_ns, self.acked_ns)
+
+    def _add_interval(self, interval_ns: int) -> None:
+        # A single report says little: after an outage, the batches come late and in a burst.
+        self.interval_ns = interval_ns if self.interval_ns is None else (interval_ns + self.interval_ns) // 2
+
 
 @dataclass(slots=True)
 class _Producer:
@@ -61,10 +73,13 @@ class _Producer:
     """True if it had no connection when the present incident began, and has not written since."""
 
     def rate_per_s(self, now_ns: int) -> float | None:
+        """Record a sample, and return the rate since the latest one within `RATE_WINDOW_NS`, or None without one."""
         shortest_ns, longest_ns = RATE_WINDOW_NS
         totals = self.totals
         totals.append((now_ns, self.records))
-        while now_ns - totals[0][0] > longest_ns or (len(totals) > 1 and now_ns - totals[1][0] >= shortest_ns):
+        while now_ns - totals[0][0] > longest_ns:
+            totals.popleft()
+        while len(totals) > 1 and now_ns - totals[1][0] >= shortest_ns:  # the next one is old enough too
             totals.popleft()
         since_ns, records = totals[0]
         if now_ns - since_ns < shortest_ns:
@@ -101,6 +116,7 @@ class Producers:
                 self._add_acks(producer, writes)
 
     def _add_acks(self, producer: _Producer, writes: "Writes") -> None:
+        """Measure the gap before a report's first acknowledgement, and the longest gap within the report."""
         partition, (first_ns, last_ns) = writes["partition"], writes["acks_ns"]
         pace = producer.paces.setdefault(partition, _Pace(0))
         gaps = [self._ended_gap(partition, pace.acked_ns, first_ns, writes["first_age_ns"])]
@@ -109,12 +125,7 @@ class Producers:
             gaps.append(self._ended_gap(partition, from_ns, to_ns, writes["gap_age_ns"]))
         producer.longest_gap = _longest([producer.longest_gap, *gaps])
         producer.stalled |= _stalled(gaps)
-        if writes["batches"] > 1 or pace.acked_ns:
-            began_ns, count = (first_ns, writes["batches"] - 1) if writes["batches"] > 1 else (pace.acked_ns, 1)
-            interval_ns = max(0, last_ns - began_ns) // count
-            # A single report says little: after an outage, the batches come late and in a burst.
-            pace.interval_ns = interval_ns if pace.interval_ns is None else (interval_ns + pace.interval_ns) // 2
-        pace.acked_ns = max(last_ns, pace.acked_ns)
+        pace.add(first_ns, last_ns, writes["batches"])
 
     def _ended_gap(self, partition: str, previous_ns: int, acked_ns: int, age_ns: int) -> "Gap | None":
         """Return the gap between two acknowledgements. `age_ns` is the age of the record that got the second.
@@ -129,7 +140,7 @@ class Producers:
             waiting_ns = min(waiting_ns, outage.began_ns)  # it may have given up on earlier records meanwhile
         from_ns = max(previous_ns, waiting_ns)
         if outage is None and _is_over(self._fault, from_ns):
-            return None
+            return None  # the wait has nothing to do with the fault
         return _gap(self._fault, partition, from_ns, acked_ns)
 
     def _outage_between(self, partition: str, from_ns: int, to_ns: int) -> Interval | None:
@@ -154,6 +165,7 @@ class Producers:
                 yield {**_gap(fault, partition, pace.acked_ns, now_ns), "is_ongoing": True}
 
     def _longest_gap(self, producer: _Producer, now_ns: int) -> "Gap | None":
+        """Return the longest gap, ended or ongoing. It names the other partitions in which the producer has stalled."""
         ongoing = list(self._ongoing_gaps(producer, now_ns))
         if (longest := _longest([producer.longest_gap, *ongoing])) is None:
             return None
@@ -178,13 +190,15 @@ class Producers:
 
 def _is_over(fault: Fault, t_ns: int) -> bool:
     """Return True if by this time the fault had ended, and clients could write again."""
-    if not fault.has_moments:
+    if not fault.has_moments:  # a request fault, such as one dropped response
         return t_ns > fault.t0_ns + STALL_NS
-    writable_ns, is_lasting = fault.moments.writable_ns, any(one.is_lasting for one in fault.incident)
-    return not is_lasting and writable_ns is not None and t_ns > max(writable_ns, fault.failover.seen.healed or 0)
+    if fault.moments.writable_ns is None or any(one.is_lasting for one in fault.incident):
+        return False
+    return t_ns > max(fault.moments.writable_ns, fault.failover.seen.healed or 0)
 
 
 def _gap(fault: Fault, partition: str, from_ns: int, to_ns: int) -> "Gap":
+    """Return the gap between two times, without the part before the fault's incident."""
     from_ns = max(from_ns, fault.incident[0].t0_ns)
     return {"fault": fault.id, "partition": partition, "ms": round(max(0, to_ns - from_ns) / NS_PER_MS, 1)}
 
@@ -194,6 +208,7 @@ def _first(partitions: Iterable[str]) -> list[str]:
 
 
 def _stalled(gaps: Iterable["Gap | None"]) -> set[str]:
+    """Return the partitions of the gaps that have lasted for more than a second."""
     return {gap["partition"] for gap in gaps if gap and gap["ms"] * NS_PER_MS > STALL_NS}
 
 

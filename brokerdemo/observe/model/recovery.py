@@ -3,6 +3,7 @@
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.internal_topics import OFFSETS_TOPIC, partition_of
 from brokerdemo.observe.event_types import GroupResumed, GroupStoodStill, RecordsChecked
+from brokerdemo.observe.fault_report import GroupImpact
 from brokerdemo.observe.model.failover import Phase
 from brokerdemo.observe.model.fault import Fault, Moments
 from brokerdemo.observe.model.injections import is_signal, may_end_sessions, may_stall_writes, slows_records
@@ -13,7 +14,7 @@ from brokerdemo.topic_partition import TopicPartition
 
 
 def needs_load(fault: Fault) -> bool:
-    """Return True if the state cannot show whether this fault keeps clients from writing."""
+    """Return True if the state cannot show whether this fault keeps clients from writing, as for a slow link."""
     return slows_records(fault.injected) and fault.failover.seen.disk_failed is None
 
 
@@ -22,6 +23,7 @@ def acts_by_ns(fault: Fault) -> int:
     if fault.failover.phase is Phase.DONE or not may_end_sessions(fault.injected):
         return fault.t0_ns
     timeout_ns = fault.injected.get("session_timeout_ms", 0) * NS_PER_MS
+    # Within half a timeout after the fault's end, the broker has sent a heartbeat or its session has expired.
     return max(fault.t0_ns + timeout_ns, (fault.failover.seen.healed or 0) + timeout_ns // 2)
 
 
@@ -46,7 +48,11 @@ def later_outages(fault: Fault, outages: Outages, now_ns: int) -> list[Span]:
         return []
     until_ns = min([fault.failover.seen.healed or now_ns, *(later.t0_ns for later in fault.next_faults)])
     spans = (span for span in outages.since(fault.moments.writable_ns) if span.began_ns < until_ns)
-    return [s for s in spans if (now_ns - s.began_ns if s is outages.ongoing_span else s.longest_ns) >= STALL_NS]
+
+    def length_ns(span: Span) -> int:
+        return now_ns - span.began_ns if span is outages.ongoing_span else span.longest_ns
+
+    return [span for span in spans if length_ns(span) >= STALL_NS]
 
 
 def is_complete(check: RecordsChecked | None) -> bool:
@@ -56,21 +62,37 @@ def is_complete(check: RecordsChecked | None) -> bool:
 
 def note_group(fault: Fault, event: GroupResumed | GroupStoodStill, state: State) -> None:
     """Record that a group has reached a new coordinator or has rebalanced, unless that belongs to something later."""
-    name, groups = event["group"], fault.impact.groups
-    if event["event"] == "group_stood_still":
-        is_concerned = fault.moments.replicated_ns is None or fault.is_lasting or name in groups
-    else:
-        count = sum(key.topic == OFFSETS_TOPIC for key in state.partitions)
-        takeover = fault.failover.partitions.takeovers.get(
-            TopicPartition(OFFSETS_TOPIC, partition_of(name, count or 1))
-        )
-        is_concerned = takeover.leader == event["broker"] if takeover else fault.moments.writable_ns is None
-    if event["t_ns"] <= fault.t0_ns or not is_concerned:
+    if event["t_ns"] <= fault.t0_ns:
         return
-    group = groups.setdefault(
-        name, {"resumed_ms": None, "still_ms": None, "group": name, "protocol": event["protocol"]}
-    )
-    if event["event"] == "group_stood_still":
-        group["still_ms"] = max(event["ms"], group["still_ms"] or 0)
-    elif group["resumed_ms"] is None:
-        group["resumed_ms"] = fault.ms(event["t_ns"])
+    if event["event"] == "group_stood_still" and _has_caused_rebalance(fault, event["group"]):
+        impact = _impact_on_group(fault, event)
+        impact["still_ms"] = max(event["ms"], impact["still_ms"] or 0)
+    elif event["event"] == "group_resumed" and _has_moved_coordinator(fault, event, state):
+        impact = _impact_on_group(fault, event)
+        if impact["resumed_ms"] is None:
+            impact["resumed_ms"] = fault.ms(event["t_ns"])
+
+
+def _has_caused_rebalance(fault: Fault, group: str) -> bool:
+    """Return True if the cluster has not recovered from the fault yet, or the fault has already affected the group.
+
+    Example: a consumer joins its group a minute after the recovery. That rebalance is not due to the fault.
+    """
+    return fault.moments.replicated_ns is None or fault.is_lasting or group in fault.impact.groups
+
+
+def _has_moved_coordinator(fault: Fault, resumed: GroupResumed, state: State) -> bool:
+    """Return True if a group has resumed at the successor of the fault's target, or during the fault's outage.
+
+    Example: broker 2 takes the group over from the killed broker 1, and later hands it back. Only the first counts.
+    """
+    partitions = sum(key.topic == OFFSETS_TOPIC for key in state.partitions)
+    key = TopicPartition(OFFSETS_TOPIC, partition_of(resumed["group"], partitions or 1))
+    if (takeover := fault.failover.partitions.takeovers.get(key)) is not None:
+        return takeover.leader == resumed["broker"]
+    return fault.moments.writable_ns is None
+
+
+def _impact_on_group(fault: Fault, event: GroupResumed | GroupStoodStill) -> GroupImpact:
+    new = GroupImpact(resumed_ms=None, still_ms=None, group=event["group"], protocol=event["protocol"])
+    return fault.impact.groups.setdefault(event["group"], new)

@@ -44,7 +44,8 @@ def moved_coordinators(fault: Fault) -> list[MovedCoordinator]:
 
 def _end_of_period(fault: Fault) -> float:
     """Return when the next fault began, or when this one was over if that was later."""
-    if not fault.next_faults or fault.is_lasting or (fault.has_moments and fault.moments.writable_ns is None):
+    is_recovering = fault.has_moments and fault.moments.writable_ns is None
+    if not fault.next_faults or fault.is_lasting or is_recovering:
         return inf
     return max(fault.next_faults[0].t0_ns, fault.moments.writable_ns or 0, fault.failover.seen.healed or 0)
 
