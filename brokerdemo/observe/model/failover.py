@@ -1,7 +1,8 @@
 """Collects the milestones that follow one fault, and tracks the phase of its failover.
 
 A fault claims the stages of its target's failover only if nothing else can have caused the loss. For example, a broker
-that is cut from its clients and then killed was not lost because of the cut.
+that is cut from its clients and then killed was not lost because of the cut. Another possible cause, such as
+that kill, is called a rival.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -71,6 +72,7 @@ class Failover:
         self._target = target = injected["target"]
         self._state = state
         self._registered: set[int] = set()
+        """The brokers that have registered since the fault."""
         self._is_master_deletion = injected.get("znode") == znodes.MASTER
         self._is_fatal = ends_process(injected)
         """True if this fault ends the target's session or process for certain, provided that it lasts."""
@@ -78,15 +80,22 @@ class Failover:
             self._note_initial_state(target)
 
     def _note_initial_state(self, target: int) -> None:
+        """Note what follows from the state in which the fault has found its broker."""
         injected, broker = self._injected, self._state.broker(target)
-        isolates = injected["kind"] == "cut" and self._state.is_isolated(target)
-        self._is_fatal |= is_signal(injected) or isolates
         was_lost = injected.get("registered") is False
-        is_leaving = was_lost or broker.process is Process.STOPPING or (broker.silence and not isolates)
-        if is_leaving and not is_signal(injected):
+        if is_signal(injected):
+            self._is_fatal = True
+            # Example: `pause 1,3`, when the session of broker 3 has already ended. Only broker 1 can still fail over.
+            if was_lost and injected.get("signal") == "STOP":
+                self.seen.dismissed, self.phase = self.t0_ns, Phase.DONE
+            return
+        isolates = injected["kind"] == "cut" and self._state.is_isolated(target)
+        self._is_fatal |= isolates
+        # A link or a disk cannot cause the loss of a broker that is leaving anyway. Example: `slow 1 coordination`
+        # begins 5 ms after broker 1 has begun a controlled shutdown.
+        is_silenced_by_another_fault = broker.silence is not None and not isolates
+        if was_lost or broker.process is Process.STOPPING or is_silenced_by_another_fault:
             self.seen.rival = self.t0_ns
-        if was_lost and injected.get("signal") == "STOP":
-            self.seen.dismissed, self.phase = self.t0_ns, Phase.DONE
 
     @property
     def is_own(self) -> bool:
@@ -104,35 +113,46 @@ class Failover:
 
     def apply(self, event: Event, changes: Sequence[Change]) -> None:
         """Note the milestones that an event shows, and advance the stages and the phase."""
+        seen = self.seen
         if "znode" in self._injected:
             event = self._date_deletion(event)
-        elif self.reached.detected is None and self._is_rival(event, changes):
-            self.seen.rival = self.seen.rival or event["t_ns"]
+        elif self.reached.detected is None and seen.rival is None and self._is_rival(event, changes):
+            seen.rival = event["t_ns"]
+
         partition_changes = [change for change in changes if isinstance(change, PartitionChange)]
-        if not self.seen.returned and event["t_ns"] <= (self.seen.exited or event["t_ns"]):
+        # What the target leads after a restart is no part of its failover, such as a topic that is created then.
+        is_before_exit = seen.exited is None or event["t_ns"] <= seen.exited
+        if seen.returned is None and is_before_exit:
             self.partitions.note_own_takeovers(partition_changes)
+
         if event["t_ns"] >= self.t0_ns and not self._is_from_victim(event):
             self._note_milestone(event)
             # Until then, the controller can only have changed the target's partitions for other reasons.
-            is_failing_over = self._is_fatal or self.seen.has_left
+            is_failing_over = self._is_fatal or seen.has_left
             self.partitions.apply(event, partition_changes, is_failing_over=is_failing_over)
+
         if isinstance(self._target, str):
-            self.reached = stages.of_server(self._injected, self.seen)
+            self.reached = stages.of_server(self._injected, seen)
         elif self._is_master_deletion:
-            self.reached = stages.of_master(self.seen)
+            self.reached = stages.of_master(seen)
         else:
-            self.reached = stages.of_broker(self._injected, self.seen, self.partitions.progress)
+            self.reached = stages.of_broker(self._injected, seen, self.partitions.progress)
         self.phase = self._next_phase()
 
     def _next_phase(self) -> Phase:
-        has_leaders = self.reached.serving is not None
-        awaits_write = self.partitions.awaits_write and not self.phase.is_settled and not self._is_master_deletion
-        if self.seen.dismissed is not None or (has_leaders and not awaits_write):
+        """Return the phase that follows from the stages and the target's partitions. A settled phase stays settled."""
+        if self.seen.dismissed is not None:
             return Phase.DONE
-        if has_leaders:
-            return Phase.AWAITING_WRITE
-        is_offline = self.reached.detected is not None and self.partitions.is_rest_offline and not awaits_write
-        return Phase.OFFLINE if is_offline or self.phase.is_settled else Phase.PENDING
+        # A deletion of `/master` changes no leader, so the prober has no new one to find.
+        awaits_write = self.partitions.awaits_write and not self.phase.is_settled and not self._is_master_deletion
+        if self.reached.serving is not None:
+            return Phase.AWAITING_WRITE if awaits_write else Phase.DONE
+        # It stays OFFLINE while the awaited broker is elected, until that broker serves.
+        if self.phase.is_settled:
+            return Phase.OFFLINE
+        if self.reached.detected is not None and self.partitions.is_rest_offline and not awaits_write:
+            return Phase.OFFLINE
+        return Phase.PENDING
 
     def _date_deletion(self, event: Event) -> Event:
         """Move the fault back in time if the event shows that the znode was gone before its owner reported it.
@@ -146,88 +166,164 @@ class Failover:
         dated["t_ns"] = max(event["t_ns"], self.t0_ns)
         return dated
 
+    # --- rivals
+
     def _is_rival(self, event: Event, changes: Sequence[Change]) -> bool:
         """Return True if the event begins something other than this fault that can end the target's session."""
-        injected = self._injected
-        is_stopped = any(_is_stop_of(self._target, change) for change in changes)
+        stops_target = any(_is_stop_of(self._target, change) for change in changes)
         match event["event"]:
-            case "fault_injected" if event["fault"] not in injected.get("injected_with", ()):
-                is_over = self.seen.healed is not None and event["target"] == self._target
-                return is_stopped or is_over or not self._is_fatal
+            case "fault_injected" if event["fault"] not in self._injected.get("injected_with", ()):
+                # Example: broker 1 is paused, and killed 500 ms later. The kill ends its session, not the pause.
+                return stops_target or self._competes_with(event)
             case "process_exited" if event.get("process") == self._target:
+                # Example: the coordination server exits while it is cut from the brokers. A cut ends no process.
                 return not self._is_fatal
             case "broker_stopping" if event["t_ns"] < self.t0_ns:
-                return event["broker"] == self._target and not is_signal(injected)
-        has_stopped_it = ends_process(injected) and (is_signal(injected) or self.seen.disk_failed is not None)
-        return is_stopped and not has_stopped_it
+                # `_note_initial_state` would have seen this shutdown, if its event had not arrived late.
+                return event["broker"] == self._target and not is_signal(self._injected)
+        # Example: `restart` shuts a paused broker down before its session has expired.
+        return stops_target and not self._explains_stop()
+
+    def _competes_with(self, later: FaultInjected) -> bool:
+        """Return True if a later command's fault, which does not stop the target, can be the cause of its loss."""
+        # This fault need not end a session, so any other may. Example: `slow 2 300ms`, and then `kill 1`.
+        if not self._is_fatal:
+            return True
+        # A fault that is certain to end the session keeps its claim for as long as it lasts. Example: broker 1 is
+        # resumed after 1 s of a pause, and paused again. If its session expires now, the second pause may be the cause.
+        return self.seen.healed is not None and later["target"] == self._target
+
+    def _explains_stop(self) -> bool:
+        """Return True if this fault is the reason why its target now shuts down or exits.
+
+        A signal that ends a process always is. A full or failing disk is only once the broker has reported the failure.
+        """
+        if not ends_process(self._injected):
+            return False
+        return is_signal(self._injected) or self.seen.disk_failed is not None
+
+    # --- milestones
 
     def _is_from_victim(self, event: Event) -> bool:
-        """Return True for an event that was still in flight when the command killed or paused its sender."""
+        """Return True for an event that was still in flight when the command killed or paused its sender.
+
+        Example: after `kill 1,2`, a `leader_started` of broker 2 arrives. It does not show that the partition is
+        served.
+        """
         if event["event"] == "assignment_written" and shuts_down(self._injected):
             return False  # a controller that was asked to stop chooses the new leaders itself
         victims = {self._target, *self._injected.get("together", ())}
         return any(event.get("source") == f"broker {b}" and not self._state.broker(int(b)).is_running for b in victims)
 
     def _note_milestone(self, event: Event) -> None:
-        injected, seen, t_ns = self._injected, self.seen, event["t_ns"]
-        is_target = event.get("broker", event.get("process", "coordination")) == self._target
-        is_named = event.get("fault") == injected["fault"]
+        """Note what an event says about the target, about this fault, and about the controller or the ensemble."""
+        # An event about a standalone coordination server names no process.
+        if event.get("broker", event.get("process", "coordination")) == self._target:
+            self._note_event_of_target(event)
+        if event.get("fault") == self._injected["fault"]:
+            self._note_end_of_fault(event)
         match event["event"]:
-            case "process_exited" if is_target:
+            case "broker_registered":
+                self._registered.add(event["broker"])
+            case "controller_elected":
+                self._note_controller(event)
+            case "coordination_leading":
+                self._note_ensemble_leader(event)
+            case "coordination_resumed" if self._injected["kind"] != "pause":
+                # After a pause, brokers may still wait for the paused server. `coordination_taken_over` ends that.
+                self.seen.reconnected = self.seen.reconnected or event["t_ns"]
+        if self.seen.unregistered is not None:
+            self._note_unreported_loss(self.seen.unregistered)
+
+    def _note_event_of_target(self, event: Event) -> None:
+        """Note the steps by which the target leaves and returns. If an event repeats, the first time is kept."""
+        seen, t_ns = self.seen, event["t_ns"]
+        match event["event"]:
+            case "process_exited":
                 seen.exited = seen.exited or t_ns
-                if injected.get("registered") is False:
-                    seen.dismissed = t_ns
-            case "disk_failed" if is_target:
+                if self._injected.get("registered") is False:
+                    seen.dismissed = t_ns  # it had failed over before the fault, so only its exit was awaited
+            case "disk_failed":
                 seen.disk_failed = seen.disk_failed or t_ns
-            case "session_given_up" if is_target:
-                seen.gave_up = t_ns
-            case "session_closed" if is_target and event.get("outcome") == "closed":
+            case "session_given_up":
+                seen.gave_up = seen.gave_up or t_ns
+            case "session_closed" if event.get("outcome") == "closed":
                 seen.certificate = seen.certificate or t_ns
-            case "registration_ended" if is_target:
+            case "registration_ended":
                 seen.unregistered = seen.unregistered or t_ns
                 seen.lost_by.setdefault(event.get("by", "unknown"), t_ns)
-            case "broker_lost" if is_target:
+            case "broker_lost":
                 seen.lost = seen.lost or t_ns
                 seen.lost_by.setdefault(event.get("by", "unknown"), t_ns)
-            case "broker_registered" | "coordination_started" if is_target:
+            case "broker_registered" | "coordination_started":
                 seen.returned = seen.returned or t_ns
-            case "controller_elected" if self.new_controller is None:
-                self._note_controller(event)
-            case "coordination_leading" if stages.led_ensemble(injected) and not seen.ensemble_elected:
-                if event["epoch"] > injected["coordination_leader"]["epoch"]:
-                    seen.ensemble_elected, self.new_ensemble_leader = t_ns, event if self.is_own else None
-            case "coordination_resumed" if injected["kind"] != "pause":  # brokers may still wait for a paused server
-                seen.reconnected = seen.reconnected or t_ns
-            case "coordination_taken_over" if is_named:
-                seen.dismissed = t_ns
-            case "fault_healed" if is_named:
-                # After a later end, the session may have expired at the last moment. Only `fault_unnoticed` tells.
-                timeout_ms = injected.get("session_timeout_ms")
-                if not self.is_own or timeout_ms is None or t_ns - self.t0_ns < timeout_ms * NS_PER_MS / 2:
-                    self._dismiss()
-            case "fault_unnoticed" | "fault_recovered" if is_named:  # earlier releases emit only the second
+
+    def _note_end_of_fault(self, event: Event) -> None:
+        """Stop waiting for a failover if an event that names this fault shows that none will follow."""
+        match event["event"]:
+            case "coordination_taken_over":  # the rest of the ensemble serves the clients of a paused server
+                self.seen.dismissed = event["t_ns"]
+            case "fault_healed" if not self._may_have_ended_session(event["t_ns"]):
                 self._dismiss()
-        if event["event"] == "broker_registered":
-            self._registered.add(event["broker"])
-        if seen.unregistered and not (seen.lost or seen.unreported or self._state.has_live_controller):
-            seen.unreported = min(seen.unregistered, seen.certificate or seen.unregistered)
+            case "fault_unnoticed" | "fault_recovered":  # earlier releases emit only the second
+                self._dismiss()
+
+    def _may_have_ended_session(self, healed_ns: int) -> bool:
+        """Return True if the fault has lasted so long that the target's session may have expired at the last moment.
+
+        Example: with a session timeout of 1.5 s, a pause of 300 ms has ended no session. After a pause of 1 s, only the
+        supervisor's `fault_unnoticed` tells.
+        """
+        timeout_ms = self._injected.get("session_timeout_ms")
+        if not self.is_own or timeout_ms is None:
+            return False
+        return healed_ns - self.t0_ns >= timeout_ms * NS_PER_MS / 2
+
+    def _note_unreported_loss(self, unregistered_ns: int) -> None:
+        """Date the loss by the supervisor's events if the target's znode is gone, and no controller can report that.
+
+        Example: the controller is fenced when broker 1 is killed. The znode is gone after 40 ms, and that is the time
+        of the detection, although the controller reports the loss only after 9 s.
+        """
+        seen = self.seen
+        if seen.lost is not None or seen.unreported is not None or self._state.has_live_controller:
+            return
+        seen.unreported = unregistered_ns if seen.certificate is None else min(unregistered_ns, seen.certificate)
 
     def _note_controller(self, event: ControllerElected) -> None:
+        """Note the first election with a higher epoch than that of the controller before the fault."""
         before = self._injected.get("controller")
-        if event["controller_epoch"] > (before["epoch"] if before else 0):
-            self.new_controller = event
-            self.controller_has_returned = event["broker"] in self._registered and self.reached.detected is not None
-            self.seen.vacant, self.seen.elected = max(self.t0_ns, vacant_ns(event)), event["t_ns"]
+        if self.new_controller is not None or event["controller_epoch"] <= (before["epoch"] if before else 0):
+            return
+        self.new_controller = event
+        self.controller_has_returned = event["broker"] in self._registered and self.reached.detected is not None
+        self.seen.vacant, self.seen.elected = max(self.t0_ns, vacant_ns(event)), event["t_ns"]
+
+    def _note_ensemble_leader(self, event: CoordinationLeading) -> None:
+        """Note the first successor of a target that led the ensemble."""
+        if not stages.led_ensemble(self._injected) or self.seen.ensemble_elected is not None:
+            return
+        if event["epoch"] > self._injected["coordination_leader"]["epoch"]:
+            self.seen.ensemble_elected = event["t_ns"]
+            self.new_ensemble_leader = event if self.is_own else None
 
     def _dismiss(self) -> None:
-        """Stop waiting for the failover of a healed fault, unless one has begun that it shares."""
-        shares_failover = (self.reached.detected or self.seen.gave_up) and (self.is_own or is_signal(self._injected))
-        if self.seen.healed is not None and not shares_failover:
-            self.seen.dismissed = self.seen.healed
-            self.partitions.end_waits(self.seen.healed)
+        """Stop waiting for the failover of a healed fault, unless one has begun in which it claims a stage.
+
+        Example: a broker with a slow disk gives up its session 500 ms before the disk is healed. Its failover follows.
+        """
+        if self.seen.healed is None:
+            return
+        has_begun = self.reached.detected is not None or self.seen.gave_up is not None
+        claims_stages = self.is_own or is_signal(self._injected)
+        if has_begun and claims_stages:
+            return
+        self.seen.dismissed = self.seen.healed
+        self.partitions.end_waits(self.seen.healed)
 
 
 def _is_stop_of(target: int | str, change: Change) -> bool:
+    """Return True if in this change the target's process begins a controlled shutdown, or dies."""
     if not isinstance(change, BrokerChange) or change.broker != target or change.after is None:
         return False
     was = change.before.process if change.before else None

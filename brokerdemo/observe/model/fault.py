@@ -58,6 +58,7 @@ class Fault:
         self.id = injected["fault"]
         self.target = injected["target"]
         self.has_moments = bool(injected.get("checks_partitions"))
+        """False if the partitions are not checked after this fault, as after a request fault."""
         has_remote_broker = any(broker.process is Process.REMOTE for broker in state.brokers.values())
         self.counts_acks = state.counts_acks and not has_remote_broker
         """True if every loss of an acknowledged record causes an event."""
@@ -66,6 +67,7 @@ class Fault:
         self.next_faults: Sequence[Fault] = ()
         """The faults of the next command. Their own `next_faults` continue the chain."""
         absent = {broker for broker, known in state.brokers.items() if not known.is_registered}
+        # The deletion of a znode becomes a fault only after it has ended the target's registration.
         self.absent = tuple(sorted(absent - {self.target} if "znode" in injected else absent))
         """The brokers that were not registered when the fault began."""
         self.groups = state.groups_by_partition()
@@ -79,17 +81,21 @@ class Fault:
 
     def feed(self, event: Event, changes: Sequence[Change]) -> bool:
         """Process an event and its changes. Return True if it completed a stage or advanced the replica moves."""
-        failover, is_later = self.failover, event["t_ns"] >= self.t0_ns
-        if is_later and not self.next_faults and (self.moments.writable_ns is None or self.is_lasting):
-            self.impact.lost_brokers.update(c.broker for c in changes if isinstance(c, BrokerChange) and c.is_loss)
-        has_moved = is_later and failover.is_own and not self.is_over and self.replica_moves.apply(event)
-        phase, reached = failover.phase, failover.stages
-        if phase is Phase.DONE:
+        failover, has_moved = self.failover, False
+        if event["t_ns"] >= self.t0_ns:
+            # A lost broker belongs to the latest command, for as long as its fault or its outage lasts.
+            if not self.next_faults and (self.moments.writable_ns is None or self.is_lasting):
+                self.impact.lost_brokers.update(c.broker for c in changes if isinstance(c, BrokerChange) and c.is_loss)
+            if failover.is_own and not self.is_over:
+                has_moved = self.replica_moves.apply(event)
+        if failover.phase is Phase.DONE:
             return has_moved
+        phase_before, stages_before = failover.phase, failover.stages
         failover.apply(event, changes)
-        if failover.phase is not phase and self.settled:
+        if failover.phase is not phase_before and self.settled:
             self._settled_seq = event.get("seq")
-        return has_moved or failover.stages.count(None) < reached.count(None)
+        has_reached_stage = failover.stages.count(None) < stages_before.count(None)
+        return has_moved or has_reached_stage
 
     @property
     def t0_ns(self) -> int:
@@ -113,10 +119,12 @@ class Fault:
     @property
     def is_over(self) -> bool:
         """True once no later event can change the stages or the replica moves of this fault."""
-        failover, moves = self.failover, self.replica_moves
+        if self.failover.phase is not Phase.DONE:
+            return False
         is_broker = isinstance(self.target, int) and self.injected.get("znode") != znodes.MASTER
-        may_move = is_broker and failover.stages.detected is not None and not (moves.finished_ns or moves.returned_ns)
-        return failover.phase is Phase.DONE and not may_move
+        if not is_broker or self.failover.stages.detected is None:
+            return True  # no broker was lost, so no replica moves
+        return self.replica_moves.finished_ns is not None or self.replica_moves.returned_ns is not None
 
     @property
     def detected_by(self) -> str | None:

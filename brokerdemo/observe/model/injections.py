@@ -17,6 +17,7 @@ def shuts_down(injected: FaultInjected) -> bool:
 
 
 def ends_process(injected: FaultInjected) -> bool:
+    """Return True if the target's process ends: it is killed, has died, or shuts down."""
     return injected.get("signal") == "KILL" or injected["kind"] == "exit" or shuts_down(injected)
 
 
@@ -47,9 +48,11 @@ def slows_records(injected: FaultInjected) -> bool:
 
 
 def may_stall_writes(injected: FaultInjected) -> bool:
+    """Return True if the fault delays records so much that a write can wait for a second."""
     return slows_records(injected) and _round_trip_ms(injected) * NS_PER_MS >= STALL_NS
 
 
 def _round_trip_ms(injected: FaultInjected) -> int:
+    """Return how much longer a slow link or disk can make a round trip: twice its delay with full jitter."""
     delay_ms = injected["disk"]["delay_ms"] if "disk" in injected else injected.get("delay_ms", 0)
     return 2 * (delay_ms + injected.get("jitter_ms", 0))

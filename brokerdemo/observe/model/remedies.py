@@ -10,24 +10,41 @@ from brokerdemo.topic_partition import TopicPartition
 
 def to_repair(state: State, key: TopicPartition, cause: Cause) -> tuple[int | str, ...]:
     """Return the broken processes that a partition in an outage depends on; none if enough others are healthy."""
-    partition, voters = state.partitions[key], state.voters()
-    healthy = {b for b in partition.replicas if state.broker(b).state == "live" and not state.is_isolated(b)}
-    needed: Collection[int] = partition.replicas
-    if cause is Cause.NO_LEADER:
-        needed = partition.waiting_for or partition.isr
-    elif partition.leader not in healthy:
-        is_replaceable = healthy.intersection(partition.isr) and not state.broker(partition.leader).is_fenced
-        needed = () if is_replaceable else partition.isr
-    elif cause is Cause.CUT_FROM_CLIENTS:
-        needed = [partition.leader]
-    elif cause is Cause.STALLED:
-        needed = partition.isr
-    elif sum(can_copy(state, partition, broker) for broker in healthy) >= state.min_isr(key, partition):
-        needed = [broker for broker in partition.replicas if broker not in partition.isr and broker in healthy]
+    needed = _needed_brokers(state, key, cause)
     down = sorted(broker for broker in set(needed) - state.removed if not state.broker(broker).is_running)
-    processes: list[int | str] = [*needed, *voters]
-    faulty = [f["target"] for one in processes for f in state.faults_of(one) if one in needed or f["target"] == one]
+    # A fault of a link is healed at its target, even if the needed broker is the other end.
+    faulty = [fault["target"] for broker in needed for fault in state.faults_of(broker)]
+    # Every partition needs the coordination service, but not its link to some other broker.
+    faulty += [name for name in state.voters() for fault in state.faults_of(name) if fault["target"] == name]
     return tuple(dict.fromkeys([*down, *faulty]))
+
+
+def _needed_brokers(state: State, key: TopicPartition, cause: Cause) -> Collection[int]:
+    """Return the brokers on which the end of a partition's outage depends, whether they are broken or not.
+
+    In the examples, the replicas are on brokers 1, 2 and 3, broker 1 leads, and `min.insync.replicas` is 2.
+    """
+    partition = state.partitions[key]
+    if cause is Cause.NO_LEADER:
+        # Example: broker 1 has died as the only member of the ISR. No other can be elected.
+        return partition.waiting_for or partition.isr
+
+    healthy = {b for b in partition.replicas if state.broker(b).state == "live" and not state.is_isolated(b)}
+    if partition.leader not in healthy:
+        # Example: broker 1 is paused. Its session expires, and broker 2 takes over without any repair. A fenced leader
+        # is different: behind a slow link to the coordination service, it can keep its session.
+        is_replaceable = healthy.intersection(partition.isr) and not state.broker(partition.leader).is_fenced
+        return () if is_replaceable else partition.isr
+    if cause is Cause.CUT_FROM_CLIENTS:
+        return [partition.leader]  # it keeps its session, so nobody replaces it
+    if cause is Cause.STALLED:
+        return partition.isr  # a write waits for each of them, and the state does not show which is slow
+
+    if sum(can_copy(state, partition, broker) for broker in healthy) >= state.min_isr(key, partition):
+        # Example: the ISR is only broker 1, and broker 2 is dead. Broker 3 is about to join, so 2 is not needed.
+        return [broker for broker in partition.replicas if broker not in partition.isr and broker in healthy]
+    # Example: broker 2 is dead, and broker 3 is paused.
+    return partition.replicas
 
 
 def timers(state: State, now_ns: int) -> dict[int, ScheduledMoves]:
@@ -42,8 +59,12 @@ def timers(state: State, now_ns: int) -> dict[int, ScheduledMoves]:
 def refilled_ns(state: State, key: TopicPartition, scheduled: dict[int, ScheduledMoves]) -> int | None:
     """Return when the `scheduled` moves begin that bring a partition's ISR up to its minimum; None if they do not."""
     partition = state.partitions[key]
-    lacking = state.min_isr(key, partition) - sum(state.broker(broker).is_registered for broker in partition.replicas)
-    due = sorted(
-        scheduled[b].due_ns for b in partition.replicas if b in scheduled and not state.broker(b).is_registered
-    )
-    return due[lacking - 1] if 0 < lacking <= min(len(due), state.spare_brokers(partition)) else None
+    lost = [broker for broker in partition.replicas if not state.broker(broker).is_registered]
+    lacking = state.min_isr(key, partition) - (len(partition.replicas) - len(lost))
+    if lacking <= 0:
+        return None  # enough replicas are on registered brokers, and only have to catch up
+    # Each lacking replica needs the timer of one lost broker, and a spare broker to move to.
+    due_ns = sorted(scheduled[broker].due_ns for broker in lost if broker in scheduled)
+    if len(due_ns) < lacking or state.spare_brokers(partition) < lacking:
+        return None
+    return due_ns[lacking - 1]

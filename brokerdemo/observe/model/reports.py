@@ -4,10 +4,18 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.observe.event_types import Controller, Outage
+from brokerdemo.observe.event_types import Controller, CoordinationLeader, Outage, RecordsChecked
 from brokerdemo.observe.fault_kinds import details_of
-from brokerdemo.observe.fault_report import ClientReport, FaultReport, MomentsReport, ReplicaMovesReport
+from brokerdemo.observe.fault_report import (
+    ClientReport,
+    FaultReport,
+    MomentsReport,
+    MovedLeader,
+    ProberCheck,
+    ReplicaMovesReport,
+)
 from brokerdemo.observe.model import remedies
+from brokerdemo.observe.model.failover import Failover
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.injections import shuts_down
 from brokerdemo.observe.model.outages import Cause, Outages
@@ -26,10 +34,12 @@ SHARED_MAX: Final = 10
 def outages_json(state: State, causes: Mapping[TopicPartition, Cause], now_ns: int) -> list[Outage]:
     """Return the outages of these partitions, one for each combination of a cause and its remedies."""
     scheduled = remedies.timers(state, now_ns) if causes else {}
-    alike: dict[object, list[TopicPartition]] = {}  # a large cluster has thousands of partitions, but few states
+    # A large cluster has thousands of partitions, but few states. So find the remedies once for each state.
+    alike: dict[object, list[TopicPartition]] = {}
     for key, cause in sorted(causes.items()):
         one = state.partitions[key]
         alike.setdefault((key.topic, cause, one.leader, one.replicas, one.isr, one.waiting_for), []).append(key)
+    # Then merge the states about which the same is said.
     grouped: dict[tuple[Cause, int, tuple[int | str, ...], int | None], list[TopicPartition]] = {}
     for keys in alike.values():
         key, cause, min_isr, due_ns = keys[0], causes[keys[0]], 0, None
@@ -56,10 +66,9 @@ def report_of(
     """Return a fault's report as of `now_ns`. `ongoing` returns the cluster's ongoing outages."""
     injected, failover = fault.injected, fault.failover
     seen, partitions, is_own = failover.seen, failover.partitions, failover.is_own
+    # A controlled shutdown moves its leaders before any stage is reached. Otherwise, leaders that move without a stage
+    # are the work of a later fault. Example: broker 1 is cut from its clients, and then killed.
     has_failover = any(failover.stages) or (is_own and shuts_down(injected))
-    controller_before = controller = injected.get("controller") or None
-    if is_own and (elected := failover.new_controller):
-        controller = Controller(id=elected["broker"], epoch=elected["controller_epoch"])
     report: FaultReport = {
         "schema": SCHEMA,
         "fault": fault.id,
@@ -78,46 +87,29 @@ def report_of(
         "healed_ms": _ms(fault, seen.healed),
         "led": sorted(map(str, partitions.led)),
         "follows": sorted(injected.get("follows") or ()),
-        "moved": [
-            {
-                "topic": key.topic, "partition": key.partition, "from": fault.target, "to": takeover.leader,
-                "leader_epoch": takeover.leader_epoch, "ms": fault.ms(takeover.t_ns),
-            }
-            for key, takeover in sorted(partitions.takeovers.items(), key=lambda item: str(item[0]))
-            if has_failover
-        ],
+        "moved": _moved_leaders(fault) if has_failover else [],
         "offline": sorted(map(str, partitions.offline)) if has_failover else [],
         "refused": sorted(map(str, partitions.rejecting)),
         "probed": sorted(map(str, partitions.probed)),
         **_clients(fault, now_ns),  # type: ignore[typeddict-item]  # mypy misses the optional keys, which follow
         "handed_over": has_handed_over(injected, seen, partitions.progress),
-        "controller_before": controller_before,
-        "new_controller": controller,
+        "controller_before": injected.get("controller") or None,
+        "new_controller": _controller_after(fault),
         "coordination_leader_before": injected.get("coordination_leader"),
-        "new_coordination_leader": None,
+        "new_coordination_leader": _new_ensemble_leader(fault),
         "replica_moves": _replica_moves(fault, state, now_ns),
         "session_timeout_ms": injected.get("session_timeout_ms"),
         "conditions": injected.get("conditions"),
         "notes": [],
         "lost_brokers": sorted(fault.impact.lost_brokers),
-    }  # fmt: skip
+    }
     report = {**report, **details_of(injected)}
-    if leader := failover.new_ensemble_leader:
-        elected_ms = fault.ms(leader["t_ns"])
-        report["new_coordination_leader"] = {"process": leader["process"], "epoch": leader["epoch"], "ms": elected_ms}
-    awaited = {"controller": failover.controller_has_returned, "reassigned": partitions.progress.back_online}
-    if is_own and any(awaited.values()):
-        report["awaited_broker"] = [stage for stage in awaited if awaited[stage]]
+
+    # The other fields are present only if they apply. `FaultReport` says what each means.
+    if is_own and (awaited := _stages_that_awaited_a_broker(failover)):
+        report["awaited_broker"] = awaited
     if check := fault.impact.latest_check:
-        report["last_check"] = {
-            "ms": fault.ms(check["t_ns"]),
-            "longest_wait_ms": check.get("longest_gap_ms", check["unavailable_ms"]),
-            "is_waiting": check.get("waiting_ms") is not None,
-            "acked": check["acked"],
-            "lost": check["lost"],
-            "unreadable": check.get("unreadable", 0),
-            "duplicates": check.get("duplicates", 0),
-        }
+        report["last_check"] = _prober_check(fault, check)
     if fault.impact.given_up:
         report["given_up"] = list(fault.impact.given_up)
     if has_failover and (coordinators := moved_coordinators(fault)):
@@ -134,9 +126,62 @@ def report_of(
         report["for_ms"] = injected["for_ms"]
     if "injected_with" in injected:
         report["injected_with"] = injected["injected_with"]
+
+    # The notes are derived from the other fields, so they come last.
     problems = fault.impact.check.get("problems", ()) if fault.impact.check else ()
     report["notes"] = [*map(wording.say, notes_of(report)), *problems]
     return report
+
+
+def _moved_leaders(fault: Fault) -> list[MovedLeader]:
+    """Return the partitions of the target that a new leader serves, in the order of their names."""
+    return [
+        {
+            "topic": key.topic, "partition": key.partition, "from": fault.target, "to": takeover.leader,
+            "leader_epoch": takeover.leader_epoch, "ms": fault.ms(takeover.t_ns),
+        }
+        for key, takeover in sorted(fault.failover.partitions.takeovers.items(), key=lambda item: str(item[0]))
+    ]  # fmt: skip
+
+
+def _controller_after(fault: Fault) -> Controller | None:
+    """Return the controller that was elected in this fault's own failover, or else the one from before the fault."""
+    elected = fault.failover.new_controller
+    if elected is not None and fault.failover.is_own:
+        return Controller(id=elected["broker"], epoch=elected["controller_epoch"])
+    return fault.injected.get("controller") or None
+
+
+def _new_ensemble_leader(fault: Fault) -> CoordinationLeader | None:
+    leader = fault.failover.new_ensemble_leader
+    if leader is None:
+        return None
+    return {"process": leader["process"], "epoch": leader["epoch"], "ms": fault.ms(leader["t_ns"])}
+
+
+def _stages_that_awaited_a_broker(failover: Failover) -> list[str]:
+    """Return the stages whose times say how long a broker was away, and not how fast the cluster is."""
+    awaited = []
+    # Example: the controller is paused for 9 s, nobody takes over, and it succeeds itself once it is resumed.
+    if failover.controller_has_returned:
+        awaited.append("controller")
+    # Example: the only in-sync replica is killed, and its partition is offline until it returns after 12 s.
+    if failover.partitions.progress.back_online:
+        awaited.append("reassigned")
+    return awaited
+
+
+def _prober_check(fault: Fault, check: RecordsChecked) -> ProberCheck:
+    """Convert a check of the prober. That of an earlier release lacks some fields."""
+    return {
+        "ms": fault.ms(check["t_ns"]),
+        "longest_wait_ms": check.get("longest_gap_ms", check["unavailable_ms"]),
+        "is_waiting": check.get("waiting_ms") is not None,
+        "acked": check["acked"],
+        "lost": check["lost"],
+        "unreadable": check.get("unreadable", 0),
+        "duplicates": check.get("duplicates", 0),
+    }
 
 
 def _ms(fault: Fault, t_ns: int | None) -> float | None:
@@ -151,6 +196,7 @@ def _clients(fault: Fault, now_ns: int) -> ClientReport:
     check, partitions = fault.impact.check, fault.failover.partitions
     waited_ms = waiting_ms = None
     if check:
+        # Who still waits, and since when: clients of partitions without a leader, and a pending write of the prober.
         since_ns = list(partitions.waiting_since_ns.values())
         if (pending_ms := check.get("waiting_ms")) is not None:
             since_ns.append(check["t_ns"] - round(pending_ms * NS_PER_MS))
@@ -158,6 +204,7 @@ def _clients(fault: Fault, now_ns: int) -> ClientReport:
             waiting_ms = round(max(now_ns - min(since_ns), 0) / NS_PER_MS, 3)
         else:
             waited_ms = max(check["unavailable_ms"], round(partitions.longest_wait_ns / NS_PER_MS, 3))
+    # Losses and duplicates are certain only once every acknowledged record could be read back.
     readable = check if check and not check.get("unreadable") else None
     return {
         "unavailable_ms": waited_ms,
@@ -171,11 +218,14 @@ def _clients(fault: Fault, now_ns: int) -> ClientReport:
 
 
 def _moments(fault: Fault, outages: Outages, ongoing: Callable[[], list[Outage]], now_ns: int) -> MomentsReport:
+    """Return the field `moments`: when clients could write again, and when all replicas were in sync again."""
     moments, serving_ns = fault.moments, fault.failover.stages.serving
     later = later_outages(fault, outages, now_ns)
     periods = [
-        (max(0.0, fault.ms(s.began_ns)), None if s is outages.ongoing_span else fault.ms(s.ended_ns)) for s in later
+        (max(0.0, fault.ms(span.began_ns)), None if span is outages.ongoing_span else fault.ms(span.ended_ns))
+        for span in later
     ]
+    # An outage that begins after this fault's recovery belongs to another fault, unless it is among the `later` ones.
     is_ongoing = moments.writable_ns is None or any(span is outages.ongoing_span for span in later)
     report: MomentsReport = {
         "writable_ms": _ms(fault, moments.writable_ns) if moments.is_measured else None,
@@ -206,6 +256,7 @@ def _later_faults(fault: Fault, until_ns: int | None) -> list[str]:
 
 
 def _replica_moves(fault: Fault, state: State, now_ns: int) -> ReplicaMovesReport | None:
+    """Return the field `replica_moves`, or None if the controller has neither announced nor begun any."""
     moves = fault.replica_moves
     if moves.due_ns is None and moves.started_ns is None:
         return None

@@ -56,7 +56,9 @@ class Milestones:
     vacant: int | None = None
     """The next controller has seen that `/master` is gone."""
     elected: int | None = None
+    """The next controller has created `/master`."""
     ensemble_elected: int | None = None
+    """The target led the ensemble, and a server has begun to lead it in a later epoch."""
     reconnected: int | None = None
     """The supervisor is connected to the coordination service again."""
 
@@ -70,9 +72,13 @@ class Progress(NamedTuple):
     """When each step was complete for all partitions of a broker; None if it is not, and 0 if none needed it."""
 
     written: int | None
+    """The controller has written their new states."""
     back_online: int
+    """Those that were offline have got a leader."""
     served: int | None
+    """Their new leaders have taken over."""
     acknowledged: int | None
+    """The new leaders of the prober's partitions have acknowledged a write. None if the broker led none of these."""
 
 
 def of_broker(injected: FaultInjected, seen: Milestones, progress: Progress) -> Stages:
@@ -80,9 +86,12 @@ def of_broker(injected: FaultInjected, seen: Milestones, progress: Progress) -> 
     detected, controller = _replaced(injected, seen, progress)
     if controller is None:
         return Stages(detected)
+    assert detected is not None, "a controller can act only on a loss that was detected"
+    assert detected <= controller
     reassigned = None if progress.written is None else max(progress.written, progress.back_online, controller)
     if progress.served is None:
         return Stages(detected, controller, reassigned)
+    # A broker that led nothing is replaced as soon as it has been removed from the ISRs.
     serving = max(progress.served, controller) if progress.served else reassigned
     if serving is None:
         return Stages(detected, controller)
@@ -93,10 +102,13 @@ def of_broker(injected: FaultInjected, seen: Milestones, progress: Progress) -> 
 
 def of_server(injected: FaultInjected, seen: Milestones) -> Stages:
     """Return the stages after a fault of a coordination server: it restarts, or the rest of its ensemble takes over."""
-    if injected["target"] == "coordination":
+    if injected["target"] == "coordination":  # a standalone server, which nobody can replace
         needed = [seen.reconnected, seen.returned]
     else:
-        needed = [seen.reconnected or seen.returned, *([seen.ensemble_elected] if led_ensemble(injected) else [])]
+        # The supervisor need not have been connected to this member. It then never reconnects.
+        needed = [seen.reconnected or seen.returned]
+        if led_ensemble(injected):
+            needed.append(seen.ensemble_elected)
     return Stages(detected=seen.exited, serving=max(filter(None, needed)) if all(needed) else None)
 
 
@@ -106,13 +118,20 @@ def of_master(seen: Milestones) -> Stages:
 
 
 def led_ensemble(injected: FaultInjected) -> bool:
+    """Return True if the target was the leader of the ensemble when the fault began."""
     return "coordination_leader" in injected and injected["coordination_leader"]["process"] == injected["target"]
 
 
 def has_handed_over(injected: FaultInjected, seen: Milestones, progress: Progress) -> bool:
-    """Return True if a controller that was asked to stop chose the new leaders before it resigned."""
-    may_hand_over = _hits_controller(injected) and shuts_down(injected) and bool(injected.get("led"))
-    return may_hand_over and 0 < (progress.written or 0) < (seen.elected or 0)
+    """Return True if a controller that was asked to stop chose the new leaders before its successor was elected.
+
+    Example: after SIGTERM, the controller writes the new leaders at 5 ms. Its successor is elected at 330 ms.
+    """
+    if not (_hits_controller(injected) and shuts_down(injected) and injected.get("led")):
+        return False
+    if not progress.written or seen.elected is None:
+        return False
+    return progress.written < seen.elected
 
 
 def detected_by(injected: FaultInjected, seen: Milestones, progress: Progress) -> str:
@@ -127,43 +146,86 @@ def detected_by(injected: FaultInjected, seen: Milestones, progress: Progress) -
         return "certificate"
     if seen.lost_by.get("session_timeout", -1) >= injected["t_ns"] + _heartbeat_ns(injected):
         return "session_timeout"  # a session that this fault has silenced cannot expire sooner
+    # Bounced: nobody saw the znode go, and the controller learned of the loss from the broker's new registration.
     return "bounced" if "bounced" in seen.lost_by and not seen.unregistered else "unknown"
 
 
 def _replaced(injected: FaultInjected, seen: Milestones, progress: Progress) -> tuple[int | None, int | None]:
     """Return when the broker's loss was detected, and when a controller was available to act on it."""
+    # Case 1: the target was the controller, and has replaced itself. No client waits for the election of its successor.
     if has_handed_over(injected, seen, progress):
-        return progress.written, progress.written  # no client waits for the election of its successor
+        return progress.written, progress.written
     if not seen.has_left:
         return None, None  # an election alone does not show that the target is gone
-    hits_controller = _hits_controller(injected)
+
+    # In a controlled shutdown, the new leaders are written before the registration ends.
     handed_over = progress.written if shuts_down(injected) else None
-    elected_meanwhile = seen.unregistered is not None and seen.unregistered < (seen.elected or 0) < (seen.lost or 0)
-    if seen.lost and not hits_controller and not elected_meanwhile:
+    hits_controller = _hits_controller(injected)
+
+    # Case 2, the usual one: the controller has survived, and has reported the loss.
+    if seen.lost is not None and not hits_controller and not _was_reported_by_successor(seen):
         detected = _earliest(seen.lost, seen.unreported, handed_over)
         return detected, detected
 
-    # No controller has reported the loss when it happened, so the earliest event that shows it counts.
+    # Case 3: a new controller was elected. None has reported the loss when it happened, so its first sign counts.
     detected = _earliest(seen.certificate, seen.unregistered, seen.lost)
-    if seen.vacant and (hits_controller or not seen.unregistered):
-        # A session deletes both znodes at once. If /master went much earlier, something else has deleted it.
-        went_earlier = detected is not None and not seen.exited and 0 < _heartbeat_ns(injected) < detected - seen.vacant
-        detected = detected if went_earlier else _earliest(detected, seen.vacant)
-    if detected and seen.elected:
+    if _vacancy_dates_loss(injected, seen, detected):
+        detected = _earliest(detected, seen.vacant)
+    if detected is not None and seen.elected is not None:
         return detected, max(detected, seen.elected)
-    if hits_controller or seen.unreported:
-        return _earliest(detected, handed_over if hits_controller and injected.get("led") else None), None
-    return None, None  # a live controller is about to report the loss, and that time counts
+
+    # Case 4: there is no controller yet. One that is shutting down may have handed its partitions over already.
+    if hits_controller and injected.get("led"):
+        return _earliest(detected, handed_over), None
+    if hits_controller or seen.unreported is not None:
+        return detected, None
+
+    # Case 5: a live controller is about to report the loss, and that time counts.
+    return None, None
+
+
+def _was_reported_by_successor(seen: Milestones) -> bool:
+    """Return True if a controller was elected between the end of the target's registration and the report of it.
+
+    Example: the registration of broker 1 ends after 10 ms, and the controller resigns before it has seen that. Its
+    successor is elected after 300 ms, and reports the loss. The failover has waited for that election.
+    """
+    if seen.unregistered is None or seen.elected is None or seen.lost is None:
+        return False
+    return seen.unregistered < seen.elected < seen.lost
+
+
+def _vacancy_dates_loss(injected: FaultInjected, seen: Milestones, first_sign_ns: int | None) -> bool:
+    """Return True if the time at which `/master` was gone counts as a sign of the target's loss.
+
+    It does for a controller, whose session deletes `/master` and `/workers/<id>` at once. `first_sign_ns` is the
+    earliest of the other signs, if there is one.
+    """
+    if seen.vacant is None:
+        return False
+    # For another broker, it is only a substitute while nobody has seen the broker's own znode go.
+    if not _hits_controller(injected) and seen.unregistered is not None:
+        return False
+    # The exit of the process explains the vacancy, however late the other signs come.
+    if first_sign_ns is None or seen.exited is not None:
+        return True
+    # If `/master` went much earlier, something else has deleted it. Example: the controller is cut from the
+    # coordination service, a client deletes `/master` after 0.3 s, and the session expires after 1.4 s.
+    went_much_earlier = 0 < _heartbeat_ns(injected) < first_sign_ns - seen.vacant
+    return not went_much_earlier
 
 
 def _hits_controller(injected: FaultInjected) -> bool:
+    """Return True if the controller is the target of this fault, or of another fault of the same command."""
     controller = injected.get("controller")
     return controller is not None and controller["id"] in (injected["target"], *injected.get("together", ()))
 
 
 def _heartbeat_ns(injected: FaultInjected) -> int:
+    """Return the time between two heartbeats of a broker, or 0 if the session timeout is not known."""
     return injected.get("session_timeout_ms", 0) * NS_PER_MS // 3
 
 
 def _earliest(*times_ns: int | None) -> int | None:
+    """Return the earliest of these times. None (not observed) and 0 (not needed) do not count."""
     return min(filter(None, times_ns), default=None)

@@ -242,6 +242,55 @@ def test_a_detection_keeps_its_time_when_a_fenced_controller_reports_the_loss_la
     assert (stages["detected"], stages["serving"]) == (40, 9_030)
 
 
+def detection_and_election(log: Log) -> tuple[float | None, float | None]:
+    stages = log.report("f1")["stages_ms"]
+    return stages["detected"], stages["controller"]
+
+
+def test_a_loss_that_only_the_next_controller_reports_has_waited_for_its_election() -> None:
+    log = Log()
+    log.inject(0, "kill", 1)
+    log.add(10, "registration_ended", broker=1, by="certificate")
+    log.add(15, "controller_resigned", 4, controller_epoch=1, reason="")
+    log.add(300, "controller_elected", 2, controller_epoch=2)
+    log.lose(310, 1)
+    assert detection_and_election(log) == (10, 300)
+
+
+def test_the_vacancy_of_master_dates_a_loss_of_which_there_is_no_other_sign() -> None:
+    log = Log()
+    log.inject(0, "kill", 1)
+    log.add(5, "process_exited", process="broker 1", broker=1, pid=2, certainty="proven", expected=False)
+    log.add(300, "controller_elected", 2, controller_epoch=2, vacant_ms=10)
+    assert detection_and_election(log) == (290, 300)
+
+
+def test_the_vacancy_of_master_dates_the_death_of_the_controller_however_late_other_signs_come() -> None:
+    log = Log()
+    log.inject(0, "kill", 4)
+    log.add(5, "process_exited", process="broker 4", broker=4, pid=2, certainty="proven", expected=False)
+    log.add(900, "registration_ended", broker=4, by="certificate")
+    log.add(30, "controller_elected", 2, controller_epoch=2, vacant_ms=10)
+    assert detection_and_election(log) == (20, 30)
+
+
+def test_a_pause_that_has_ended_does_not_take_the_failover_of_the_next_pause() -> None:
+    log = Log()
+    log.inject(0, "pause", 1)
+    log.heal(1_000, "f1")
+    log.inject(1_100, "pause", 1)
+    log.lose(2_500, 1, "session_timeout")
+    assert log.report("f1")["detected_by"] is None
+    assert log.report("f2")["detected_by"] == "session_timeout"
+
+
+def test_a_cut_does_not_take_the_exit_of_a_coordination_server() -> None:
+    log = Log()
+    log.inject(0, "cut", "coordination", peers=[1, 2, 3, 4])
+    log.add(500, "process_exited", process="coordination", pid=2, certainty="proven", expected=False)
+    assert log.report("f1")["detected_by"] is None
+
+
 def test_events_from_a_killed_broker_are_ignored() -> None:
     log = Log()
     log.inject(0, "kill", 1, 2)
