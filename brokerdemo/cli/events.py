@@ -120,7 +120,8 @@ def timeline(
     ] = False,
 ) -> None:
     """List what happened after a fault, and time the recovery."""
-    from brokerdemo.observe.timeline import timeline_of  # slow to import, and `events` does not need it
+    # This is slow to import, and `events` does not need it.
+    from brokerdemo.observe.timeline import timeline_of, verbose_timeline_of
 
     recorded = _recorded_events()
     try:
@@ -131,10 +132,11 @@ def timeline(
             screen.say("no fault has been injected, so there is no recovery to time")
             raise typer.Exit(error.code) from None
         raise
+    select = verbose_timeline_of if verbose else timeline_of
     if svg:
         from brokerdemo.observe.waterfall import draw
 
-        _write(svg, draw(timeline_of(reports, incident, verbose=verbose)), "brokerdemo timeline --svg ./timeline.svg")
+        _write(svg, draw(select(reports, incident)), "brokerdemo timeline --svg ./timeline.svg")
     if html:
         from brokerdemo.dashboard.recording import Recording, page_with
 
@@ -156,7 +158,7 @@ def timeline(
             since = f"{(event['t_ns'] - reports[0]['t_ns']) / 1e6:+.1f} ms".rjust(11)
             screen.out(look.paint(event_line.line(event, clock=since), event_line.role_of(event)))
         screen.out()
-    kill.show(timeline_of(reports, incident, verbose=verbose))
+    kill.show(select(reports, incident))
 
 
 _Found: TypeAlias = tuple["FaultReport", list["FaultReport"], "Incident | None"]

@@ -60,6 +60,7 @@ def line(event: JSON, *, clock: str = "", numbered: bool = True) -> str:
 
 
 def _fields(event: JSON) -> str:
+    """Format the fields of an event as `key=value`, except those that every line has in its own columns."""
     shown = (f"{key}={_short(value)}" for key, value in event.items() if key not in _FRAME and value is not None)
     return " ".join(shown)
 

@@ -42,6 +42,7 @@ def headline(reports: Sequence[FaultReport]) -> str:
     fault = reports[0]
     if "znode" in fault:
         return f"deletion -> {fault['znode']} (of broker {fault['target']})"
+    # A kill with damage is named after the damage, such as `power cut`.
     did = f"SIG{fault['signal']}" if fault.get("signal") and "damage" not in fault else kind_of(fault).name
     targets = processes_name([report.get("target") for report in reports])
     if clients := named_clients(fault):
@@ -63,23 +64,35 @@ def roles_of(reports: Sequence[FaultReport]) -> str:
 
 def has_chart(fault: FaultReport) -> bool:
     """Return True for the failover of one broker that has not waited for a repair, and that no later fault overlaps."""
+    # The stages are those of one broker's replacement. A deletion of `/master` replaces no broker.
     if not isinstance(fault.get("target"), int) or "injected_with" in fault or fault.get("znode") == znodes.MASTER:
         return False
-    staged_ms = max(filter(None, fault["stages_ms"].values()), default=0.0)
-    if (following := fault.get("next_fault")) and (staged_ms > following["ms"] or not fault["settled"]):
+    # The bars would include the effects of the next fault. Example: broker 1 is paused, and before its session has
+    # expired, the links of broker 3 are slowed down.
+    if following := fault.get("next_fault"):
+        last_stage_ms = max(filter(None, fault["stages_ms"].values()), default=0.0)
+        if not fault["settled"] or last_stage_ms > following["ms"]:
+            return False
+    # One bar would show how long a broker was away. Example: a partition is offline until a restart after 12 s.
+    if fault.get("awaited_broker"):
         return False
-    is_awaited = not (kind_of(fault).part or fault.get("recovered")) and fault.get("healed_ms") is None
-    return not fault.get("awaited_broker") and (fault["stages_ms"].get("detected") is not None or is_awaited)
+    if fault["stages_ms"].get("detected") is not None:
+        return True
+    # Nothing was detected. If a signal is still in effect, the chart shows which stages are missing.
+    return not kind_of(fault).part and not fault.get("recovered") and fault.get("healed_ms") is None
 
 
 def stages_of(fault: FaultReport, recovery: Recovery) -> list[Stage]:
     """Return the rows of a fault's chart."""
     stages, start_ms = [], 0.0
-    for name in STAGES if fault.get("probed") else STAGES[:-1]:
+    for name in STAGES:
+        if name == "first_ack" and not fault.get("probed"):
+            continue  # the target led no partition of the prober
         end_ms = fault["stages_ms"].get(name)
         detail, applies = (_unseen(name, fault), True) if end_ms is None else _detail(name, fault)
         stages.append(Stage(name, start_ms, end_ms, detail, applies))
         start_ms = end_ms or start_ms
+    # Clients may have to wait beyond the last stage. Example: the new leader rejects writes until a follower is back.
     if recovery.verdict is Verdict.RECOVERED and (recovery.ms or 0) > start_ms and not recovery.overlapping:
         stages.append(Stage("writable", start_ms, recovery.ms, WRITABLE))
     return stages
@@ -113,10 +126,12 @@ def _detail(name: str, fault: FaultReport) -> tuple[str, bool]:
         case "serving":
             internal = f" + {len(moved) - len(shown)} internal" if len(shown) < len(moved) else " led at a new epoch"
             return f"{plural(len(shown), 'partition')}{internal}", True
+    assert name == "first_ack", name
     return f"a write to {some(fault['probed'], 1)}", True
 
 
 def _unseen(name: str, fault: FaultReport) -> str:
+    """Return the text for a stage that was not reached, with the reason if the report has one."""
     if name == "first_ack" and fault.get("refused"):
         return "the first write was rejected"
     if name in ("serving", "first_ack") and (offline := _users_first(fault.get("offline", ()))):
@@ -125,6 +140,7 @@ def _unseen(name: str, fault: FaultReport) -> str:
 
 
 def _controller(fault: FaultReport) -> tuple[str, bool]:
+    """Return the text for the stage `controller`, and whether it gets a bar: only if an election took time."""
     now, before, times = fault.get("new_controller"), fault.get("controller_before"), fault["stages_ms"]
     if before and fault.get("handed_over"):
         return f"broker {before['id']} handed over first", False
@@ -139,6 +155,7 @@ def _controller(fault: FaultReport) -> tuple[str, bool]:
 
 
 def _how_detected(fault: FaultReport) -> str:
+    """Return the text for the stage `detected`."""
     by, timeout_ms = fault.get("detected_by"), fault.get("session_timeout_ms")
     if by == "session_timeout":
         return "by the session timeout" + (f" ({timeout_ms:.0f} ms)" if timeout_ms else "")

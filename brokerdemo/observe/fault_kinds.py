@@ -145,6 +145,7 @@ DETAILS: Final = (
 def kind_of(fault: JSON) -> FaultKind:
     """Return the kind of a fault, given its `fault_injected` event, its report, or its entry in `status`."""
     kind = str(fault.get("damage") or fault.get("kind", "kill"))
+    # The details of `disk` and `exit` are in a field of that name, and have their own kind, as in `disk full`.
     variant = f" {fault[kind]['kind']}" if kind in fault else ""
     return KINDS.get(kind + variant, FaultKind(name=kind))
 
@@ -197,7 +198,7 @@ def listed(names: Sequence[object], conjunction: str = "and") -> str:
 
 def fill(text: str, fault: JSON) -> str:
     """Fill in the placeholders in a text of a `FaultKind` with the details of this fault."""
-    details = fault.get(str(fault["kind"]), fault)
+    details = fault.get(str(fault["kind"]), fault)  # the delay of a disk is in the field `disk`
     known = {
         "who": process_name(fault["target"]),
         "strike": str(fault.get("strike", "")),

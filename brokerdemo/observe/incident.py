@@ -17,16 +17,17 @@ NEIGHBOURS_MAX: Final = 30
 
 
 def incident_of(model: ClusterModel, fault: Fault, now_ns: int | None = None, *, verbose: bool = False) -> Incident:
-    """Return the incident to which a fault belongs."""
+    """Return the incident to which a fault belongs. `verbose` lists `all_changes` instead of the summarised ones."""
     index = fault.incident.index(fault)
     faults = fault.incident[max(0, index - NEIGHBOURS_MAX) : index + NEIGHBOURS_MAX]
     first = faults[0]
     end_ns = min((later.t0_ns for later in faults[-1].next_faults), default=None)
-    listed = (all_changes if verbose else summarised_changes)(model, first.t0_ns, end_ns)
-    if not verbose and any(
-        one.impact.gaps for one in faults
-    ):  # the gaps of users' producers replace the prober's waits
-        listed = [one for one in listed if not isinstance(one.statement, t.SlowWrites)]
+    if verbose:
+        listed = all_changes(model, first.t0_ns, end_ns)
+    else:
+        listed = summarised_changes(model, first.t0_ns, end_ns)
+        if any(one.impact.gaps for one in faults):  # the gaps of users' producers replace the prober's waits
+            listed = [one for one in listed if not isinstance(one.statement, t.SlowWrites)]
     changes = rows_of(model, listed, first)
     if first.absent:
         changes.insert(0, {"t_ns": None, "fault": "", "text": say(t.ProcessesAre(first.absent, "unregistered"))})
@@ -61,15 +62,17 @@ def _between(model: ClusterModel, begin_ns: int, end_ns: int | None) -> list[Ent
 
 
 def rows_of(model: ClusterModel, changes: list[Observed], charted: Fault | None = None) -> list[Row]:
-    """Word these changes. A deleted znode becomes a fault only after its first effects, and is listed before them."""
+    """Word these changes, and mark those that the chart of the fault `charted` shows too."""
     rows = []
     for one in changes:
         name = one.statement.injected["fault"] if isinstance(one.statement, t.FaultBegan) else ""
-        row = Row(
-            t_ns=model.faults[name].t0_ns if name in model.faults else one.t_ns, fault=name, text=say(one.statement)
-        )
-        rows.append(row | {"is_in_chart": True} if charted and _is_in_chart(one, charted) else row)
-    return sorted(rows, key=lambda row: (row["t_ns"], not row["fault"]))
+        # A deleted znode becomes a fault only after its first effects. The model has dated it back to before them.
+        t_ns = model.faults[name].t0_ns if name in model.faults else one.t_ns
+        row = Row(t_ns=t_ns, fault=name, text=say(one.statement))
+        if charted and _is_in_chart(one, charted):
+            row["is_in_chart"] = True
+        rows.append(row)
+    return sorted(rows, key=lambda row: (row["t_ns"], not row["fault"]))  # at equal times, the fault comes first
 
 
 def _is_in_chart(one: Observed, fault: Fault) -> bool:
@@ -90,6 +93,7 @@ def _is_in_chart(one: Observed, fault: Fault) -> bool:
 
 
 def _is_for_replays(one: Observed) -> bool:
+    """Return True for a step that only a replay shows, because in a list another row implies it."""
     match one.statement:
         case t.Voted() | t.ReplicaChanged(step=t.ReplicaStep.LEADS):
             return True

@@ -112,6 +112,7 @@ def of_fault(report: JSON) -> dict[str, Value]:
         "serve_ms": between("reassigned", "serving"),
         "recovery_ms": why if stages["serving"] is None else stages["serving"],
     }
+    # The metadata of an external cluster shows the loss and the new controller at once. That is no election in 0 ms.
     has_new_controller = fault.get("new_controller") not in (None, fault.get("controller_before"))
     if fault.get("detected_by") == "unknown" and has_new_controller and values["elect_ms"] == 0:
         values["elect_ms"] = "the cluster does not show when the election began"
@@ -140,6 +141,7 @@ def of_moments(fault: "FaultReport") -> dict[str, Value]:
 
 
 def _no_first_ack(fault: "FaultReport", why: str) -> str:
+    """Return why a fault has no `first_ack_ms`. `why` is the reason for which its other stages are missing."""
     if fault["stages_ms"]["serving"] is None:
         return why
     if fault.get("acked") is None:
@@ -150,6 +152,7 @@ def _no_first_ack(fault: "FaultReport", why: str) -> str:
 
 
 def _no_wait(fault: "FaultReport", why: str) -> str:
+    """Return why a fault has no `unavailable_ms`. `why` is the reason for which its stages are missing."""
     if fault.get("waiting_ms") is None:
         return "there was no load" if fault["settled"] else why
     return f"still waiting, more than {fault['waiting_ms']:.0f} ms"
@@ -186,7 +189,9 @@ def of_cluster(events: Sequence[JSON], before: Assignment) -> dict[str, Value]:
     for change in (change for event in events for change in state.apply(cast("Event", event))):
         if isinstance(change, PartitionChange) and change.after and change.is_takeover:
             leader = change.after.leader
-            moves += leaders.get(change.key, leader) != leader and change.key.topic not in OWN_TOPICS
+            has_moved = leaders.get(change.key, leader) != leader  # the first leader of a new partition is no move
+            if has_moved and change.key.topic not in OWN_TOPICS:
+                moves += 1
             leaders[change.key] = leader
     return {
         "leader_moves": moves,

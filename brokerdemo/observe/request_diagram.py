@@ -35,10 +35,16 @@ def request_diagram(
     note_messages = [Message(PROGRAM, "", text, Kind.NOTE, t_ns / NS_PER_MS) for t_ns, text in notes]
     messages = [*note_messages, *request_messages(_around_last_fault(entries), one_program=one_program)]
     messages.sort(key=lambda message: message.ms or 0)
-    strikes = [index for index, message in enumerate(messages) if message.marked][: 1 if one_program else None]
-    first = max(0, strikes[-1] - ROWS_BEFORE if strikes else len(messages) - ROWS_BEFORE - ROWS_AFTER)
+    if not messages:
+        return []
+    # `origin` is the index of the message from which times count, and `first` that of the first message shown.
+    if strikes := [index for index, message in enumerate(messages) if message.marked]:
+        origin = strikes[0] if one_program else strikes[-1]
+        first = max(0, origin - ROWS_BEFORE)
+    else:
+        origin = first = max(0, len(messages) - ROWS_BEFORE - ROWS_AFTER)
     shown = messages[first : first + ROWS_BEFORE + ROWS_AFTER + 1]
-    origin_ms = (messages[strikes[-1] if strikes else first].ms or 0) if shown else 0
+    origin_ms = messages[origin].ms or 0
     while shown and shown[0].kind is Kind.RESPONSE:
         del shown[0]  # start with a request, so that the client's column comes first
     shown += [note for note in note_messages if note not in shown]
@@ -74,20 +80,24 @@ def _messages(entries: Sequence[LogEntry], client: str) -> Iterator[Message]:
     point = next((Point.parse(entry.struck) for entry in entries if entry.struck), None)
     if not (point or api in _ALWAYS_SHOWN or any(map(_result, entries))):
         return
-    is_lost = point is not None and point.action in (Action.DROP, Action.KILL_CLIENT, Action.KILL_BROKER)
-    kind = Kind.LOST if is_lost and point is not None and not point.after else Kind.REQUEST
-    text = max(map(_request, entries), key=len)
+    # A fault that drops a message or kills a process loses the request, or after its effect, the response.
+    loses_request = loses_response = False
+    if point is not None and point.action in (Action.DROP, Action.KILL_CLIENT, Action.KILL_BROKER):
+        loses_request, loses_response = not point.after, point.after
+    kind = Kind.LOST if loses_request else Kind.REQUEST
+    text = max(map(_request, entries), key=len)  # not every entry of a request has its details
     yield Message(client, broker, text, kind, min(entry.arrived_ns for entry in entries) / NS_PER_MS)
     for entry in entries:
         ms = entry.t_ns / NS_PER_MS
         if entry.struck and point is not None:
-            kind = Kind.LOST if is_lost and point.after else Kind.NOTE
-            yield Message(broker, client if kind is Kind.LOST else "", f"FAULT: {point.effect}", kind, ms, marked=True)
+            receiver, kind = (client, Kind.LOST) if loses_response else ("", Kind.NOTE)
+            yield Message(broker, receiver, f"FAULT: {point.effect}", kind, ms, marked=True)
         elif entry.is_response:
             yield Message(broker, client, f"{api}: {_result(entry) or 'ok'}", Kind.RESPONSE, ms)
 
 
 def _request(entry: LogEntry) -> str:
+    """Describe a request by its API and its records or offsets, as in `Produce 4 records to invoices/0`."""
     details = [f"{plural(one.records, 'record')} to {one.topic}/{one.partition}" for one in entry.batches]
     details += [f"{one.topic}/{one.partition} up to offset {one.offset - 1}" for one in entry.committed]
     if entry.commits is not None:

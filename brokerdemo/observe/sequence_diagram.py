@@ -49,6 +49,7 @@ class Message:
 
 
 def _participants(messages: Iterable[Message]) -> list[str]:
+    """Return the columns in the order of their first appearance, but `broker 2` before `broker 10`."""
     names = list(dict.fromkeys(name for one in messages for name in (one.sender, one.receiver) if name))
     stems = [name.rstrip(string.digits) for name in names]
     return sorted(names, key=lambda name: (stems.index(name.rstrip(string.digits)), len(name), name))
@@ -88,6 +89,7 @@ def render(
 
 
 def _arrow(message: Message, position: dict[str, int], lifelines: str, unicode: bool) -> str:
+    """Draw a message over the `lifelines`. `position` has the column of each participant's lifeline."""
     solid, dotted, right, left, cross, note = "─╌▶◀✗●" if unicode else "-.><x*"
     cells = list(lifelines)
     start = position[message.sender]
@@ -96,6 +98,7 @@ def _arrow(message: Message, position: dict[str, int], lifelines: str, unicode: 
         cells[start] = note
         return "".join(cells)
     direction = 1 if end > start else -1
+    # A lost message ends visibly short of its receiver, if there is room for that.
     tip = end - direction * (3 if message.kind is Kind.LOST and abs(end - start) > 4 else 1)
     for column in range(start + direction, tip, direction):
         cells[column] = dotted if message.kind is Kind.RESPONSE else solid
@@ -147,6 +150,7 @@ def draw(messages: Sequence[Message], title: str = "Sequence diagram") -> str:
 
 
 def _shape(message: Message, position: dict[str, float], y: int) -> str:
+    """Return the SVG for a message at the height `y`: a dot for a note, or a line with an arrowhead or a cross."""
     start = position[message.sender]
     end = position.get(message.receiver, start)
     if message.kind is Kind.NOTE or start == end:

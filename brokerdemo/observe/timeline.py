@@ -14,7 +14,7 @@ from brokerdemo.observe.statements.types import Verdict
 
 ROWS_MAX: Final = 150
 ROWS_BESIDE_CHART_MAX: Final = 10
-"""A longer list omits the steps that the chart shows, so that both fit on a screen."""
+"""A longer list omits the steps that the chart shows."""
 _METHODS_IN_CHART: Final = (t.Method.CERTIFICATE, t.Method.TIMEOUT)
 
 
@@ -47,7 +47,8 @@ def summary_of(command: Sequence[FaultReport], incident: Incident | None = None)
     """
     reports = with_latest_answers(command, incident)
     if incident and measurements.recovery(reports).verdict in (Verdict.NO_OUTAGE, Verdict.NO_OUTAGE_SO_FAR):
-        # The list also has the changes of later faults, so the verdict must not deny their outages.
+        # The list also has the changes of later faults, so the verdict must not deny their outages. Example: a slow
+        # disk causes no outage, but a leader is killed while its command still waits.
         reports += [report for report in incident["reports"] if report["t_ns"] > command[-1]["t_ns"]]
     timeline = _without_list(command, reports, incident)
     if incident and not timeline.stages:
@@ -56,19 +57,31 @@ def summary_of(command: Sequence[FaultReport], incident: Incident | None = None)
     return _with_results(timeline, reports, incident)
 
 
-def timeline_of(command: Sequence[FaultReport], incident: Incident | None = None, *, verbose: bool = False) -> Timeline:
-    """Return what `timeline` prints: the whole incident to which the faults of one command belong."""
-    has_others = incident is not None and len(incident["reports"]) > len(command)
-    reports = incident["reports"] if incident and has_others else with_latest_answers(command, incident)
+def timeline_of(command: Sequence[FaultReport], incident: Incident | None = None) -> Timeline:
+    """Return what `timeline` prints: the whole incident to which the faults of one command belong.
+
+    Beside a chart, a long list omits what the chart shows, so that both fit on a screen. Example: "/workers/2 is
+    deleted" is the chart's row DETECTED, which also says "by a death certificate".
+    """
+    timeline = verbose_timeline_of(command, incident)
+    if incident is None or not timeline.stages or len(incident["changes"]) <= ROWS_BESIDE_CHART_MAX:
+        return timeline
+    rows = [row for row in incident["changes"] if not row.get("is_in_chart")]
+    results = [result for result in timeline.results if result not in _METHODS_IN_CHART]
+    return timeline._replace(lines=_listed(rows, incident, timeline.t0_ns), results=results)
+
+
+def verbose_timeline_of(command: Sequence[FaultReport], incident: Incident | None) -> Timeline:
+    """Return what `timeline --verbose` prints: every change in `incident`, also those that the chart shows."""
+    if incident and len(incident["reports"]) > len(command):  # faults of other commands overlap
+        reports = incident["reports"]
+    else:
+        reports = with_latest_answers(command, incident)
     timeline = _without_list(command, reports, incident)
-    rows, notes = incident["changes"] if incident else [], list(measurements.circumstances(command[0]))
-    if timeline.stages and not verbose and len(rows) > ROWS_BESIDE_CHART_MAX:
-        rows = [row for row in rows if not row.get("is_in_chart")]
-        notes = [note for note in notes if note not in _METHODS_IN_CHART]
     if incident:
-        timeline = timeline._replace(lines=_listed(rows, incident, timeline.t0_ns))
+        timeline = timeline._replace(lines=_listed(incident["changes"], incident, timeline.t0_ns))
     timeline = _with_results(timeline, reports, incident)
-    return timeline._replace(results=[*timeline.results, *notes])
+    return timeline._replace(results=[*timeline.results, *measurements.circumstances(command[0])])
 
 
 def with_latest_answers(command: Sequence[FaultReport], incident: Incident | None) -> list[FaultReport]:
@@ -94,13 +107,14 @@ def _without_list(
     is_of_brokers = incident is None or all(isinstance(report["target"], int) for report in incident["reports"])
     is_charted = len(reports) == 1 and has_chart(fault) and is_of_brokers
     stages = stages_of(fault, _recovery(reports, incident)) if is_charted else []
-    together = len(first.get("injected_with", [first]))
+    together = measurements.size_of_command(first)
     later = [report["fault"] for report in reports[together:]]
     tag = f"fault {first.get('fault', '?')}" + (f", then {some(later, 3)}" if later else "")
     return Timeline(fault, first.get("t_ns", 0), headline(reports[:together]), tag, stages, [], [], [*_repair(fault)])
 
 
 def _listed(rows: Sequence[Row], incident: Incident, t0_ns: int) -> list[Line]:
+    """Return the lines for some rows of an incident, after a note if its first changes are no longer in memory."""
     earlier = [] if incident["is_complete"] else [Line("", "", "(earlier changes are only in events.ndjson)")]
     return earlier + lines_of(rows, t0_ns)
 
@@ -111,8 +125,9 @@ def _with_results(timeline: Timeline, reports: Sequence[FaultReport], incident: 
     results: list[t.Statement | None] = [recovery, *answers.answers(reports)]
     if not timeline.lines:  # otherwise the list has these
         results += [measurements.given_up(reports), *answers.new_coordinators(reports)]
-        if "strike" in timeline.fault:
+        if "strike" in timeline.fault:  # the heading does not say which request has triggered a request fault
             results.insert(0, t.FaultBegan((timeline.fault["target"],), timeline.fault))
+    # The prober is the subject only while nobody else writes.
     has_writers = bool(answers.gaps(reports))
     pending = measurements.pending(reports)
     results += [one for one in pending if not (has_writers and t.variant_of(one) is t.PartitionState.PROBER_WAITS)]
@@ -133,6 +148,7 @@ def lines_of(rows: Sequence[Row], t0_ns: int) -> list[Line]:
 
 
 def stamp_of(ms: float) -> str:
+    """Format a time relative to the fault, as in `+59.7 ms`. One that is shown as 0.0 ms gets no sign."""
     sign = "+" if ms > 0 else "-"
     return (sign if abs(ms) >= 0.05 else "") + readable_ms(abs(ms))
 
@@ -159,12 +175,16 @@ def role_of(statement: t.Statement) -> str:
 
 def _repair(fault: FaultReport) -> Iterator[str]:
     """Yield the supervisor's advice. A supervisor of an earlier release gives none, so derive it from the fault."""
-    target, stays = fault.get("target"), fault.get("healed_ms") is None and "for_ms" not in fault
     if "repair" in fault:
         yield from fault["repair"]
-    elif fault.get("kind") == "pause" and stays:
+        return
+    if fault.get("healed_ms") is not None or "for_ms" in fault:
+        return  # it has ended, or will end by itself
+    target = fault.get("target")
+    if fault.get("kind") == "pause":
         yield f"brokerdemo resume {target}"
-    elif kind_of(fault).part and stays:
+    elif kind_of(fault).part:
         yield f"brokerdemo heal {fault['fault']}"
-    elif isinstance(target, int) and "znode" not in fault and stays:
+    # A coordination server is restarted automatically, and a broker whose znode was deleted registers again.
+    elif isinstance(target, int) and "znode" not in fault:
         yield f"brokerdemo restart {target}"

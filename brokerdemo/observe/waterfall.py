@@ -73,8 +73,10 @@ def _total_ms(stages: Iterable[Stage]) -> float:
 
 
 def _chart(timeline: Timeline, width: int, paint: Paint, unicode: bool) -> Iterator[str]:
+    """Yield the lines of the chart: the fault, and then each stage with its time, label, bar and detail."""
     fault, stages = timeline.fault, timeline.stages
     before_bar = STAMP_W + len(MARGIN) + LABEL_W
+    # The bars get the room that the longest detail leaves, but at most half of the line. Details are cut to fit.
     beside_details = width - before_bar - len(MARGIN) - max(len(stage.detail) for stage in stages)
     bar_w = max(BAR_MIN_W, min(BAR_MAX_W, (max(width, 80) - before_bar - 6) // 2, beside_details))
     detail_w = max(20, width - (before_bar + bar_w + len(MARGIN)))
@@ -215,6 +217,7 @@ def _line(line: Line, y: int) -> list[str]:
 
 
 def _row(stage: Stage, total_ms: float, y: int) -> list[str]:
+    """Draw one stage of the chart as SVG elements. Its time is `-` if it does not apply, and `?` if it was not seen."""
     stamp, look = "-", "dim"
     if stage.applies:
         stamp, look = ("?", "bad") if stage.end_ms is None else (f"+{readable_ms(stage.end_ms)}", stage.name)

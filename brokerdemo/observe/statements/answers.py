@@ -32,16 +32,18 @@ def answers(reports: Reports) -> list[t.Measurement]:
 
 def worst_of(runs: Mapping[int, Reports]) -> list[tuple[int | None, t.Measurement]]:
     """Return the worst answers among the runs of a scenario, each with its run, or None if it holds for all."""
+    worst: list[tuple[int | None, t.Measurement]] = []
     losses = {number: loss(reports) for number, reports in runs.items()}
-    lost = [(number, one) for number, one in losses.items() if isinstance(one, t.RecordsLost)]
-    no_losses = [(None, one) for one in reversed(NoLoss) if one in losses.values()]  # the least certain comes first
-    outages = [(number if one.subjects else None, one) for number in runs for one in partitions_out(runs[number])]
-    waits = [(number, one) for number in runs for one in gaps(runs[number])]
-    return [
-        *(sorted(lost, key=lambda pair: -pair[1].records)[:1] or no_losses[:1]),
-        *sorted(outages, key=lambda pair: -pair[1].ms)[:1],
-        *sorted(waits, key=lambda pair: -pair[1].ms)[:1],
-    ]
+    if lost := [(number, one) for number, one in losses.items() if isinstance(one, t.RecordsLost)]:
+        worst.append(max(lost, key=lambda pair: pair[1].records))
+    elif no_losses := [one for one in (NoLoss.NOT_JUDGED, NoLoss.SO_FAR, NoLoss.FINAL) if one in losses.values()]:
+        worst.append((None, no_losses[0]))  # the least certain
+    if outages := [(number, one) for number in runs for one in partitions_out(runs[number])]:
+        number, longest = max(outages, key=lambda pair: pair[1].ms)
+        worst.append((number if longest.subjects else None, longest))  # without subjects, no run had an outage
+    if waits := [(number, one) for number in runs for one in gaps(runs[number])]:
+        worst.append(max(waits, key=lambda pair: pair[1].ms))
+    return worst
 
 
 def loss(reports: Reports) -> t.RecordsLost | NoLoss | None:
@@ -49,10 +51,12 @@ def loss(reports: Reports) -> t.RecordsLost | NoLoss | None:
     users = [report["users"] for report in reports if "users" in report]
     if not users:
         return None
+    # Overlapping faults report the same range, which must count once.
     if lost := {(one["partition"], one["first"], one["last"]): one for of_fault in users for one in of_fault["lost"]}:
         return total_of(lost.values())
     if not all(one["counts_acks"] for one in users):
         return NoLoss.NOT_JUDGED
+    # A loss can still come to light, for example when a replica is truncated after its return.
     is_recovered = measurements.recovery(reports).verdict not in (Verdict.NOT_RECOVERED, Verdict.NOT_CHECKED)
     return NoLoss.FINAL if is_recovered and not any(map(measurements.is_lasting, reports)) else NoLoss.SO_FAR
 
@@ -70,16 +74,7 @@ def total_of(lost: Iterable[Lost]) -> t.RecordsLost:
 
 def partitions_out(reports: Reports) -> list[t.PartitionsOut]:
     """Return the users' partitions that took no writes, in groups of similar outages, the longest first."""
-    longest: dict[str, PartitionOutage] = {}
-    for report in reports:
-        for name, outage in report["users"]["outages"].items() if "users" in report else ():
-            longest[name] = max(longest.get(name, outage), outage, key=_order)
-    groups: list[tuple[PartitionOutage, list[str]]] = []
-    for name, outage in sorted(longest.items(), key=lambda item: _order(item[1]), reverse=True):
-        is_first_of_its_kind = not groups or groups[-1][0]["is_ongoing"] != outage["is_ongoing"]
-        if is_first_of_its_kind or (len(groups) < STATEMENTS_MAX and _is_much_shorter(outage, groups[-1][0])):
-            groups.append((outage, []))
-        groups[-1][1].append(name)
+    groups = _similar_outages(_longest_outages(reports))
     if not groups and _has_spared_users(reports):
         return [t.PartitionsOut((), 0.0, is_ongoing=False)]
     is_slowed = _has_slow_fault(reports)
@@ -89,6 +84,30 @@ def partitions_out(reports: Reports) -> list[t.PartitionsOut]:
         t.PartitionsOut(_important_first(names, led), one["ms"], one["is_ongoing"], len(names) == total, is_slowed)
         for one, names in groups
     ]
+
+
+def _longest_outages(reports: Reports) -> dict[str, PartitionOutage]:
+    """Return the worst outage of each partition in any of these reports."""
+    longest: dict[str, PartitionOutage] = {}
+    for users in (report["users"] for report in reports if "users" in report):
+        for name, outage in users["outages"].items():
+            longest[name] = max(longest.get(name, outage), outage, key=_severity)
+    return longest
+
+
+def _similar_outages(outages: Mapping[str, PartitionOutage]) -> list[tuple[PartitionOutage, list[str]]]:
+    """Group partitions by the lengths of their outages. Return each group's longest outage, and its partitions.
+
+    Example: demo/0 and demo/5 were out for 9.4 s, and three others for up to 146 ms. These are two groups. An outage
+    that has ended never shares a group with one that goes on, even if that exceeds `STATEMENTS_MAX`.
+    """
+    groups: list[tuple[PartitionOutage, list[str]]] = []
+    for name, outage in sorted(outages.items(), key=lambda item: _severity(item[1]), reverse=True):
+        is_first_of_its_kind = not groups or groups[-1][0]["is_ongoing"] != outage["is_ongoing"]
+        if is_first_of_its_kind or (len(groups) < STATEMENTS_MAX and _is_much_shorter(outage, groups[-1][0])):
+            groups.append((outage, []))
+        groups[-1][1].append(name)
+    return groups
 
 
 def _important_first(longest_first: list[str], led: set[str]) -> t.Names:
@@ -103,7 +122,8 @@ def _important_first(longest_first: list[str], led: set[str]) -> t.Names:
     return tuple(dict.fromkeys([*first, *of_target, *names]))
 
 
-def _order(outage: PartitionOutage) -> tuple[bool, float]:
+def _severity(outage: PartitionOutage) -> tuple[bool, float]:
+    """Return a key by which an ongoing outage is worse than any that has ended, and else the longer one is."""
     return outage["is_ongoing"], outage["ms"]
 
 
@@ -122,18 +142,21 @@ def _has_spared_users(reports: Reports) -> bool:
 
 
 def _has_slow_fault(reports: Reports) -> bool:
+    """Return True if one of these faults is a slow link or a slow disk."""
     return any(report.get("delay_ms") or ("disk" in report and report["disk"]["delay_ms"]) for report in reports)
 
 
 def gaps(reports: Reports) -> list[t.ProducerGap]:
     """Return the longest gap of each of the users' producers, the longest first. There is none if none was writing."""
+    # While a partition is out, no gap is final: the producer's next write to it may not be due yet.
+    may_grow = any(out.is_ongoing for out in partitions_out(reports))
+    # Only the gaps show which partitions a slow link or disk has held up. Otherwise `partitions_out` names them.
+    names_others = _has_slow_fault(reports)
     longest: dict[str, t.ProducerGap] = {}
-    may_grow = any(out.is_ongoing for out in partitions_out(reports))  # the next write to one may not be due yet
-    for report in reports:
-        for producer, gap in report["users"]["gaps"].items() if "users" in report else ():
+    for users in (report["users"] for report in reports if "users" in report):
+        for producer, gap in users["gaps"].items():
             if producer not in longest or gap["ms"] >= longest[producer].ms:
-                # Otherwise `partitions_out` names them.
-                others = tuple(gap.get("others", ())) if _has_slow_fault(reports) else ()
+                others = tuple(gap.get("others", ())) if names_others else ()
                 is_ongoing = may_grow or gap.get("is_ongoing", False)
                 longest[producer] = t.ProducerGap(producer, gap["partition"], gap["ms"], is_ongoing, others)
     return sorted(longest.values(), key=lambda gap: (-gap.ms, gap.producer))
@@ -141,10 +164,9 @@ def gaps(reports: Reports) -> list[t.ProducerGap]:
 
 def new_coordinators(reports: Reports) -> list[t.CoordinatorChanged]:
     """Return the groups whose coordinator was a target of these faults, and has been replaced."""
-    moves = ((one["from"], one["to"], one["group"]) for report in reports for one in report.get("coordinators", ()))
-    return [
-        t.CoordinatorChanged(groups, *brokers) for brokers, groups in grouped((move[:2], move[2]) for move in moves)
-    ]
+    moves = (move for report in reports for move in report.get("coordinators", ()))
+    by_brokers = grouped(((move["from"], move["to"]), move["group"]) for move in moves)
+    return [t.CoordinatorChanged(groups, old, new) for (old, new), groups in by_brokers]
 
 
 def prober(reports: Reports, overlapping: t.Names = ()) -> t.Probed | None:

@@ -65,60 +65,99 @@ def merged_in(selected: Iterable[Observed], history: Sequence[Entry], state: Sta
 # --- the statements for one entry
 
 
-def _statements(entry: Entry, state: State) -> Iterator[Listed]:
-    is_external = state.is_external
+def _statements(entry: Entry, state: State) -> Iterable[Listed]:
+    """Return the statements for one entry of the history, each with a single subject. Many entries have none."""
     match entry:
-        case BrokerChange():
-            yield from _of_broker(entry, is_external=is_external)
         case PartitionChange():
-            yield from _of_partition(entry)
-        case ControllerChange(before, after):
-            if before is not None and not is_external:
-                yield t.ZnodeChanged((znodes.MASTER,), exists=False)
-            if after is not None:
-                yield t.ControllerElected((after.broker,), None if is_external else after.epoch)
-        case ServerChange(name, old, new):
-            if entry.evidence["event"] == "process_started":
-                yield t.ProcessChanged((name,), ProcessStep.STARTED)
-            elif old and old.process is Process.STARTING and new.process is Process.RUNNING and not new.role:
-                yield t.ProcessChanged((name,), ProcessStep.ACCEPTS_CLIENTS)
-            if new.role and (old is None or (old.role, old.leader) != (new.role, new.leader)):
-                yield t.RoleChanged((name,), new.role, new.leader, new.epoch if new.leader else None)
-        case OutageChange(key, after=None):
-            yield t.WritesChanged((str(key),), WritesStep.ALL_RESUMED if entry.was_last else WritesStep.RESUMED)
-        case OutageChange(key, after=Cause.TOO_FEW_IN_SYNC):
-            yield t.WritesChanged((str(key),), WritesStep.TOO_FEW_IN_SYNC)
-        case OutageChange(key, before=None):
-            yield t.WritesChanged((str(key),), WritesStep.STOPPED)
+            return _of_partition(entry)
+        case OutageChange():
+            return _of_outage(entry)
+        case BrokerChange():
+            registration = _of_listing(entry) if state.is_external else _of_registration(entry)
+            return [*registration, *_of_process(entry)]
+        case ControllerChange(_, after) if state.is_external:  # its API shows neither `/master` nor the epoch
+            return [] if after is None else [t.ControllerElected((after.broker,), None)]
+        case ControllerChange():
+            return _of_controller(entry)
+        case ServerChange():
+            return _of_server(entry)
         case Occurrence(event) if event["event"] == "log_truncated":
-            yield _of_truncation(event, state)
+            return [_of_truncation(event, state)]
         case entities.ConditionChange() | Occurrence():
-            if statement := _of_event(entry.evidence, is_external=is_external):
-                yield statement
+            statement = _of_event(entry.evidence, state)
+            return [] if statement is None else [statement]
+    return []  # a `Stall`, which `_slow_writes` handles
 
 
-def _of_broker(change: BrokerChange, *, is_external: bool) -> Iterator[Listed]:
+def _of_controller(change: ControllerChange) -> Iterator[Listed]:
+    if change.before is not None:
+        yield t.ZnodeChanged((znodes.MASTER,), exists=False)
+    if change.after is not None:
+        yield t.ControllerElected((change.after.broker,), change.after.epoch)
+
+
+def _of_server(change: ServerChange) -> Iterator[Listed]:
+    """Yield the start of a coordination server, and its new role in an ensemble."""
+    who, before, after = (change.server,), change.before, change.after
+    has_started_up = before is not None and before.process is Process.STARTING and after.process is Process.RUNNING
+    if change.evidence["event"] == "process_started":
+        yield t.ProcessChanged(who, ProcessStep.STARTED)
+    elif has_started_up and after.role is None:  # for a member of an ensemble, its role says more
+        yield t.ProcessChanged(who, ProcessStep.ACCEPTS_CLIENTS)
+    if after.role is not None and (before is None or (before.role, before.leader) != (after.role, after.leader)):
+        yield t.RoleChanged(who, after.role, after.leader, after.epoch if after.leader else None)
+
+
+def _of_outage(change: OutageChange) -> Iterator[Listed]:
+    """Yield the beginning or the end of an outage. A new cause is news only if writes are now rejected."""
+    names = (str(change.key),)
+    if change.after is None:
+        yield t.WritesChanged(names, WritesStep.ALL_RESUMED if change.was_last else WritesStep.RESUMED)
+    elif change.after is Cause.TOO_FEW_IN_SYNC:
+        yield t.WritesChanged(names, WritesStep.TOO_FEW_IN_SYNC)
+    elif change.before is None:
+        yield t.WritesChanged(names, WritesStep.STOPPED)
+
+
+def _of_registration(change: BrokerChange) -> Iterator[Listed]:
+    """Yield the deletion or the creation of `/workers/<id>`."""
+    old_epoch, new_epoch = (None if broker is None else broker.epoch for broker in (change.before, change.after))
+    # An epoch that merely becomes known belongs to a znode that existed before.
+    is_created = new_epoch not in (None, old_epoch) and entities.UNKNOWN_EPOCH not in (old_epoch, new_epoch)
+    if change.is_loss or is_created:
+        yield t.ZnodeChanged((f"{znodes.WORKERS}/{change.broker}",), exists=is_created)
+
+
+def _of_listing(change: BrokerChange) -> Iterator[Listed]:
+    """Yield the change of a registration in an external cluster, whose metadata only lists the live brokers."""
+    if change.is_loss:
+        yield t.ProcessChanged((change.broker,), ProcessStep.UNLISTED)
+    elif change.evidence["event"] == "broker_registered":
+        yield t.ProcessChanged((change.broker,), ProcessStep.LISTED)
+    else:
+        yield from _of_registration(change)
+
+
+def _of_process(change: BrokerChange) -> Iterator[Listed]:
+    """Yield what a broker's process has done. Its exit is an `Occurrence`."""
     who, before, after, event = (change.broker,), change.before, change.after, change.evidence["event"]
-    old_epoch, new_epoch = (None if broker is None else broker.epoch for broker in (before, after))
-    has_new_epoch = new_epoch not in (None, old_epoch) and entities.UNKNOWN_EPOCH not in (old_epoch, new_epoch)
-    if is_external and (change.is_loss or event == "broker_registered"):
-        yield t.ProcessChanged(who, ProcessStep.UNLISTED if change.is_loss else ProcessStep.LISTED)
-    elif change.is_loss or has_new_epoch:
-        yield t.ZnodeChanged((f"{znodes.WORKERS}/{change.broker}",), exists=has_new_epoch)
+    was_fenced = before is not None and before.is_fenced
     if after is None:
         yield t.ProcessChanged(who, ProcessStep.REMOVED)
     elif event == "process_started":
         yield t.ProcessChanged(who, ProcessStep.STARTED)
     elif event == "broker_stopping":
         yield t.ProcessChanged(who, ProcessStep.STOPPING)
-    elif event in ("broker_fenced", "broker_unfenced") and after.is_fenced != bool(before and before.is_fenced):
+    elif event in ("broker_fenced", "broker_unfenced") and after.is_fenced != was_fenced:
         yield t.ProcessChanged(who, ProcessStep.FENCED if after.is_fenced else ProcessStep.UNFENCED)
 
 
 def _of_partition(change: PartitionChange) -> Iterator[Listed]:
+    """Yield the changes of a partition's leader, ISR and replicas, or the creation or deletion of its topic."""
     key, before, after = change.key, change.before, change.after
     if before is None or after is None or before.leader_epoch == entities.UNKNOWN_EPOCH:
         is_created = before is None and after is not None and after.leader_epoch <= 0
+        # Partition 0 stands for its topic. One that is first seen at a later epoch is older than the recording.
         if key.partition == 0 and key.topic not in OWN_TOPICS and (is_created or after is None):
             yield t.TopicChanged((key.topic,), exists=is_created)
         return
@@ -127,6 +166,8 @@ def _of_partition(change: PartitionChange) -> Iterator[Listed]:
         yield t.LeaderChanged(names, before.leader, after.leader, after.leader_epoch)
     if change.is_takeover:
         yield t.ReplicaChanged(names, after.leader, ReplicaStep.LEADS)
+    if not before.is_assigned:
+        return  # its replicas were only inferred, so a difference need not be a change
     unclean_leader = {after.leader} if after.isr == (after.leader,) else set()
     differences = {
         ReplicaStep.ADDED: set(after.replicas) - set(before.replicas),
@@ -135,11 +176,12 @@ def _of_partition(change: PartitionChange) -> Iterator[Listed]:
         ReplicaStep.LEFT_ISR: set(before.isr) - set(after.isr),
         ReplicaStep.REMOVED: set(before.replicas) - set(after.replicas),
     }
-    for step, brokers in differences.items() if before.is_assigned else ():
+    for step, brokers in differences.items():
         yield from (t.ReplicaChanged(names, broker, step) for broker in sorted(brokers))
 
 
 def _of_truncation(event: LogTruncated, state: State) -> t.Truncated:
+    """Describe a truncation, with the number of acknowledged records among the removed ones if that is known."""
     name, begin, end = partition_of(event), event["from_offset"], event["to_offset"]
     is_counted = state.counts_acks and not is_internal(name)
     return t.Truncated(
@@ -147,7 +189,8 @@ def _of_truncation(event: LogTruncated, state: State) -> t.Truncated:
     )
 
 
-def _of_event(event: Event, *, is_external: bool) -> Listed | None:
+def _of_event(event: Event, state: State) -> Listed | None:
+    """Return the statement that an event makes by itself, whatever it has changed in the state."""
     match event["event"]:
         case "fault_injected":
             return t.FaultBegan((event["target"],), event)
@@ -163,8 +206,9 @@ def _of_event(event: Event, *, is_external: bool) -> Listed | None:
             return t.ProcessChanged(("the supervisor",), ProcessStep.DISCONNECTED)
         case "coordination_resumed":
             return t.ProcessChanged(("the supervisor",), ProcessStep.CONNECTED)
-        case "config_applied" if not is_external and event["znode"].removeprefix(TOPIC_CONFIGS) not in OWN_TOPICS:
-            return t.ConfigChanged((event["znode"],), event["changed"])
+        case "config_applied" if not state.is_external:
+            is_internal_topic = event["znode"].removeprefix(TOPIC_CONFIGS) in OWN_TOPICS
+            return None if is_internal_topic else t.ConfigChanged((event["znode"],), event["changed"])
         case "log_discarded":
             return t.ReplicaChanged((partition_of(event),), event["broker"], ReplicaStep.DISCARDED)
         case "unclean_election":
@@ -180,10 +224,27 @@ def _of_event(event: Event, *, is_external: bool) -> Listed | None:
 
 
 def _dated(history: Sequence[Entry], state: State) -> Iterator[Observed]:
-    """Yield each statement with the time of its evidence, but keep the order of each partition's changes.
+    """Yield each statement with the time of its evidence, corrected for events that have arrived out of order."""
+    missed_ns = _times_missed(history)
+    latest_ns: dict[object, int] = {}  # the time of each partition's latest statement
+    for entry in history:
+        for statement in _statements(entry, state):
+            t_ns = time_of(entry)
+            if isinstance(entry, OutageChange) and entry.was_last:
+                # "All partitions take writes" must follow the changes of every partition.
+                t_ns = latest_ns[entry.key] = max([t_ns, *latest_ns.values()])
+            elif isinstance(entry, PartitionChange | OutageChange):
+                # The changes of one partition keep the order in which the state has applied them.
+                t_ns = latest_ns[entry.key] = max(t_ns, latest_ns.get(entry.key, 0))
+            elif isinstance(statement, t.ZnodeChanged) and not statement.exists:
+                # Several processes report a deletion, and the report that arrives first need not be the earliest. A
+                # much earlier report is about an earlier registration.
+                t_ns = min([t_ns, *(seen_ns for seen_ns in missed_ns[_owner(entry)] if t_ns - seen_ns < BURST_NS)])
+            yield Observed(t_ns, statement, entry.evidence)
 
-    Several processes report the end of a registration, and the report that arrives first need not be the earliest.
-    """
+
+def _times_missed(history: Sequence[Entry]) -> defaultdict[int | None, list[int]]:
+    """Return for each broker the times at which some process saw that one of its ephemeral znodes was gone."""
     missed_ns = defaultdict[int | None, list[int]](list)
     for entry in history:
         event = entry.evidence
@@ -191,20 +252,11 @@ def _dated(history: Sequence[Entry], state: State) -> Iterator[Observed]:
             missed_ns[event["broker"]].append(event["t_ns"])
         elif event["event"] == "controller_elected" and isinstance(entry, ControllerChange) and entry.before:
             missed_ns[entry.before.broker].append(vacant_ns(event))
-    latest_ns: dict[object, int] = {}
-    for entry in history:
-        for statement in _statements(entry, state):
-            t_ns = time_of(entry)
-            if isinstance(entry, PartitionChange | OutageChange):
-                is_last = isinstance(entry, OutageChange) and entry.was_last
-                earlier_ns = latest_ns.values() if is_last else [latest_ns.get(entry.key, 0)]
-                t_ns = latest_ns[entry.key] = max([t_ns, *earlier_ns])
-            elif isinstance(statement, t.ZnodeChanged) and not statement.exists:
-                t_ns = min([t_ns, *(seen_ns for seen_ns in missed_ns[_owner(entry)] if t_ns - seen_ns < BURST_NS)])
-            yield Observed(t_ns, statement, entry.evidence)
+    return missed_ns
 
 
 def _owner(entry: Entry) -> int | None:
+    """Return the broker whose ephemeral znode an entry deletes: `/workers/<id>`, or `/master`."""
     if isinstance(entry, BrokerChange):
         return entry.broker
     return entry.before.broker if isinstance(entry, ControllerChange) and entry.before else None
@@ -214,30 +266,46 @@ def _owner(entry: Entry) -> int | None:
 
 
 def _without_brief_outages(history: Sequence[Entry]) -> Iterator[Entry]:
-    """Leave out the outages that began with one event, if all of them were brief and that event was no fault."""
-    began: dict[object, Event] = {}
-    beginning_of: dict[int, int] = {}  # by the `id` of a change: the `id` of the event with which its outage began
-    notable: set[int] = set()
-    for change in (entry for entry in history if isinstance(entry, OutageChange)):
-        is_older = change.key not in began and change.before is not None
-        event = began.setdefault(change.key, change.evidence)
-        beginning_of[id(change)] = id(event)
-        if is_older or event["event"] == "fault_injected" or change.evidence["t_ns"] - event["t_ns"] >= BRIEF_NS:
-            notable.add(id(event))
-        if change.after is None:
-            del began[change.key]
-    notable.update(map(id, began.values()))
+    """Leave out the outages that are not worth listing, such as the few milliseconds of a handover."""
+    notable = _notable_outage_changes([entry for entry in history if isinstance(entry, OutageChange)])
     is_any_listed = False
     for entry in history:
         if not isinstance(entry, OutageChange):
             yield entry
-        elif beginning_of[id(entry)] in notable or (entry.was_last and is_any_listed):
+        # If a brief outage is the last to end, its "all partitions take writes" also ends those that are listed.
+        elif id(entry) in notable or (entry.was_last and is_any_listed):
             is_any_listed = not entry.was_last
             yield entry
 
 
+def _notable_outage_changes(changes: Sequence[OutageChange]) -> set[int]:
+    """Return the `id` of each change of an outage that is worth listing.
+
+    The outages that began with the same event are listed all or not at all. They are listed if that event was a fault,
+    or if one of them was not brief, began before these changes, or has not ended.
+    """
+    ongoing: dict[object, Event] = {}  # by partition: the event with which its outage began
+    beginning_of: dict[int, int] = {}  # by the `id` of a change: the `id` of that event
+    notable: set[int] = set()  # the `id` of each event whose outages are listed
+    for change in changes:
+        began_earlier = change.key not in ongoing and change.before is not None
+        beginning = ongoing.setdefault(change.key, change.evidence)
+        beginning_of[id(change)] = id(beginning)
+        is_long = change.evidence["t_ns"] - beginning["t_ns"] >= BRIEF_NS
+        if began_earlier or is_long or beginning["event"] == "fault_injected":
+            notable.add(id(beginning))
+        if change.after is None:
+            del ongoing[change.key]
+    notable.update(map(id, ongoing.values()))
+    return {change_id for change_id, beginning_id in beginning_of.items() if beginning_id in notable}
+
+
 def _without_corrections(history: Sequence[Entry]) -> list[Entry]:
-    """Leave out the end of a controller's term if a read has then found the same `/master`, and that finding too."""
+    """Leave out the end of a controller's term if a read has then found the same `/master`, and that finding too.
+
+    Example: a client deletes the controller's `/workers/4`, from which the model infers that `/master` is gone too. A
+    read 80 ms later still finds it. That was no election.
+    """
     pairs = pairwise(entry for entry in history if isinstance(entry, ControllerChange))
     void = {id(one) for end, read in pairs if end.before and end.before == read.after for one in (end, read)}
     return [entry for entry in history if id(entry) not in void]
@@ -252,6 +320,7 @@ def without_internal(changes: Sequence[Observed]) -> Iterator[Observed]:
     def kind(change: Listed) -> object:
         return WritesStep.RESUMED if t.variant_of(change) is WritesStep.ALL_RESUMED else t.variant_of(change)
 
+    # Time is divided into slots of `BURST_NS`. "About the same time" is the same slot or an adjacent one.
     of_users = {(kind(one.statement), one.t_ns // BURST_NS) for one in changes if not is_of_internal(one.statement)}
     for one in changes:
         nearby = ((kind(one.statement), one.t_ns // BURST_NS + offset) for offset in (-1, 0, 1))
@@ -260,19 +329,25 @@ def without_internal(changes: Sequence[Observed]) -> Iterator[Observed]:
 
 
 def _merged(changes: Iterable[Observed]) -> Iterator[Observed]:
-    """Merge similar changes. A group is closed when one of its subjects changes again, so their order is kept."""
+    """Merge changes that differ only in their subjects, and happen at about the same time.
+
+    Example: broker 2 leaves the ISR of demo/0, and then that of demo/3. That is one row, at the time of the second.
+    A row thus moves down as it grows. It is closed as soon as that could reverse two changes of one subject.
+    """
     groups: dict[int, list[Observed]] = {}  # by the number of the first member, in the order of the last
-    open_groups: dict[object, int] = {}
-    latest: dict[object, tuple[object, int]] = {}
+    open_groups: dict[object, int] = {}  # by merge key: the number of the group that can still grow
+    latest: dict[object, tuple[object, int]] = {}  # by subject: the merge key and the group of its latest change
     for number, one in enumerate(changes):
         statement, key, subject = one.statement, _merge_key(one.statement), _subject(one.statement)
+        # Close the groups that must stay above this change.
         for previous_key, previous in (latest[s] for s in (subject, _precondition(statement)) if s in latest):
             if open_groups.get(previous_key) == previous:
                 del open_groups[previous_key]
+        # Begin a group unless a recent one is open.
         if key not in open_groups or one.t_ns - groups[open_groups[key]][0].t_ns > _window_ns(statement):
             open_groups[key] = number
         first = open_groups[key]
-        groups[first] = groups.pop(first, [])
+        groups[first] = groups.pop(first, [])  # this moves it to the end
         groups[first].append(one)
         latest[subject] = key, first
         if _is_barrier(statement):
@@ -298,6 +373,10 @@ def _precondition(statement: Listed) -> object:
 
 
 def _window_ns(statement: Listed) -> int:
+    """Return for how long after its first change a group accepts others.
+
+    The beginning of an outage gets the short window, because a merged row has the time of its last change.
+    """
     begins_outage = t.variant_of(statement) is WritesStep.STOPPED
     return BURST_NS if isinstance(statement, _OF_PARTITIONS) and not begins_outage else TOGETHER_NS
 
@@ -310,6 +389,7 @@ def _is_barrier(statement: Listed) -> bool:
 
 
 def _merge_key(statement: Listed) -> object:
+    """Return a value that is equal for the statements that can share a row. By default, only `subjects` may differ."""
     match statement:
         case t.LeaderChanged(_, old, new):
             return t.LeaderChanged, old, new
@@ -318,11 +398,12 @@ def _merge_key(statement: Listed) -> object:
         case t.WritesChanged(_, WritesStep.RESUMED | WritesStep.ALL_RESUMED):
             return WritesStep.RESUMED
         case t.FaultBegan() | t.ControllerElected() | t.Rebalanced():
-            return object()
+            return object()  # it equals no other key
     return type(statement), repr(statement[1:])
 
 
 def _combined(group: Sequence[Observed]) -> Observed:
+    """Return the last change of a group, with the subjects of all. Counts add up, and differing epochs are dropped."""
     statements, last = [one.statement for one in group], group[-1]
     subjects = tuple(subject for statement in statements for subject in statement.subjects)
     combined = last.statement._replace(subjects=subjects)  # type: ignore[arg-type]  # they all have the same type
@@ -336,9 +417,11 @@ def _combined(group: Sequence[Observed]) -> Observed:
 
 
 def _slow_writes(history: Iterable[Entry]) -> Iterator[Observed]:
+    """Yield one statement for each period of slow writes, whichever of the prober's partitions they concern."""
     periods: list[list[Stall]] = []
     for stall in (entry for entry in history if isinstance(entry, Stall)):  # in the order of their ends
         period = [stall]
+        # A long stall can reach back over several earlier periods, and joins them.
         while periods and stall.began_ns - periods[-1][-1].evidence["t_ns"] < SLOW_GAP_NS:
             period = periods.pop() + period
         periods.append(period)
@@ -359,11 +442,19 @@ def _votes(history: Iterable[Entry], voters: int) -> Iterator[Observed]:
         if vote["event"] != "coordination_voted":
             continue
         before, votes[change.server] = votes.get(change.server), vote
-        if before is not None and vote["leader"] != change.server and before["round"] <= vote["round"]:
-            by: Literal["epoch", "zxid", "id"] = "zxid" if vote["zxid"] > before["zxid"] else "id"
-            by = "epoch" if vote["epoch"] > before["epoch"] else by
-            # The candidate's own vote may be reported later than this one.
-            choices = {vote["leader"]: vote["leader"]}
-            choices |= {name: one["leader"] for name, one in votes.items() if one["round"] == vote["round"]}
-            count = list(choices.values()).count(vote["leader"])
-            yield Observed(vote["t_ns"], t.Voted((change.server,), vote["leader"], by, count, voters), vote)
+        # Every election begins with a vote for oneself, which is no news. A restart begins again at a lower round.
+        if before is None or vote["leader"] == change.server or vote["round"] < before["round"]:
+            continue
+        # The candidate's own vote may be reported later than this one.
+        choices = {vote["leader"]: vote["leader"]}
+        choices |= {name: one["leader"] for name, one in votes.items() if one["round"] == vote["round"]}
+        count = list(choices.values()).count(vote["leader"])
+        voted = t.Voted((change.server,), vote["leader"], _deciding_field(vote, before), count, voters)
+        yield Observed(vote["t_ns"], voted, vote)
+
+
+def _deciding_field(vote: CoordinationVoted, before: CoordinationVoted) -> Literal["epoch", "zxid", "id"]:
+    """Return the first field in which a server's new candidate beats its previous one."""
+    if vote["epoch"] > before["epoch"]:
+        return "epoch"
+    return "zxid" if vote["zxid"] > before["zxid"] else "id"

@@ -45,6 +45,7 @@ def of_processes(state: State) -> Iterator[t.Condition]:
 
 
 def _trouble(broker: Broker) -> str | None:
+    """Return the word for a broker that is not live, or None. For a `suspect` one, be more exact if possible."""
     if broker.state != "suspect":
         return None if broker.state == "live" else broker.state
     if broker.is_fenced:
@@ -58,13 +59,17 @@ def offline(state: State) -> list[t.Offline]:
     """Return the partitions that wait for a broker that is not live, unless they are only the prober's."""
     conditions = []
     for brokers, keys in grouped((_awaited(state, one), key) for key, one in sorted(state.partitions.items())):
-        if others := {str(key): state.partitions[key].replicas for key in keys if key.topic != PROBER_TOPIC}:
-            electable = (name for name in others if any(state.broker(b).state == "live" for b in others[name]))
-            conditions.append(t.Offline(tuple(map(str, keys)), brokers, tuple(electable)))
+        replicas = {str(key): state.partitions[key].replicas for key in keys if key.topic != PROBER_TOPIC}
+        if not replicas:
+            continue
+        # An unclean election needs a live replica.
+        electable = (name for name in replicas if any(state.broker(b).state == "live" for b in replicas[name]))
+        conditions.append(t.Offline(tuple(map(str, keys)), brokers, tuple(electable)))
     return conditions
 
 
 def _awaited(state: State, partition: Partition) -> tuple[int, ...]:
+    """Return the brokers whose return an offline partition still waits for."""
     return tuple(sorted(broker for broker in partition.waiting_for if state.broker(broker).state != "live"))
 
 
@@ -100,9 +105,11 @@ def under_replicated(state: State) -> list[t.PartitionsAre]:
 
 
 def moving(state: State) -> list[t.PartitionsAre]:
+    """Return the user partitions that are being reassigned, grouped by the brokers that get a new replica."""
     adding = ((tuple(sorted(one.adding)), str(key)) for key, one in _users(state))
     return [t.PartitionsAre(names, t.PartitionState.MOVING, to) for to, names in grouped(adding)]
 
 
 def _users(state: State) -> list[tuple[TopicPartition, Partition]]:
+    """Return the partitions of users' topics, in order."""
     return sorted((key, one) for key, one in state.partitions.items() if key.topic not in OWN_TOPICS)

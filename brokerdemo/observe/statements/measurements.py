@@ -25,29 +25,44 @@ Reports = Sequence[FaultReport]
 def recovery(reports: Reports, incident: Sequence[str] = ()) -> t.Recovery:
     """Judge whether and when clients could write again. `incident` has the ids of all faults that overlap."""
     verdict, ms = _verdict(reports)
-    has_others = len(incident) > len(reports[0].get("injected_with", [reports[0]]))
+    has_others = len(incident) > size_of_command(reports[0])
     return t.Recovery(verdict, ms, tuple(incident) if has_others else ())
 
 
+def size_of_command(report: FaultReport) -> int:
+    """Return how many faults were injected by the command of this one, such as 2 for `kill 1,3`."""
+    return len(report["injected_with"]) if "injected_with" in report else 1
+
+
 def _verdict(reports: Reports) -> tuple[Verdict, float | None]:
+    """Return the verdict, and when the last outage ended: 0 if there was none, and None if that is not known."""
     checked = [(report, report["moments"]) for report in reports if "moments" in report]
     if not checked:
         return _verdict_from_stages(reports)
+
+    # An outage goes on. If only the prober's waits show it, writes are delayed, but not stopped.
     if outages := _outages(reports):
         is_slow = not any(isinstance(condition, t.Unwritable) for condition in of_outages(outages))
         return Verdict.IS_SLOW if is_slow else Verdict.NOT_RECOVERED, None
+
+    # No outage is seen, but the evidence is missing.
     if any("not_measured" in moments for _, moments in checked):
         return Verdict.NEEDS_LOAD, None
     if any(moments["writable_ms"] is None for _, moments in checked):
         return Verdict.NOT_CHECKED, None
+
+    # There was no outage. A fault that lasts can still cause one.
     ends = [(_since_first(reports, report, ms), moments) for report, moments in checked if (ms := _end_ms(moments))]
     if not ends:
         return Verdict.NO_OUTAGE_SO_FAR if any(map(is_lasting, reports)) else Verdict.NO_OUTAGE, 0.0
+
+    # All outages are over. "Recovered in 5 s" suggests a single one, so it needs one command and no later outage.
     ms, last = max(ends, key=lambda end: end[0])
     if last.get("was_only_slow"):
         return Verdict.WAS_SLOW, ms
-    is_one_command = len(reports) <= len(reports[0].get("injected_with", [reports[0]]))
-    return Verdict.RECOVERED if is_one_command and not last.get("later_outages") else Verdict.RECOVERED_AT_LAST, ms
+    if len(reports) > size_of_command(reports[0]) or last.get("later_outages"):
+        return Verdict.RECOVERED_AT_LAST, ms
+    return Verdict.RECOVERED, ms
 
 
 def is_lasting(report: FaultReport) -> bool:
@@ -56,25 +71,39 @@ def is_lasting(report: FaultReport) -> bool:
 
 
 def _verdict_from_stages(reports: Reports) -> tuple[Verdict, float | None]:
-    """Judge faults after which the partitions are not checked."""
-    ms = max((_since_first(reports, r, ms) for r in reports for ms in r["stages_ms"].values() if ms), default=None)
-    if ms is None and all(r.get("recovered") or r.get("healed_ms") is not None or kind_of(r).part for r in reports):
+    """Judge faults after which the partitions are not checked: request faults, and those of earlier releases."""
+    stages_ms = [_since_first(reports, report, ms) for report in reports for ms in report["stages_ms"].values() if ms]
+    if not stages_ms and not any(map(_awaits_failover, reports)):
         return Verdict.NO_FAILOVER, None
-    if all(r.get("recovered") and not (r.get("refused") and r.get("unavailable_ms") is None) for r in reports):
-        return Verdict.RECOVERED, ms
+    if all(map(_has_leaders_that_take_writes, reports)):
+        return Verdict.RECOVERED, max(stages_ms, default=None)
     return Verdict.NOT_RECOVERED, None
 
 
+def _awaits_failover(report: FaultReport) -> bool:
+    """Return True for a signal that is still in effect, without a recovery. A link or a disk need not cause one."""
+    return not report.get("recovered") and report.get("healed_ms") is None and not kind_of(report).part
+
+
+def _has_leaders_that_take_writes(report: FaultReport) -> bool:
+    """Return True if new leaders serve, unless one has rejected a write of the prober that is still waiting."""
+    is_rejecting = bool(report.get("refused")) and report.get("unavailable_ms") is None
+    return bool(report.get("recovered")) and not is_rejecting
+
+
 def _end_ms(moments: MomentsReport) -> float | None:
+    """Return when a fault's last outage ended: 0 if there was none, and None if it goes on."""
     later = moments.get("later_outages")
     return later[-1][1] if later else moments["writable_ms"]
 
 
 def _outages(reports: Reports) -> list[Outage]:
+    """Return the ongoing outages. They are the whole cluster's, so the first report that has any has them all."""
     return next((r["moments"]["outages"] for r in reports if "moments" in r and r["moments"]["outages"]), [])
 
 
 def _since_first(reports: Reports, report: FaultReport, ms: float) -> float:
+    """Convert a time since the fault of `report` to a time since the first fault of `reports`."""
     return round(ms + (report.get("t_ns", 0) - reports[0].get("t_ns", 0)) / NS_PER_MS, 3)
 
 
@@ -85,10 +114,14 @@ def _latest_ms(reports: Reports, times_ms: Iterable[tuple[FaultReport, float | N
 
 
 def stage_ms(reports: Reports, stage: str) -> float | None:
-    """Return when all faults that have a failover had reached a stage."""
+    """Return when all faults that have a failover had reached a stage.
+
+    Example: a command cuts two brokers off, and only one loses its session. The other has no stage to wait for.
+    """
     failovers = [report for report in reports if any(ms is not None for ms in report["stages_ms"].values())]
+    # A coordination server lacks most stages, so it counts only if no broker has failed over.
     concerned = [report for report in failovers if isinstance(report["target"], int)] or failovers
-    if stage == "first_ack":
+    if stage == "first_ack":  # only a broker that led a partition of the prober has this stage
         concerned = [report for report in concerned if report.get("probed")]
     return _latest_ms(reports, ((report, report["stages_ms"].get(stage)) for report in concerned))
 
@@ -105,6 +138,7 @@ def replicated(reports: Reports) -> t.Replicated | None:
 
 
 def longest_wait(reports: Reports) -> t.LongestWait | None:
+    """Return the prober's longest wait in any check of these faults, or None if there is no current figure."""
     checks = [(_since_first(reports, r, r["last_check"]["ms"]), r["last_check"]) for r in reports if "last_check" in r]
     if not checks:
         return None
@@ -122,11 +156,13 @@ def records(reports: Reports) -> t.RecordsChecked | None:
             counts = check["acked"], check["lost"], check["unreadable"], check["duplicates"]
             checks.append(t.RecordsChecked(_since_first(reports, report, check["ms"]), *counts))
         elif (acked := report.get("acked")) is not None and (lost := report["acked_lost"]) is not None:
+            # The report of an earlier release has only these totals.
             checks.append(t.RecordsChecked(0.0, acked, lost, 0, report["duplicates"] or 0))
     return max(checks, key=lambda check: (check.lost, check.duplicates, check.at_ms), default=None)
 
 
 def given_up(reports: Reports) -> t.RecordsGivenUp | None:
+    """Return the records that these faults have given up, each range once, or None if there are none."""
     lost = {(one["partition"], one["first"]): one for report in reports for one in report.get("given_up", ())}
     return t.RecordsGivenUp(tuple(lost.values())) if lost else None
 
@@ -138,13 +174,16 @@ def pending(reports: Reports) -> Iterator[t.Statement]:
         yield in_sync
     for report in reports:
         moves = report.get("replica_moves")
-        if moves and (in_ms := moves.get("in_ms")) is not None:
-            lasts_ms = report.get("for_ms", inf) if report["healed_ms"] is None else inf
-            if lasts_ms >= (moves["due_ms"] or 0):
-                yield t.MovesDue(int(report["target"]), in_ms, is_lost=True)
+        if not moves or (in_ms := moves.get("in_ms")) is None:
+            continue
+        # Example: after `pause 1 --for 3s`, the broker is back long before a timer of 10 s runs out.
+        ends_in_time = report["healed_ms"] is None and report.get("for_ms", inf) < (moves["due_ms"] or 0)
+        if not ends_in_time:
+            yield t.MovesDue(int(report["target"]), in_ms, is_lost=True)
 
 
 def detection(report: FaultReport) -> Method | None:
+    """Return how the target's session ended, if that was by a death certificate or by its timeout."""
     if report.get("detected_by") == "certificate":
         return Method.SIMULATED_POWER_CUT if report.get("damage") == POWER_CUT else Method.CERTIFICATE
     return Method.TIMEOUT if report.get("detected_by") == "session_timeout" else None

@@ -19,6 +19,7 @@ from brokerdemo.observe.statements.types import ProcessStep, ReplicaStep, Writes
 ONE_PLAN_NS: Final = 2 * NS_PER_S
 """Reassignments that begin within this time of each other may share a row."""
 REGISTERS_WITHIN_NS: Final = 2 * NS_PER_S
+"""A registration within this time of the broker's start is routine."""
 
 
 class _Move(NamedTuple):
@@ -85,7 +86,7 @@ def _without_registrations_after_start(dated: Iterator[Observed]) -> Iterator[Ob
 
 def _finished_moves(history: Sequence[Entry]) -> Iterator[_Move]:
     """Yield the reassignments that have changed a partition's replicas. A cancelled one keeps its separate steps."""
-    began: dict[object, tuple[tuple[int, ...], int]] = {}
+    began: dict[object, tuple[tuple[int, ...], int]] = {}  # by moving partition: its old replicas, and since when
     for entry in history:
         if not isinstance(entry, PartitionChange):
             continue
@@ -95,16 +96,18 @@ def _finished_moves(history: Sequence[Entry]) -> Iterator[_Move]:
         elif after.moving:
             began.setdefault(key, (before.original or before.replicas, event["t_ns"]))
         else:
+            # If the move began before this history, its last change stands for its beginning.
             old, began_ns = began.pop(key, (before.original or before.replicas, event["t_ns"]))
             if set(old) != set(after.replicas):
                 yield _Move(str(key), old, after.replicas, began_ns, event)
 
 
 def _without_steps_of(moves: Sequence[_Move], dated: Sequence[Observed]) -> Iterator[Observed]:
+    """Leave out the changes of leaders and replicas that the single row of a finished reassignment implies."""
     by_partition = defaultdict[str, list[_Move]](list)
     for move in moves:
         by_partition[move.partition].append(move)
-    out: set[str] = set()
+    out: set[str] = set()  # the partitions that take no writes at this point of the list
     for one in dated:
         match change := one.statement:
             case t.WritesChanged(names, WritesStep.STOPPED | WritesStep.TOO_FEW_IN_SYNC):
@@ -139,17 +142,27 @@ def _is_step_of(move: _Move, change: t.LeaderChanged | t.ReplicaChanged, *, is_o
 
 
 def _reassignments(moves: Sequence[_Move]) -> Iterator[Observed]:
-    """Yield one statement for a plan that moves replicas from some brokers to others, or else for equal moves."""
+    """Yield one statement for a plan that moves replicas from some brokers to others, or else for equal moves.
+
+    Example: "replicas move from broker 2 to brokers 1,3,4,5". If a broker both lost and gained replicas, that sentence
+    would name it on both sides. Only moves with the same old and new replicas then share a statement.
+    """
+    for plan in _plans(moves):
+        left = {broker for move in plan for broker in move.old if broker not in move.new}
+        is_one_way = left.isdisjoint(broker for move in plan for broker in move.new if broker not in move.old)
+        rows = [plan] if is_one_way else [same for _, same in grouped(((one.old, one.new), one) for one in plan)]
+        for row in rows:
+            last = max(row, key=_end_ns)
+            statement = t.Reassigned(tuple(one.partition for one in row), tuple((one.old, one.new) for one in row))
+            yield Observed(_end_ns(last), statement, last.ended)
+
+
+def _plans(moves: Sequence[_Move]) -> list[tuple[_Move, ...]]:
+    """Group the moves that began together. A pause, or a second move of the same partition, begins the next plan."""
     plans: list[dict[str, _Move]] = []
     previous_ns = 0
     for move in sorted(moves, key=lambda move: move.began_ns):
         if not plans or move.began_ns - previous_ns > ONE_PLAN_NS or move.partition in plans[-1]:
             plans.append({})
         plans[-1][move.partition], previous_ns = move, move.began_ns
-    for plan in (plan.values() for plan in plans):
-        left = {broker for move in plan for broker in move.old if broker not in move.new}
-        is_similar = left.isdisjoint(broker for move in plan for broker in move.new if broker not in move.old)
-        for _, same in grouped(("plan" if is_similar else (move.old, move.new), move) for move in plan):
-            last = max(same, key=_end_ns)
-            statement = t.Reassigned(tuple(one.partition for one in same), tuple((one.old, one.new) for one in same))
-            yield Observed(_end_ns(last), statement, last.ended)
+    return [tuple(plan.values()) for plan in plans]

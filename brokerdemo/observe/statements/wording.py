@@ -179,6 +179,7 @@ def sentence(text: str) -> str:
 
 
 def why(cause: Cause, min_isr: int) -> str:
+    """Word the cause of an outage. `min_isr` is used only by `Cause.TOO_FEW_IN_SYNC`."""
     return _WORDS[cause].format(min_isr=min_isr)
 
 
@@ -188,7 +189,7 @@ def partitions(names: Collection[str], most: int = 3) -> str:
     if not users:
         return some(in_display_order(names), 1)
     internal = len(names) - len(users)
-    if len(users) > most + 1:
+    if len(users) > most + 1:  # "and 1 more" would be no shorter than the name
         return some(users, most) + (f" (plus {internal} internal)" if internal else "")
     return ", ".join(users) + (f" and {plural(internal, 'internal partition')}" if internal else "")
 
@@ -199,10 +200,12 @@ def _records_of(records: str, names: Collection[str], most: int) -> str:
 
 
 def _inflect(template: str, subjects: Collection[object]) -> str:
+    """Resolve each `[singular|plural]` in a template: `take[s|]` is `takes` for one subject, and else `take`."""
     return re.sub(r"\[(.*?)\|(.*?)]", r"\1" if len(subjects) == 1 else r"\2", template)
 
 
 def _change(change: t.Change, most: int) -> str:
+    """Word an observed change. Each case is the sentence of one type of statement."""
     match change:
         case t.FaultBegan():
             return _fault(change)
@@ -231,16 +234,16 @@ def _change(change: t.Change, most: int) -> str:
             voter, chosen = (str(name).partition(":")[2] for name in (servers[0], candidate))
             return f"server {voter} votes for {chosen}, which has {votes} of {voters} votes"
         case t.LeaderChanged(names, old, new, epoch):
-            before, after = ("none" if broker == NO_LEADER else broker for broker in (old, new))
-            suffix = " (offline)" if new == NO_LEADER else "" if epoch is None else f", epoch {epoch}"
-            return f"{partitions(names, most)}: leader {before} -> {after}{suffix}"
+            changed = f"{partitions(names, most)}: leader {_succession(old, new)}"
+            if new == NO_LEADER:
+                return f"{changed} (offline)"
+            return changed if epoch is None else f"{changed}, epoch {epoch}"
         case t.ReplicaChanged(names, broker, replica_step):
             return _WORDS[replica_step].format(broker=broker, partitions=partitions(names, most))
         case t.Reassigned():
             return f"{partitions(change.subjects, most)}: {_moves(change)}"
         case t.CoordinatorChanged(groups, old, new):
-            before, after = ("none" if broker == NO_LEADER else broker for broker in (old, new))
-            return f"{noun_for(len(groups), 'group')} {some(groups, most)}: coordinator {before} -> {after}"
+            return f"{noun_for(len(groups), 'group')} {some(groups, most)}: coordinator {_succession(old, new)}"
         case t.Truncated(names, broker, records, acknowledged):
             kind = "unacknowledged record" if acknowledged == 0 else "record"
             return f"broker {broker} truncates {_records_of(plural(records, kind), names, most)}"
@@ -255,7 +258,13 @@ def _change(change: t.Change, most: int) -> str:
             return f"consumer {member} of {group} takes over {taken}"
 
 
+def _succession(old: int, new: int) -> str:
+    """Word a change of leader, as in `2 -> 3` or `none -> 2`."""
+    return " -> ".join("none" if broker == NO_LEADER else str(broker) for broker in (old, new))
+
+
 def _moves(reassigned: t.Reassigned) -> str:
+    """Word equal moves as in `replicas 1,2,3 -> 4,2,3`, and others by the brokers that lose and gain replicas."""
     moves = set(reassigned.replicas)
     if len(moves) == 1:
         old, new = (",".join(map(str, replicas)) for replicas in moves.pop())
@@ -268,40 +277,38 @@ def _moves(reassigned: t.Reassigned) -> str:
 
 
 def _fault(began: t.FaultBegan) -> str:
+    """Word the beginning of a fault, as in `broker 2 is killed`."""
     targets, injected = began
     kind, who = kind_of(injected), processes_name(targets)
-    if "strike" in injected:
+    if "strike" in injected:  # a request fault
         return f"at {who}, {injected['strike']}"
     if "znode" in injected:
         return f"a client deletes {injected['znode']}"
-    if kind.part and len(targets) == 1:
+    if kind.part and len(targets) == 1:  # the details of a link or a disk, as in `broker 2 is cut from clients`
         return lasting_fault(injected)
+    if injected.get("signal") in GRACEFUL:
+        happens = "[is|are] asked to stop"
+    else:
+        happens = kind.happens or f"get[s|] {kind.name}"  # a kind that is not in the catalogue has only a name
     reason = f": {injected['exit']['reason']}" if "exit" in injected else ""
-    did = "[is|are] asked to stop" if injected.get("signal") in GRACEFUL else kind.happens or f"get[s|] {kind.name}"
-    return f"{who} {_inflect(did, targets)}{reason}"
+    return f"{who} {_inflect(happens, targets)}{reason}"
 
 
 def _measurement(measurement: t.Measurement, most: int) -> str:
+    """Word a measurement. Each case is the sentence of one type of statement."""
     match measurement:
         case t.Rebalanced(groups, ms):
             return f"group {some(groups, most)} has rebalanced: some partitions had no consumer for {readable_ms(ms)}"
         case t.SlowWrites(names, longest_ms, lasted_ms):
+            # A period that is hardly longer than its longest wait is that wait, and needs no second figure.
             period = f", during the next {readable_ms(lasted_ms)}" if lasted_ms > 1.5 * longest_ms else ""
             return f"the prober waits up to {readable_ms(longest_ms)} for an ack from {partitions(names, most)}{period}"
         case t.RecordsLost(names, count, is_exact, settings):
             lost = f"{_records_of(plural(count, 'acknowledged record'), names, most)} {noun_for(count, 'is', 'are')}"
             written = f" (acks={' and '.join(settings)})" if settings else ""
             return f"{'' if is_exact else 'up to '}{lost} lost{written}"
-        case t.PartitionsOut(()):
-            return "none of your partitions was out"
-        case t.PartitionsOut(names, ms, is_ongoing=True, are_all=True) if len(names) > 1:
-            return f"no partition of yours takes writes with acks=all, for up to {readable_ms(ms)} so far"
-        case t.PartitionsOut(names, ms, is_ongoing, _, omits_slow_writes):
-            apart = ", not counting slow writes" if omits_slow_writes else ""
-            took = _inflect("[has|have] taken" if is_ongoing else "took", names)
-            length = f"{_inflect('[|up to ]', names)}{readable_ms(ms)}{' so far' if is_ongoing else ''}"
-            named = some(names, most) if len(names) > most + 1 else partitions(names, most)
-            return f"{named} {took} no writes with acks=all for {length}{apart}"
+        case t.PartitionsOut():
+            return _partitions_out(measurement, most)
         case t.ProducerGap(producer, partition, ms, is_ongoing, others):
             gap = f"longest gap of {producer}: {readable_ms(ms)}{' so far' if is_ongoing else ''}, on {partition}"
             return gap + (f"; over 1 s also on {partitions(others, most)}" if others else "")
@@ -335,7 +342,25 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
             return _WORDS[measurement]
 
 
+def _partitions_out(out: t.PartitionsOut, most: int) -> str:
+    """Word the answer to "which of my partitions were out, and for how long?"."""
+    names = out.subjects
+    if not names:
+        return "none of your partitions was out"
+    if out.is_ongoing and out.are_all and len(names) > 1:
+        return f"no partition of yours takes writes with acks=all, for up to {readable_ms(out.ms)} so far"
+    # A shortened list keeps the order of the subjects, of which the first matter most.
+    named = some(names, most) if len(names) > most + 1 else partitions(names, most)
+    length = f"{_inflect('[|up to ]', names)}{readable_ms(out.ms)}"
+    if out.is_ongoing:
+        text = f"{named} {_inflect('[has|have]', names)} taken no writes with acks=all for {length} so far"
+    else:
+        text = f"{named} took no writes with acks=all for {length}"
+    return f"{text}, not counting slow writes" if out.omits_slow_writes else text
+
+
 def _checked(check: t.RecordsChecked) -> str:
+    """Word the counts of a check. While records cannot be read back, it says nothing about losses."""
     records = plural(check.acked, "acknowledged record")
     if check.unreadable:
         return f"{check.unreadable} of {records} not read back by +{readable_ms(check.at_ms)}"
@@ -347,6 +372,7 @@ def _waited(wait: t.LongestWait) -> str:
 
 
 def _condition(condition: t.Condition, most: int) -> str:
+    """Word a present condition. Each case is the sentence of one type of statement."""
     match condition:
         case t.FaultActive(fault):
             return f"{lasting_fault(fault)} ({fault['fault']})"

@@ -9,7 +9,7 @@ from brokerdemo.observe import waterfall
 from brokerdemo.observe.events import problems
 from brokerdemo.observe.incident import incident_of
 from brokerdemo.observe.model.cluster_model import ClusterModel, roles_of
-from brokerdemo.observe.timeline import summary_of, timeline_of
+from brokerdemo.observe.timeline import summary_of, timeline_of, verbose_timeline_of
 
 GOLDEN = Path(__file__).parent / "golden"
 MS = 1_000_000
@@ -29,8 +29,8 @@ def text_of(model: ClusterModel, name: str, *, brief: bool = False, verbose: boo
     fault = model.fault(name)
     command = [model.report(model.fault(one)) for one in fault.injected.get("injected_with", [fault.id])]
     incident = incident_of(model, fault, verbose=verbose)
-    timeline = summary_of(command, incident) if brief else timeline_of(command, incident, verbose=verbose)
-    return "\n".join(waterfall.render(timeline, width=80))
+    select = summary_of if brief else verbose_timeline_of if verbose else timeline_of
+    return "\n".join(waterfall.render(select(command, incident), width=80))
 
 
 class Followed:
