@@ -1,8 +1,8 @@
 """Selects the captions of a replay. The title is a statement, and the detail explains its term."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import zip_longest
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe.event_types import BrokersSampled, Event
@@ -25,6 +25,7 @@ GLANCE_S: Final = 0.5
 TITLE_MAX: Final = 56
 """The number of characters that fit into one line of the projector view."""
 TIMER_MIN_MS: Final = 500
+"""A timer with less time left gets no caption."""
 
 _LABELS: Final[Mapping[object, str]] = {
     t.FaultBegan: "fault", t.FaultHealed: "healed", t.ZnodeChanged: "znode", t.ControllerElected: "controller",
@@ -36,7 +37,11 @@ _LABELS: Final[Mapping[object, str]] = {
 }  # fmt: skip
 """The labels on the replay's time axis."""
 _FREQUENT: Final = (t.ProcessChanged, t.ReplicaChanged, t.LeaderChanged, t.Truncated)
+"""The types of which only the first caption of each variant gets a label and the full time for reading."""
 _NEVER_SHOWN: Final = (t.SlowWrites, ProcessStep.STARTED, ProcessStep.DISCONNECTED, WritesStep.RESUMED)
+
+_Captioned: TypeAlias = tuple[Event, t.Statement]
+"""A statement, and the event at which the replay shows it."""
 
 
 class Caption(NamedTuple):
@@ -64,10 +69,17 @@ def captions_of(
     reports: Sequence[FaultReport], events: Sequence[Event], history: Sequence[Entry], state: State
 ) -> dict[int, list[Caption]]:
     """Return the captions for the events of a replay, by the `id` of the event. `history` has their changes."""
+    assert events[0]["event"] == "fault_injected", "a replay begins with its fault"
     changes = [one for one in observed_in(history, state) if one.evidence["t_ns"] >= reports[0]["t_ns"]]
-    selected = [(events[0], opening(reports)), *_of_changes(reports, changes, state), *_of_events(reports, events)]
-    selected += _losses(events)
-    if answers.gaps(reports):
+    selected = [
+        (events[0], opening(reports)),
+        *_of_changes(reports, changes, state),
+        *_timers(events),
+        *_checks(reports, events),
+        *_first_ack(reports, events),
+        *_losses(events),
+    ]
+    if answers.gaps(reports):  # a user's producer was writing, so the prober is mentioned only for bad news
         selected = [pair for pair in selected if not _is_success_of_prober(pair[1])]
         selected += _final_answers(reports, events)
     position = {id(event): number for number, event in enumerate(events)}
@@ -79,13 +91,13 @@ def captions_of(
         shown.add(kind)
         label, stands_s = ("", GLANCE_S) if is_repeated else (_LABELS.get(kind, ""), READING_S)
         title, detail = title_of(statement), _detail(statement, reports)
-        if isinstance(statement, t.RecordsGivenUp):
+        if isinstance(statement, t.RecordsGivenUp):  # its list of offsets is too long for a title
             title, detail = "Records are given up.", title
         captions.setdefault(id(event), []).append(Caption(statement, title, detail, label, stands_s))
     return captions
 
 
-def _losses(events: Sequence[Event]) -> Iterator[tuple[Event, t.Statement]]:
+def _losses(events: Sequence[Event]) -> Iterator[_Captioned]:
     """Yield the total so far at each loss. Losses that are found together share a caption."""
     found = [event for event in events if event["event"] == "records_lost"]
     for number, (event, following) in enumerate(zip_longest(found, found[1:]), 1):
@@ -93,7 +105,7 @@ def _losses(events: Sequence[Event]) -> Iterator[tuple[Event, t.Statement]]:
             yield event, answers.total_of(lost for earlier in found[:number] for lost in earlier["records"])
 
 
-def _final_answers(reports: Sequence[FaultReport], events: Sequence[Event]) -> Iterator[tuple[Event, t.Statement]]:
+def _final_answers(reports: Sequence[FaultReport], events: Sequence[Event]) -> Iterator[_Captioned]:
     """Yield the longest outage, the longest gap and the losses, at the first sample at which all are final."""
     gap, lost = answers.gaps(reports)[0], answers.loss(reports)
     ends_ns = [event["t_ns"] for event in events if event["event"] == "records_lost"]
@@ -111,6 +123,7 @@ def _final_answers(reports: Sequence[FaultReport], events: Sequence[Event]) -> I
 
 
 def _has_gap(sample: BrokersSampled, gap: t.ProducerGap) -> bool:
+    """Return True if this sample already shows the producer's gap at its final length."""
     producer = sample["producers"].get(gap.producer)
     return producer is not None and (sampled := producer["longest_gap"]) is not None and sampled["ms"] == gap.ms
 
@@ -122,87 +135,147 @@ def _is_success_of_prober(statement: t.Statement) -> bool:
     return False
 
 
-def _of_changes(
-    reports: Sequence[FaultReport], changes: Sequence[Observed], state: State
-) -> Iterator[tuple[Event, t.Statement]]:
-    """Select the changes that a class needs in order to follow the picture."""
-    own, is_unsafe = {report["fault"] for report in reports}, bool(state.started and state.started.get("unsafe"))
+def _of_changes(reports: Sequence[FaultReport], changes: Sequence[Observed], state: State) -> Iterator[_Captioned]:
+    """Select the changes that a class needs in order to follow the picture. Each step applies one rule."""
+    own = {report["fault"] for report in reports}
+    selected: Iterable[_Captioned] = [(one.evidence, one.statement) for one in changes if _can_be_caption(one, own)]
+    selected = _without_end_of_unseen_outage(selected)
+    selected = _without_old_leaders_leaving_isr(selected)
+    is_unfenced = bool(state.started and state.started.get("unsafe"))
     cut_off = {report["target"] for report in reports if report["kind"] == "cut"}
-    replaced: dict[str, int] = {}  # the partitions whose new leader does not serve yet, with their old leader
-    deposed: set[int] = set()
+    selected = _with_takeovers_of_new_leaders(selected, may_go_on_leading=cut_off if is_unfenced else set())
+    return _with_own_faults_named(selected, reports)
+
+
+def _without_end_of_unseen_outage(selected: Iterable[_Captioned]) -> Iterator[_Captioned]:
+    """Leave out "all partitions take writes" unless a caption has said that some do not.
+
+    Example: after a kill, the outage has no caption of its own, and "broker 3 leads demo/2" ends the story.
+    """
     shows_outage = False
-    statement: t.Statement
-    for _, statement, event in (one for one in changes if _can_be_caption(one, own)):
-        match statement:
-            case t.WritesChanged(step=WritesStep.ALL_RESUMED) if not shows_outage:
+    for event, statement in selected:
+        if isinstance(statement, t.WritesChanged):
+            is_end = statement.step is WritesStep.ALL_RESUMED
+            if is_end and not shows_outage:
                 continue
-            case t.WritesChanged(_, step):
-                shows_outage = step is not WritesStep.ALL_RESUMED
-            case t.ReplicaChanged(_, broker, ReplicaStep.LEFT_ISR) if broker in deposed:
-                continue
-            case t.ReplicaChanged(_, broker, ReplicaStep.JOINED_ISR):
-                deposed.discard(broker)
-            case t.LeaderChanged(names, old):
-                replaced |= dict.fromkeys(names, old)
-                deposed.add(old)
-            case t.ReplicaChanged(names, broker, ReplicaStep.LEADS):
-                if not (old_leaders := {name: replaced.pop(name) for name in names if name in replaced}):
-                    continue
-                statement = statement._replace(subjects=tuple(old_leaders))
-                name, old = min(old_leaders.items())
-                if is_unsafe and old in cut_off:
-                    statement = t.TwoLeaders((name,), broker, old)
-            case t.FaultHealed(faults):
-                cut_off.clear()
-                if own.issuperset(faults):
-                    statement = t.FaultHealed(faults, tuple(one for one in reports if one["fault"] in faults))
+            shows_outage = not is_end
         yield event, statement
 
 
+def _without_old_leaders_leaving_isr(selected: Iterable[_Captioned]) -> Iterator[_Captioned]:
+    """Leave out "broker 2 leaves the ISR" after "leader 2 -> 3", until broker 2 has joined an ISR again."""
+    deposed: set[int] = set()
+    for event, statement in selected:
+        match statement:
+            case t.LeaderChanged(_, old):
+                deposed.add(old)
+            case t.ReplicaChanged(_, broker, ReplicaStep.JOINED_ISR):
+                deposed.discard(broker)
+            case t.ReplicaChanged(_, broker, ReplicaStep.LEFT_ISR) if broker in deposed:
+                continue
+        yield event, statement
+
+
+def _with_takeovers_of_new_leaders(
+    selected: Iterable[_Captioned], may_go_on_leading: set[int | str]
+) -> Iterator[_Captioned]:
+    """Keep "broker 3 leads demo/2" only for partitions whose leader has changed, and not just their leader epoch.
+
+    `may_go_on_leading` are the brokers that are cut off while fencing is disabled. Until a fault is healed, the
+    takeover of one of their partitions becomes "demo/2 has two leaders".
+    """
+    replaced: dict[str, int] = {}  # the partitions whose new leader does not serve yet, with their old leader
+    for event, statement in selected:
+        match statement:
+            case t.LeaderChanged(names, old):
+                replaced |= dict.fromkeys(names, old)
+            case t.FaultHealed():
+                may_go_on_leading = set()
+            case t.ReplicaChanged(names, broker, ReplicaStep.LEADS):
+                if old_leaders := {name: replaced.pop(name) for name in names if name in replaced}:
+                    name, old = min(old_leaders.items())
+                    if old in may_go_on_leading:
+                        yield event, t.TwoLeaders((name,), broker, old)
+                    else:
+                        yield event, statement._replace(subjects=tuple(old_leaders))
+                continue
+        yield event, statement
+
+
+def _with_own_faults_named(selected: Iterable[_Captioned], reports: Sequence[FaultReport]) -> Iterator[_Captioned]:
+    """Say "the cut of broker 2 is healed" instead of "f1 is healed", if the replay is about that fault."""
+    own = {report["fault"] for report in reports}
+    for event, statement in selected:
+        if isinstance(statement, t.FaultHealed) and own.issuperset(statement.subjects):
+            healed = tuple(report for report in reports if report["fault"] in statement.subjects)
+            yield event, statement._replace(reports=healed)
+        else:
+            yield event, statement
+
+
 def _can_be_caption(change: Observed, own_faults: set[str]) -> bool:
+    """Return True if a change can have a caption, whatever has come before it."""
     _, statement, event = change
     match statement:
         case t.FaultBegan(_, injected):
             return injected["fault"] not in own_faults  # they share the opening caption
         case t.WritesChanged(step=WritesStep.STOPPED) if event["event"] == "fault_injected":
+            # It is news that a cut stops writes, but not that a kill does.
             return event["fault"] in own_faults and not ends_process(event)
         case t.LeaderChanged(names) | t.ReplicaChanged(names) | t.Truncated(names):
             return not is_internal(names[0])
     return t.variant_of(statement) not in _NEVER_SHOWN
 
 
-def _of_events(reports: Sequence[FaultReport], events: Sequence[Event]) -> Iterator[tuple[Event, t.Statement]]:
-    """Yield the clients' measurements, and the controller's timer if the replay shows the moves."""
-    own = {report["fault"] for report in reports}
+def _timers(events: Sequence[Event]) -> Iterator[_Captioned]:
+    """Yield the controller's timer for the replicas of each lost broker, if the replay also shows their moves."""
     plans = (event for event in events if event["event"] == "assignment_planned" and event["moves"])
     moved = {broker for plan in plans for broker in plan.get("brokers", ())}
     # A new controller corrects its first announcement once it has read since when the broker has been lost.
     announced = (event for event in events if event["event"] == "replica_moves_scheduled")
-    timers = {event["broker"]: event for event in announced if event["reason"] == "broker_lost"}
-    outcome: object = None
+    latest = {event["broker"]: event for event in announced if event["reason"] == "broker_lost"}
     shown_ns = 0
     for event in events:
         shown_ns = max(shown_ns, event["t_ns"])
+        if event["event"] != "replica_moves_scheduled":
+            continue
+        # The replay shows the timer after the failover. Example: after 6 s of a delay of 10 s, it says "in 4 s".
+        in_ms = event["in_ms"] - (shown_ns - event["t_ns"]) / NS_PER_MS
+        if event is latest.get(event["broker"]) and event["broker"] in moved and in_ms >= TIMER_MIN_MS:
+            yield event, t.MovesDue(event["broker"], in_ms, is_lost=True)
+
+
+def _checks(reports: Sequence[FaultReport], events: Sequence[Event]) -> Iterator[_Captioned]:
+    """Yield each client's check of these faults, and those checks of the prober that have a new outcome."""
+    own = {report["fault"] for report in reports}
+    previous: tuple[int, bool] | None = None
+    for event in events:
         ms = (event["t_ns"] - reports[0]["t_ns"]) / NS_PER_MS
         match event["event"]:
-            case "replica_moves_scheduled" if event["broker"] in moved and event is timers.get(event["broker"]):
-                # The replay shows the timer after the failover, which may have taken most of the delay.
-                if (in_ms := event["in_ms"] - (shown_ns - event["t_ns"]) / NS_PER_MS) >= TIMER_MIN_MS:
-                    yield event, t.MovesDue(event["broker"], in_ms, is_lost=True)
             case "client_checked" if event["fault"] in own:
                 yield event, t.RecordsChecked(ms, event["acked"], event["lost"], acks=event["acks"])
             case "records_checked" if event.get("fault") in own:
-                previous, outcome = outcome, (event["lost"], bool(event["unreadable"]))
+                outcome = event["lost"], bool(event["unreadable"])
                 if outcome != previous:
                     yield event, t.RecordsChecked(ms, event["acked"], event["lost"], event["unreadable"])
-    if (acked_ms := measurements.stage_ms(reports, "first_ack")) is not None:
-        by_ns = reports[0]["t_ns"] + (acked_ms + 0.01) * NS_PER_MS
-        is_shown = any(event["event"] != "records_checked" and event["t_ns"] > by_ns - NS_PER_MS for event in events)
-        if is_shown and (acks := [e for e in events if e["event"] == "first_ack" and e["t_ns"] <= by_ns]):
-            yield acks[-1], t.FirstAck(acked_ms)
+                previous = outcome
+
+
+def _first_ack(reports: Sequence[FaultReport], events: Sequence[Event]) -> Iterator[_Captioned]:
+    """Yield the stage `first_ack`, at the last acknowledgement that it has waited for."""
+    acked_ms = measurements.stage_ms(reports, "first_ack")
+    if acked_ms is None:
+        return
+    by_ns = reports[0]["t_ns"] + (acked_ms + 0.01) * NS_PER_MS  # the report's times are rounded
+    # The next fault may have ended the replay before that stage. Only the prober's checks are added after its end.
+    if not any(event["event"] != "records_checked" and event["t_ns"] > by_ns - NS_PER_MS for event in events):
+        return
+    if acks := [event for event in events if event["event"] == "first_ack" and event["t_ns"] <= by_ns]:
+        yield acks[-1], t.FirstAck(acked_ms)
 
 
 def _detail(statement: t.Statement, reports: Sequence[FaultReport]) -> str:
+    """Return the line below a caption's title: a related fact if there is one, and else the explanation of its term."""
     related: t.Statement | None = None
     match statement:
         case t.FaultBegan(_, injected) if injected is reports[0] and (roles := roles_of(reports)):

@@ -1,7 +1,14 @@
 """Collects the events that follow one command's faults, and derives their summary and their replay.
 
-A replay is complete, and can be played, once the failover is over and the prober has checked its records. It keeps
-growing until the fault has ended and all replicas are in sync again, or until the next fault begins.
+A record passes through these states:
+
+    under way   The failover, or a check after it, is still awaited.
+    complete    The replay can be played, and keeps growing. It stays complete from then on.
+    over        The faults have ended, and all replicas are in sync. Events are added for `OUTCOME_WITHIN_NS` more. If a
+                replica falls behind in that time, the record is no longer over.
+    followed    The next fault has begun, or the cluster stops. This can happen in any state, and completes the replay.
+
+The clients' checks of these faults are added in every state.
 """
 
 from collections.abc import Mapping, Sequence
@@ -55,12 +62,14 @@ class FaultRecord:
         self._sampled = sampled
         self._events: list[Event] = [injected, *injected.get("earlier", ())]
         self._complete_ns: int | None = None
+        """Since when the replay can be played."""
         self._over_ns: int | None = None
         """Since when the faults have ended, and all replicas are in sync."""
         self._awaits_prober = "probed" in injected or bool(injected.get("conditions", {}).get("writes_per_s"))
         self._awaits_check = faults[0].has_moments
         self._is_followed = False
         self._client: t.RecordsChecked | None = None
+        """The latest check of a client other than the prober."""
         self.is_ongoing = False
         """True if the last summary had an outage or a gap that has not ended."""
 
@@ -71,36 +80,54 @@ class FaultRecord:
             self._is_followed = True
             if event["event"] == "fault_injected" and self._model.latest[0].incident is self._faults[0].incident:
                 self._events.append(event)  # the last caption names the fault that overlaps
+
         is_late = self._over_ns is not None and event["t_ns"] > self._over_ns + OUTCOME_WITHIN_NS
-        is_open = not (self._is_followed or is_late)
+        is_growing = not self._is_followed and not is_late
+        # A check can find a loss long after the failover, so it is added even to a replay that has ended or is full.
         is_check = is_own and event["event"] in ("records_checked", "client_checked")
-        if is_check or (is_open and len(self._events) < EVENTS_PER_FAULT_MAX):
+        if is_check or (is_growing and len(self._events) < EVENTS_PER_FAULT_MAX):
             self._events.append(event)
-        if is_open:
-            self._follow(event, is_own=is_own)
+        if is_growing:
+            self._advance(event)
+
         if event["event"] == "client_checked" and is_own:
             at_ms = self._faults[0].ms(event["t_ns"])
             self._client = t.RecordsChecked(at_ms, event["acked"], event["lost"], acks=event["acks"])
             return True
         return before != (self._complete_ns, self._over_ns)
 
-    def _follow(self, event: Event, *, is_own: bool) -> None:
-        # A cut of several brokers may cost only some of them their session.
-        awaited = [one for one in self._faults if one.detected_by or not kind_of(one.injected).part] or self._faults
-        is_settled = all(fault.settled for fault in awaited)
+    def _advance(self, event: Event) -> None:
+        """Note the checks that the replay waits for, and whether it is now complete or over."""
+        is_settled = self._is_settled()
+        # A check counts only after the failover, because an earlier one does not show its outcome.
         match event["event"]:
-            case "records_checked" if is_own and is_settled:
+            case "records_checked" if is_settled and event.get("fault") in self._ids:
                 self._awaits_prober = False
             case "process_exited" if event.get("process") == "prober":
                 self._awaits_prober = False
             case "partitions_checked" if is_settled:
-                self._awaits_check = False  # the verdict must know whether clients can write
-        is_writable = all(fault.moments.writable_ns is not None or not fault.has_moments for fault in self._faults)
-        if is_settled and not self._awaits_prober and (is_writable or not self._awaits_check):
-            self._complete_ns = self._complete_ns or self._model.now_ns
-        has_ended = self._complete_ns and is_writable and not any(fault.is_lasting for fault in self._faults)
-        is_over = has_ended and self._model.outages.is_replicated
-        self._over_ns = (self._over_ns or self._model.now_ns) if is_over else None
+                self._awaits_check = False
+
+        is_writable = all(fault.moments.writable_ns is not None for fault in self._faults if fault.has_moments)
+        # The verdict must know whether clients can write. After a check, "not recovered yet" is a verdict too.
+        has_verdict = is_writable or not self._awaits_check
+        if self._complete_ns is None and is_settled and has_verdict and not self._awaits_prober:
+            self._complete_ns = self._model.now_ns
+
+        has_recovered = self._complete_ns is not None and is_writable and self._model.outages.is_replicated
+        if not has_recovered or any(fault.is_lasting for fault in self._faults):
+            self._over_ns = None
+        elif self._over_ns is None:
+            self._over_ns = self._model.now_ns
+
+    def _is_settled(self) -> bool:
+        """Return True if no failover is left to wait for.
+
+        A cut of several brokers may cost only some of them their session. Once one has failed over, the faults of links
+        and disks that nobody has detected are not waited for.
+        """
+        awaited = [fault for fault in self._faults if fault.detected_by or not kind_of(fault.injected).part]
+        return all(fault.settled for fault in awaited or self._faults)
 
     def _reports(self, now_ns: int | None = None) -> list[FaultReport]:
         return [self._model.report(fault, now_ns) for fault in self._faults]
@@ -110,42 +137,59 @@ class FaultRecord:
         reports = self._reports(now_ns)
         first, incident = reports[0], self._faults[0].incident
         recovery = measurements.recovery(reports, [fault.id for fault in incident[-NAMED_FAULTS_MAX:]])
+        outcome = _OUTCOMES.get(recovery.verdict) or readable_ms(recovery.ms or 0)
+        stages = _stages(reports, recovery)
+
         loss, outages = answers.loss(reports), answers.partitions_out(reports)
-        gap = next(iter(answers.gaps(reports)), None)
-        if gap and gap.is_ongoing and producers:
-            gap = longest_gap(producers, self.id) or gap
-        self.is_ongoing = any(one.is_ongoing for one in (*outages, gap) if one)
+        gap = self._longest_gap(reports, producers)
+        self.is_ongoing = any(one.is_ongoing for one in outages) or (gap is not None and gap.is_ongoing)
         # The prober is the subject only while nobody else writes.
         answered: list[t.Statement | None] = [loss, *outages, gap or answers.prober(reports, recovery.overlapping)]
-        losses = self._losses(reports, loss)
-        stages = _stages(reports, recovery)
-        outcome = _OUTCOMES.get(recovery.verdict) or readable_ms(recovery.ms or 0)
-        obstacle = next(measurements.pending(reports), None) if recovery.ms is None else None
-        related = obstacle or gap or measurements.longest_wait(reports)
         clients = Clients(gap, loss) if has_writers(self._sampled.values) else None
-        serving_ms = measurements.stage_ms(reports, "serving") or measurements.stage_ms(reports, "detected")
-        complete_ms = self._complete_ns and self._faults[0].ms(self._complete_ns)
+        losses = self._losses(reports, loss)
+
         return {
+            # What was done.
             "kind": first["kind"],
             "name": _name(reports),
-            "outcome": outcome,
-            "lost": next((count for count in map(_count_of, losses) if count), None),
-            "is_loss_exact": not isinstance(loss, t.RecordsLost) or loss.is_exact,
-            "harm": "; ".join(map(say, losses)),
-            "answers": [(sentence(say(one)), role_of(one)) for one in answered if one is not None],
             "happened": title_of(opening(reports)),
             "target": first["target"],
             "faults": [fault.id for fault in self._faults],
             "t_ms": round(first["t_ns"] / 1e6, 3),
-            "total_ms": stages[-1]["to_ms"] if stages else 0.0,
+            # How the cluster has recovered.
+            "outcome": outcome,
             "recovered": all(report["recovered"] for report in reports),
+            "verdict": {"title": title_of(recovery), "detail": _detail_of_verdict(reports, recovery, gap)},
             "moments": _moments(reports, recovery, outcome) if "moments" in first else [],
-            "verdict": {"title": title_of(recovery), "detail": sentence(say(related)) if related else ""},
-            "complete": self._complete_ns is not None or self._is_followed,
-            "failover_ms": serving_ms and complete_ms and max(serving_ms, complete_ms),
-            "questions": questions(reports, self._before, clients),
             "stages": stages,
+            "total_ms": stages[-1]["to_ms"] if stages else 0.0,
+            # What it has cost. `harm` is the text of the banner, and `lost` the first count in it.
+            "answers": [(sentence(say(one)), role_of(one)) for one in answered if one is not None],
+            "harm": "; ".join(map(say, losses)),
+            "lost": next((count for count in map(_count_of, losses) if count), None),
+            "is_loss_exact": not isinstance(loss, t.RecordsLost) or loss.is_exact,
+            # The replay.
+            "complete": self._complete_ns is not None or self._is_followed,
+            "failover_ms": self._failover_ms(reports),
+            "questions": questions(reports, self._before, clients),
         }
+
+    def _longest_gap(
+        self, reports: Sequence[FaultReport], producers: Mapping[str, ProducerSample] | None
+    ) -> t.ProducerGap | None:
+        """Return the longest gap of any producer. One that goes on is longer in the live sample of the `producers`."""
+        recorded = next(iter(answers.gaps(reports)), None)
+        if recorded is not None and recorded.is_ongoing and producers:
+            return longest_gap(producers, self.id) or recorded
+        return recorded
+
+    def _failover_ms(self, reports: Sequence[FaultReport]) -> float | None:
+        """Return how much of the replay the page plays by itself. It plays none while this is None or 0."""
+        # If partitions stay offline, no new leader serves, and the detection is the last stage that is certain.
+        failover_ms = measurements.stage_ms(reports, "serving") or measurements.stage_ms(reports, "detected")
+        if not failover_ms:
+            return failover_ms
+        return None if self._complete_ns is None else max(failover_ms, self._faults[0].ms(self._complete_ns))
 
     def _losses(self, reports: Sequence[FaultReport], loss: t.Statement | None) -> list[t.Statement]:
         """Return the statements about lost acknowledged records, the users' first. Nothing else raises an alarm."""
@@ -170,9 +214,17 @@ class FaultRecord:
             "topic": checks[0].get("topic") if checks else PROBER_TOPIC,
             "waited_ms": wait.ms if wait else None,
             "before": PageState(self._before).values | self._sampled.values,
+            # When the caption about a producer's gap is shown. An automatic replay goes on until then.
             "gap_ms": next((round(self._faults[0].ms(frame.t_ns), 1) for frame in gaps), 0.0),
             "steps": steps(self._faults, frames),
         }
+
+
+def _detail_of_verdict(reports: Sequence[FaultReport], recovery: t.Recovery, gap: t.ProducerGap | None) -> str:
+    """Return the line below the verdict: what a recovery still waits for, or else how long a client has waited."""
+    obstacle = next(measurements.pending(reports), None) if recovery.ms is None else None
+    related = obstacle or gap or measurements.longest_wait(reports)
+    return sentence(say(related)) if related else ""
 
 
 def _count_of(loss: t.Statement) -> int:
@@ -191,12 +243,13 @@ def _name(reports: Sequence[FaultReport]) -> str:
         return f"delete {report['znode']}"
     if report["signal"] in GRACEFUL and report["kind"] == "kill":
         return f"stop {target}"
+    # `cut` and `pause` are named by their commands, and variants such as `power cut` or `slow disk` by their kinds.
     is_command = kind.name == report["kind"] or (report["signal"] is not None and "damage" not in report)
     return f"{report['kind']} {target}" if is_command else f"{kind.name} of {target}"
 
 
 def _stages(reports: Sequence[FaultReport], recovery: t.Recovery) -> list[Values]:
-    """Return the sections of the fault's bar."""
+    """Return the sections of the fault's bar. A stage that took no time has none."""
     ends_ms = {stage: measurements.stage_ms(reports, stage) for stage in STAGES}
     ends_ms["writable"] = None if recovery.verdict in _OUTCOMES else recovery.ms
     stages: list[Values] = []

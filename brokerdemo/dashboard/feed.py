@@ -96,6 +96,7 @@ class Feed:
                 self.view.forget_polled()
 
     def _values(self) -> dict[str, Any]:
+        """Return all values of the page, for its first message and after a restart of the cluster."""
         buttons = {name: kind.button for name, kind in KINDS.items() if kind.button}
         return {**self.view.values, **self.view.summary(time.monotonic_ns()), "fault_kinds": buttons}
 
@@ -135,6 +136,7 @@ class Feed:
         return True
 
     async def _follow(self) -> None:
+        """Send the whole state to the open pages, and then what each new event changes, until the stream ends."""
         async with self.client.request(verbs.events(follow=True, since=self.view.recording.last_seq)) as answers:
             self._notify(values=self._values())
             async for answer in answers:
@@ -162,6 +164,7 @@ class Feed:
                 self._notify(changes=self.view.summary(time.monotonic_ns()))
             pause_s = PAUSE_PER_STATUS * (trio.current_time() - began_s)
             await trio.sleep(min(max(pause_s, STATUS_EVERY_S), STATUS_EVERY_MAX_S))
+            # A large cluster is sampled less often. Its status then waits longer still, unless an event arrives.
             with trio.move_on_after(QUIET_STATUS_SLOWER * (self._poll_every_s - SAMPLE_EVERY_S)):
                 await self._has_event.wait()
 

@@ -52,6 +52,7 @@ def headline(values: Mapping[str, Any], status: Status | None, current: Sequence
     problems = [*(line.strip() for line in health.lines_of(troubles)), *status.get("stalls", ())]
     if not problems:
         return {"title": title, "detail": explain(subject), "more": []}
+    # Show as many problems as fit. If even the first does not, it is shortened, and repeated whole in `more`.
     count = len(problems)
     while count > 1 and len(_sentence(problems, count)) > DETAIL_MAX:
         count -= 1
@@ -73,7 +74,7 @@ def select(
     # The reason why clients cannot write comes first, so that it always fits.
     troubles.sort(key=lambda one: not (isinstance(one, t.Unwritable) and one.effect != "offline"))
     prober = [] if has_writers(values) else stalled
-    titles: list[t.Statement] = [
+    titles: list[t.Statement] = [  # the first one wins, and the last one always applies
         *_outages(status, troubles, current, total),
         *(one for kind in _PRECEDENCE for one in current if kind in (type(one), t.variant_of(one))),
         *prober,
@@ -85,6 +86,7 @@ def select(
 def _outages(
     status: Status, troubles: Sequence[t.Condition], current: Sequence[t.Statement], total: int
 ) -> Iterator[t.Statement]:
+    """Yield the possible titles for a cluster in which clients cannot write, the most serious first."""
     if status["coordination"]["state"] != "connected":
         yield t.Missing.COORDINATION
     if offline := health.degraded(health.partitions_of(status["topics"]).values())[1]:

@@ -6,7 +6,7 @@ has_writers   true while a user's producer writes
 remote        the ids of the brokers on other hosts
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from brokerdemo.cluster.replies import SampleReply, Status
@@ -49,6 +49,7 @@ class LiveView:
         return changes
 
     def add_sample(self, sample: SampleReply, requested_ns: int, now_ns: int) -> Values:
+        """Apply a sample that was requested at `requested_ns`, and has arrived at `now_ns`."""
         changes = self._sampled.replace(sample, requested_ns, sample["demo_clients"])
         self._traffic.observe(self.values, now_ns)
         changes |= self.recording.advance(now_ns, sample["producers"])
@@ -63,14 +64,7 @@ class LiveView:
         values, since_ns = self.values, now_ns - TRUNCATION_SHOWN_NS
         of_groups = (change for change in self._traffic.changes if change[0] >= since_ns)
         recent = sorted([*self._changes(since_ns), *of_groups], key=lambda change: change[0])
-        current = list(self._traffic.conditions)
-        for t_ns, change in reversed(recent):
-            if isinstance(change, t.FaultBegan):
-                break
-            is_harmless = isinstance(change, t.Truncated) and change.acknowledged == 0
-            lasts_ns = EXPIRY_TITLE_FOR_NS if isinstance(change, t.MemberExpired) else TITLE_FOR_NS
-            if now_ns - t_ns < lasts_ns and not is_harmless:
-                current.append(change)
+        current = [*self._traffic.conditions, *_news(recent, now_ns)]
         brokers = self.status["brokers"] if self.status else []
         return {
             "headline": headline(values, self.status, current),
@@ -87,3 +81,15 @@ class LiveView:
                     yield t_ns, change
                 case t.FaultBegan() | t.FaultHealed() | t.ProcessChanged(step=t.ProcessStep.RESUMED):
                     yield t_ns, change
+
+
+def _news(recent: Sequence[Dated], now_ns: int) -> Iterator[t.Statement]:
+    """Yield the recent changes that can still be the title, newest first."""
+    for t_ns, change in reversed(recent):
+        if isinstance(change, t.FaultBegan):
+            return  # a fault outdates all that came before it
+        if isinstance(change, t.Truncated) and change.acknowledged == 0:
+            continue  # the producers send those records again, so this must not look like a loss
+        lasts_ns = EXPIRY_TITLE_FOR_NS if isinstance(change, t.MemberExpired) else TITLE_FOR_NS
+        if now_ns - t_ns < lasts_ns:
+            yield change

@@ -102,6 +102,7 @@ class PageState:
         return True
 
     def _set(self, key: str, value: Any) -> None:
+        """Set a value, or delete it with None, and remember the change if it is one."""
         if self.values.get(key) == value:
             return  # this includes deleting a key that does not exist
         self._changed[key] = value
@@ -111,6 +112,7 @@ class PageState:
             self.values[key] = value
 
     def _show_conditions(self) -> None:
+        """Show what concerns the whole cluster: its phase, its settings, and the faults of brokers and links."""
         state = self._state
         if (started := state.started) is not None:
             cluster = {"name": started["cluster"], "state": state.phase, "started_ms": _ms(started["t_ns"])}
@@ -124,6 +126,7 @@ class PageState:
         self._show_links()
 
     def _show_losses(self) -> None:
+        """Show the lost offsets of each partition, if there has been a loss since the last call."""
         losses = self._state.losses
         if not losses or losses[-1] is self._latest_loss:
             return
@@ -137,6 +140,7 @@ class PageState:
 
     def _show_links(self) -> None:
         """Show the worst fault of each link."""
+        # Every link is deleted unless a fault sets it again. The worst fault comes last, and a cut has no `delay_ms`.
         links: Values = dict.fromkeys(key for key in self.values if key.startswith("link "))
         faults = [fault for fault in self._state.faults.values() if "peers" in fault]
         for fault in sorted(faults, key=lambda fault: fault.get("delay_ms", math.inf)):
@@ -184,24 +188,32 @@ class PageState:
         self._set(f"broker {broker}", {**shown, "led": list(known.led)} if known.led else shown)
 
     def _show_partition(self, key: TopicPartition) -> None:
+        """Show a user's partition, its problems, its reassignment and its znode, or delete them all."""
         if key.topic in OWN_TOPICS:
             return
-        shown = text = None
+        shown = text = move = None
         if (partition := self._state.partitions.get(key)) is not None:
             leader, epoch, isr = partition.leader, partition.leader_epoch, list(partition.isr)
-            before = self.values.get(f"partition {key}", {})
-            keeps_serving = before.get("serving", False) and before["leader"] == leader  # only its epoch is new
-            is_remote = leader != NO_LEADER and self._state.broker(leader).process is Process.REMOTE
-            serving = partition.is_served or keeps_serving or (is_remote and not partition.started)
+            serving = partition.is_served or self._is_served_without_takeover(key, partition)
             shown = {"leader": leader, "epoch": epoch, "serving": serving, "isr": isr}
             shown["replicas"] = sorted(partition.replicas)
             who = "no leader" if leader == NO_LEADER else f"leader {leader}"
             text = f"{who}, epoch {epoch}, isr {','.join(map(str, sorted(isr)))}"
+            if partition.moving:
+                move = {"adding": partition.adding, "removing": partition.removing}
         self._set(f"partition {key}", shown)
         self._show_problems([key])
-        move = partition and partition.moving and {"adding": partition.adding, "removing": partition.removing}
-        self._set(f"move {key}", move or None)
+        self._set(f"move {key}", move)
         self._set(f"znode /topics/{key.topic}/partitions/{key.partition}/state", text)
+
+    def _is_served_without_takeover(self, key: TopicPartition, partition: Partition) -> bool:
+        """Return True if the leader is drawn as serving, although no event shows its takeover in this leader epoch."""
+        before = self.values.get(f"partition {key}")
+        if before is not None and before["serving"] and before["leader"] == partition.leader:
+            return True  # only its epoch is new
+        # A broker on another host sends no events.
+        is_remote = partition.leader != NO_LEADER and self._state.broker(partition.leader).process is Process.REMOTE
+        return is_remote and not partition.started
 
 
 def _ms(t_ns: int) -> float:
@@ -209,6 +221,7 @@ def _ms(t_ns: int) -> float:
 
 
 def _problems_of(state: State, key: TopicPartition, partition: Partition) -> Values | None:
+    """Return the value `problems` of a partition, or None if it is healthy."""
     cause, min_isr = cause_of(state, key, partition), state.min_isr(key, partition)
     if cause is Cause.TAKING_OVER:
         cause = None  # `serving` shows that
@@ -216,6 +229,7 @@ def _problems_of(state: State, key: TopicPartition, partition: Partition) -> Val
     metrics = {
         "OfflinePartitionsCount": cause is not None and cause.effect == "offline",
         "UnderMinIsrPartitionCount": is_led and len(partition.isr) < min_isr,
+        # As in Kafka, a new replica that is still being filled does not count.
         "UnderReplicatedPartitions": is_led and len(partition.isr) < len(partition.original or partition.replicas),
         "ReassigningPartitions": is_led and partition.moving,
     }
@@ -226,19 +240,29 @@ def _problems_of(state: State, key: TopicPartition, partition: Partition) -> Val
 
 
 def _state_of(broker: Broker) -> str:
-    if broker.process in (Process.PAUSED, Process.DEAD) or (broker.process in _STATES and not broker.is_fenced):
+    """Return the `state` of a broker on the page. The first rule that applies wins."""
+    if broker.process in (Process.PAUSED, Process.DEAD):
         return _STATES[broker.process]
     if broker.process is Process.REMOTE and not broker.is_registered:
-        return "dead"
-    if broker.is_fenced or not (broker.is_registered or broker.led or broker.process is Process.STOPPING):
+        return "dead"  # on another host, the registration is all that is known
+    if broker.is_fenced:
         return "fenced"
-    return "stale" if broker.led and not broker.is_registered else "live"
+    if broker.process is Process.STARTING:
+        return "starting"
+    if broker.is_registered:
+        return "live"
+    # The process runs without a registration. Example: it was resumed after its session had expired.
+    if broker.led:
+        return "stale"
+    # A controlled shutdown ends the registration on purpose. Any other broker is about to fence itself.
+    return "live" if broker.process is Process.STOPPING else "fenced"
 
 
 def fault_label(injected: FaultInjected) -> str | None:
     """Return a short label for a network or disk fault, or None for other faults."""
     if injected["kind"] == "cut" and injected["direction"] != "both":
         return "half cut off"
+    # A broker is cut off if it has lost its clients and more than brokers besides, such as the coordination service.
     others = {peer for peer in injected.get("peers", ()) if isinstance(peer, str)}
     if injected["kind"] == "cut" and others > {"clients"}:
         return CUT_OFF

@@ -18,6 +18,7 @@ _DETECTED: Final = {
     "goodbye": "the broker itself, by closing its session",
     None: "nobody",
 }
+"""The answer to "Who notices first?" for each value of a report's `detected_by`."""
 _FEW: Final = 100
 
 
@@ -34,19 +35,19 @@ def questions(reports: Sequence[FaultReport], before: State, clients: Clients | 
     Each has the text `ask`, the `answers`, the index `truth` of the correct answer (None if it is not known yet), and
     the actual outcome `was`. `before` is the state before the fault. Without `clients`, they are about the prober.
     """
+    # Of the faults of one command, ask about one that has caused a failover.
     report = next((one for one in reports if one["detected_by"]), reports[0])
     quiz = [_who_leads(report, before) or _who_notices(report)]
     if clients:
         gap_ms = clients.gap.ms if clients.gap and not clients.gap.is_ongoing else None
         quiz.append(_how_long("For how long does a producer get no acknowledgement, at most?", report, gap_ms))
+        quiz.append(_how_many_acknowledged(clients.loss))
     else:
         wait = measurements.longest_wait(reports)
         wait_ms = wait.ms if wait and not wait.is_waiting else None
         quiz.append(_how_long("How long does the prober wait, at most?", report, wait_ms))
-    if clients:
-        quiz.append(_how_many_acknowledged(clients.loss))
-    elif report["conditions"] and report["conditions"].get("writes_per_s"):
-        quiz.append(_how_many_lost(measurements.records(reports)))
+        if report["conditions"] and report["conditions"].get("writes_per_s"):
+            quiz.append(_how_many_lost(measurements.records(reports)))
     return quiz
 
 
@@ -64,7 +65,9 @@ def _who_leads(report: FaultReport, before: State) -> dict[str, Any] | None:
 
 
 def _who_notices(report: FaultReport) -> dict[str, Any]:
+    """Return the question of how the fault is detected."""
     answers = list(dict.fromkeys(_DETECTED.values()))
+    # "Nobody" is certain only once the fault has ended without the loss of any broker.
     is_known = report["detected_by"] is not None or (report["healed_ms"] is not None and not report.get("lost_brokers"))
     answer = _DETECTED.get(report["detected_by"]) if report["settled"] and is_known else None
     truth = None if answer is None else answers.index(answer)
@@ -80,7 +83,8 @@ def _how_long(ask: str, report: FaultReport, ms: float | None) -> dict[str, Any]
     answers = [f"less than {limits[0]:g} s", *(f"{a:g} to {b:g} s" for a, b in pairwise(limits)), "longer"]
     if ms is None:
         return _question(ask, answers, None)
-    return _question(ask, answers, sum(ms / 1000 >= limit for limit in limits), readable_ms(ms))
+    limits_reached = sum(ms / 1000 >= limit for limit in limits)
+    return _question(ask, answers, limits_reached, readable_ms(ms))
 
 
 def _how_many_acknowledged(loss: RecordsLost | NoLoss | None) -> dict[str, Any]:
@@ -96,11 +100,14 @@ def _how_many_lost(check: RecordsChecked | None) -> dict[str, Any]:
 
 
 def _how_many(ask: str, count: int | None, suffix: str = "") -> dict[str, Any]:
+    """Return a question about a `count` of records, which is None while unknown. `suffix` follows it in the outcome."""
     answers = ["none", f"up to {_FEW}", "more"]
     if count is None:
         return _question(ask, answers, None)
-    return _question(ask, answers, int(count > 0) + int(count > _FEW), f"{count}{suffix}")
+    truth = "none" if count == 0 else f"up to {_FEW}" if count <= _FEW else "more"
+    return _question(ask, answers, answers.index(truth), f"{count}{suffix}")
 
 
 def _question(ask: str, answers: list[str], truth: int | None, was: str = "") -> dict[str, Any]:
+    """Return a question as `questions` describes it. By default, the outcome `was` is the correct answer."""
     return {"ask": ask, "answers": answers, "truth": truth, "was": was or (None if truth is None else answers[truth])}

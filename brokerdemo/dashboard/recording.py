@@ -15,7 +15,7 @@ from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.replay import Frame
 from brokerdemo.dashboard.sample_values import Letters, SampleValues
 from brokerdemo.durations import NS_PER_S
-from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.event_types import Event, FaultInjected
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
 from brokerdemo.observe.samples import ProducerSample
@@ -62,11 +62,13 @@ class Recording:
         """Apply an event. Return what it has changed in the model, and the ids of the summaries that are outdated."""
         model, self.last_seq = self.model, event.get("seq", self.last_seq)
         before = None
-        if event["event"] == "fault_injected" and event["fault"] == event.get("injected_with", [event["fault"]])[0]:
+        if event["event"] == "fault_injected" and event["fault"] == _record_id(event):
+            # A replay begins with the state before its command. A deleted znode becomes a fault only after its first
+            # effects, which must be undone.
             before = model.state_before(event["t_ns"]) if "znode" in event else model.state.copy()
         update = model.apply(event)
         self._sampled.apply(event)
-        changed = {fault.injected.get("injected_with", [name])[0] for name, fault in update.touched.items()}
+        changed = {_record_id(fault.injected) for fault in update.touched.values()}
         # An event belongs to the latest fault, or to the one that it names. So the work for an event does not grow.
         for record in {self._latest, self._find(event.get("fault", ""))}:
             if record is not None and record.feed(event):
@@ -79,8 +81,9 @@ class Recording:
         return update, changed
 
     def _find(self, name: str) -> FaultRecord | None:
+        """Return the record that has the fault with this id, or None if it is unknown or was dropped."""
         fault = self.model.faults.get(name)
-        return None if fault is None else self._records.get(fault.injected.get("injected_with", [name])[0])
+        return None if fault is None else self._records.get(_record_id(fault.injected))
 
     def advance(self, now_ns: int, producers: Mapping[str, ProducerSample]) -> Values:
         """Update the latest fault's times "so far" once a second, because they grow without an event."""
@@ -114,6 +117,11 @@ class Recording:
     def replays(self) -> Mapping[str, Any]:
         """Return the replays of all faults by id, for a report."""
         return {fault: self.replay(fault) for fault in self._records}
+
+
+def _record_id(injected: FaultInjected) -> str:
+    """Return the id of the first fault of a command, such as `f1` for both faults of `kill 1,3`."""
+    return injected["injected_with"][0] if "injected_with" in injected else injected["fault"]
 
 
 # --- the report: the page and its recordings as one self-contained HTML file
@@ -163,6 +171,8 @@ def page_with(
 
 
 def _page(title: str, data: Mapping[str, Any]) -> str:
+    """Return `index.html` with its styles, its scripts and this data inlined."""
+
     def read(name: str) -> str:
         return (PAGE / name).read_text(encoding="utf-8")
 

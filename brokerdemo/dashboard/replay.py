@@ -28,7 +28,9 @@ SLOWER: Final = 100
 WAIT_MAX_S, LATER_WAIT_MAX_S = 1.2, 0.2
 """The maximum playback time between two captions, apart from long waits: during the failover, and after it."""
 EXPIRY_MAX_S: Final = 3.0
+"""The maximum playback time of a wait for a session to expire."""
 LONG_WAIT_MS: Final = 400
+"""A longer time between two steps is not played in slow motion."""
 SKIP_S: Final = 0.7
 """The playback time of a long wait in which nothing happens. The page says that it skips it."""
 FAST_FORWARD_S: Final = 0.2
@@ -64,10 +66,12 @@ def frames_of(
     history: list[Entry] = []
     frames: list[Frame] = []
     traffic, sampled_conditions = Traffic(), list[tuple[Event, t.Statement]]()
+    # First apply the events to copies of the state and the sample, and note what each changes on the page.
     for t_ns, event in ordered:
         is_expiring = any(broker.silence for broker in state.brokers.values())
         changed = state.apply(event)
-        history += entries_of(event, changed, outages.apply(event, changed)) if is_evidence(event) else ()
+        if is_evidence(event):
+            history += entries_of(event, changed, outages.apply(event, changed))
         changes = page.update(changed) | sampled.apply(event)
         if frames and event["event"] == "fault_injected" and t_ns == faults[0].t0_ns:
             frames[0].changes.update(changes)  # the opening caption is about all processes
@@ -75,6 +79,7 @@ def frames_of(
         if event["event"] == "brokers_sampled":
             traffic.observe(page.values | sampled.values, t_ns)
             sampled_conditions += [(event, condition) for condition in traffic.conditions]
+    # Then add the captions. An event gets a frame for each, and none if it neither has one nor changes anything.
     captions = captions_of(reports, [event for _, event in ordered], history, state)
     for event_id, caption in _key_moments(sampled_conditions).items():
         captions.setdefault(event_id, []).insert(0, caption)
@@ -100,22 +105,25 @@ def _key_moments(conditions: Sequence[tuple[Event, t.Statement]]) -> dict[int, C
 def steps(faults: Sequence[Fault], frames: Iterable[Frame]) -> list[dict[str, Any]]:
     """Return the frames as JSON for the page, each with its time in the playback."""
     failover_end_ns = max(t_ns or 0 for fault in faults for t_ns in fault.failover.stages)
-    at_s = last_ms = waited_s = 0.0
+    at_s = last_ms = 0.0
+    waited_s = 0.0  # the time in slow motion since the last caption
     replay: list[dict[str, Any]] = []
     for t_ns, event, changes, is_expiring, caption in frames:
         ms = faults[0].ms(t_ns)
         wait_ms, skipped_ms = ms - last_ms, 0.0
-        if wait_ms < LONG_WAIT_MS:
+        if wait_ms < LONG_WAIT_MS:  # slow motion, until the limit between two captions is used up
             limit_s = WAIT_MAX_S if t_ns <= failover_end_ns else LATER_WAIT_MAX_S
             wait_s = min(wait_ms * SLOWER / 1000, max(0.0, limit_s - waited_s))
             waited_s += wait_s
-        elif is_expiring:
+        elif is_expiring:  # real time, while the ring of a session runs down
             wait_s = min(wait_ms / 1000, EXPIRY_MAX_S)
-        elif event["event"] == "brokers_sampled":
+        elif event["event"] == "brokers_sampled":  # the logs grow, so there is something to see
             wait_s = FAST_FORWARD_S
         else:
             wait_s, skipped_ms = SKIP_S, round(wait_ms, 1)
-        at_s, last_ms, waited_s = at_s + wait_s, ms, 0.0 if caption else waited_s
+        at_s, last_ms = at_s + wait_s, ms
+        if caption:
+            waited_s = 0.0
         title, detail, label, stands_s = caption[1:] if caption else ("", "", "", 0.0)
         replay.append(
             {
@@ -147,13 +155,9 @@ def _in_order(events: Iterable[Event], faults: Sequence[Fault]) -> Iterator[tupl
     serving_ns = max(fault.failover.stages.serving or 0 for fault in faults)
     checked_ns = min((e["t_ns"] for e in known if e["event"] == "records_checked" and e.get("fault") in ids), default=0)
     moved_ns = min((e["t_ns"] for e in known if e["event"] == "assignment_planned" and e["moves"]), default=0)
+    # The delay is shown once the failover is over and checked, but before the moves. Without moves, it keeps its time.
     delay_ns = min(max(serving_ns, checked_ns), moved_ns)
-    acted: dict[tuple[str, int, int], int] = {}
-    for event in known:
-        if event["event"] in ("leader_started", "follower_started"):
-            key = (event["topic"], event["partition"], event["leader_epoch"])
-            acted[key] = min(event["t_ns"], acted.get(key, event["t_ns"]))
-    followed_ns = _first_followed_ns(known)
+    acted, followed_ns = _first_acted_ns(known), _first_followed_ns(known)
 
     def happened_ns(event: Event) -> int:
         t_ns = event["t_ns"]
@@ -173,6 +177,16 @@ def _in_order(events: Iterable[Event], faults: Sequence[Fault]) -> Iterator[tupl
     rank = {"fault_injected": -2, "assignment_written": -1, "first_ack": 1, "replica_moves_scheduled": 2}
     dated = [(max(happened_ns(event), faults[0].t0_ns), event) for event in known]
     return iter(sorted(dated, key=lambda entry: (entry[0], rank.get(entry[1]["event"], 0))))
+
+
+def _first_acted_ns(events: Iterable[Event]) -> dict[tuple[str, int, int], int]:
+    """Return when a broker first started to lead or to follow, keyed by topic, partition and leader epoch."""
+    first_ns: dict[tuple[str, int, int], int] = {}
+    for event in events:
+        if event["event"] in ("leader_started", "follower_started"):
+            key = (event["topic"], event["partition"], event["leader_epoch"])
+            first_ns[key] = min(event["t_ns"], first_ns.get(key, event["t_ns"]))
+    return first_ns
 
 
 def _first_followed_ns(events: Iterable[Event]) -> dict[int, int]:

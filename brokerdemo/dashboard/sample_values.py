@@ -47,7 +47,8 @@ class Letters:
 
     def of(self, group: str, member_id: str) -> str:
         """Return a member's label."""
-        letter = self._known[group, member_id] = self._known.pop((group, member_id), "") or next(self._unused)
+        letter = self._known.pop((group, member_id), "") or next(self._unused)
+        self._known[group, member_id] = letter  # it is now the most recently seen
         if len(self._known) > LETTERS_MAX:
             del self._known[next(iter(self._known))]
         return letter
@@ -99,22 +100,11 @@ class SampleValues:
     def replace(self, sample: Sample, t_ns: int, demo_clients: Mapping[str, DemoClient] | None = None) -> Values:
         """Replace the values with those of a sample that was requested at `t_ns`."""
         new: Values = {}
-        read_ns = {str(logs["broker"]): logs["t_ns"] for logs in sample["logs"]}
         for logs in sample["logs"]:
             new |= {f"log {name} {logs['broker']}": log for name, log in logs["partitions"].items()}
             new |= {f"stable {name} {logs['broker']}": offset for name, offset in logs.get("stable", {}).items()}
         new |= _writes_of(sample["logs"])
-        for key, exact_ns in list(self._exact_ns.items()):
-            if key.startswith("truncated "):
-                is_kept = t_ns - exact_ns < TRUNCATION_SHOWN_NS
-            else:
-                is_kept = exact_ns > read_ns.get(key.rpartition(" ")[2], t_ns)
-            if is_kept:
-                new[key] = self.values[key]
-                if key.startswith("log "):
-                    new.pop(f"writes {key.removeprefix('log ')}", None)  # they were counted in an outdated log
-            else:
-                del self._exact_ns[key]
+        self._keep_exact_values(new, sample, t_ns)
         new |= {f"group {name}": self._with_letters(name, group) for name, group in sorted(sample["groups"].items())}
         new |= {f"producer {name}": producer for name, producer in sample["producers"].items()}
         new |= {f"demo {name}": client for name, client in (demo_clients or {}).items()}
@@ -122,7 +112,27 @@ class SampleValues:
         old, self.values, self._sampled_ns = self.values, new, t_ns
         return dict.fromkeys(old.keys() - new.keys()) | {key: one for key, one in new.items() if old.get(key) != one}
 
+    def _keep_exact_values(self, new: Values, sample: Sample, t_ns: int) -> None:
+        """Copy into `new` the values from events that this sample must not replace, and forget the others.
+
+        Example: a broker is sampled, then truncates its log, and the event arrives before the sample.
+        """
+        read_ns = {str(logs["broker"]): logs["t_ns"] for logs in sample["logs"]}
+        for key, exact_ns in list(self._exact_ns.items()):
+            if key.startswith("truncated "):  # no sample has this value, so it stays for a while
+                is_kept = t_ns - exact_ns < TRUNCATION_SHOWN_NS
+            else:
+                broker = key.rpartition(" ")[2]
+                is_kept = exact_ns > read_ns.get(broker, t_ns)
+            if not is_kept:
+                del self._exact_ns[key]
+                continue
+            new[key] = self.values[key]
+            if key.startswith("log "):
+                new.pop(f"writes {key.removeprefix('log ')}", None)  # they were counted in an outdated log
+
     def _set_log(self, event: LeaderStarted | FollowerStarted | LogTruncated, end: int) -> Values:
+        """Apply an event that says where a replica's log ends. A log's `epochs` are pairs of epoch and first offset."""
         if event["topic"] in OWN_TOPICS:
             return {}
         replica = f"{partition_of(event)} {event['broker']}"
@@ -168,6 +178,7 @@ def _writes_of(brokers: Sequence[BrokerLogs]) -> Iterator[tuple[str, Values]]:
         waiting, acked_ends = logs.get("waiting", {}), logs.get("acked", {})
         for name in logs["partitions"].keys() & {*waiting, *acked_ends}:
             log = _start, _end, high_watermark, _epochs = logs["partitions"][name]
+            # The acknowledged records end at `acked_end`, and those that any other replica has at `copied_end`.
             acked_end = max(acked_ends.get(name, 0), high_watermark)
             others = (one["partitions"][name] for one in brokers if one is not logs and name in one["partitions"])
             copied_end = max([high_watermark, *(_common_end(log, other) for other in others)])

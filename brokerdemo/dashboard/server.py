@@ -106,6 +106,7 @@ class _Routes:
         return Response(page_with(self._feed.place.name, [recording]), media_type="text/html")
 
     async def command(self, request: Request) -> Response:
+        """Check a button's command `{verb, target}`, and pass it to the supervisor. After `by_ms`, it is rejected."""
         if reason := self._rejection(request):
             return _error(403, reason)
         body = b""
@@ -216,6 +217,7 @@ def take_link(place: state_dir.StateDir, port: int | None) -> Link:
 
 
 def _known_link(fd: int) -> dict[str, Any]:
+    """Return the port and the token in the dashboard file, or an empty dict if it is new or damaged."""
     try:
         content = json.loads(os.pread(fd, 4096, 0))
     except ValueError:
@@ -224,6 +226,7 @@ def _known_link(fd: int) -> dict[str, Any]:
 
 
 def _listen(port: int | None, usual: int) -> socket.socket:
+    """Listen on `port`. Without one, take the first that is free of `usual`, the default port and any port."""
     for one in [usual, DEFAULT_PORT, 0] if port is None else [port]:
         try:
             return socket.create_server((OWN_ADDRESS, one))

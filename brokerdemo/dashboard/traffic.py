@@ -32,6 +32,7 @@ def has_writers(values: Mapping[str, Any]) -> bool:
 
 
 def longest_gap(producers: Mapping[str, ProducerSample], fault: str) -> t.ProducerGap | None:
+    """Return the longest gap that any producer of a sample has had after this fault, or None."""
     gaps = (
         t.ProducerGap(name, gap["partition"], gap["ms"], gap.get("is_ongoing", False))
         for name, producer in producers.items()
@@ -56,7 +57,7 @@ class Traffic:
 
     def observe(self, values: Values, now_ns: int) -> None:
         """Compare the page's values after a sample with those after the previous one."""
-        leaders = {
+        leaders = {  # by partition: the log of its leader, if that is live and sampled
             name: log
             for name, one in named(values, "partition").items()
             if (log := values.get(f"log {name} {one['leader']}"))
@@ -77,6 +78,11 @@ class Traffic:
         self._owners = {key: owner for key, owner in self._owners.items() if key[0] in groups}
 
     def _waiting_watermarks(self, leaders: Values, values: Values, now_ns: int) -> list[t.PartitionsAre]:
+        """Return the partitions whose high watermark has waited for a second, by the in-sync replicas that are behind.
+
+        Under load, the high watermark is nearly always below the log's end. So one end offset is remembered until the
+        high watermark reaches it, and the wait for that offset counts.
+        """
         before, self._awaited = self._awaited, {}
         waiting = []
         for name, log in leaders.items():
@@ -86,11 +92,13 @@ class Traffic:
                 offset, since_ns = log[END], now_ns
             self._awaited[name, partition["epoch"]] = offset, since_ns
             if now_ns - since_ns >= WATERMARK_WAITS_NS:
+                # A replica without a sample is not blamed.
                 behind = (b for b in sorted(partition["isr"]) if (values.get(f"log {name} {b}") or log)[END] < offset)
                 waiting.append((t.PartitionsAre((), t.PartitionState.WATERMARK_WAITS, tuple(behind)), name))
         return [condition._replace(subjects=names) for condition, names in grouped(waiting)]
 
     def _open_transactions(self, leaders: Values, values: Values, now_ns: int) -> Iterator[t.PartitionsAre]:
+        """Yield the partitions whose last stable offset has not moved for `TRANSACTION_OPEN_NS`."""
         offsets = ((name, values.get(f"stable {name} {values[f'partition {name}']['leader']}")) for name in leaders)
         self._stable_ns = {
             (name, at): self._stable_ns.get((name, at), now_ns) for name, at in offsets if at is not None
@@ -99,20 +107,24 @@ class Traffic:
             yield t.PartitionsAre(names, t.PartitionState.TRANSACTION_OPEN)
 
     def _changes_of(self, name: str, group: Values, now_ns: int) -> Iterator[t.Statement]:
+        """Yield the members of a group that have expired since the last sample, and the new owners of partitions."""
         present = {member["member_id"] for member in group["members"]}
         for member in self._groups.get(name, group)["members"]:
+            # Only a silent member has a `session`. One that is gone before its session has run out has left by itself.
             if member["member_id"] not in present and member.get("session"):
                 expires_ms, timeout_ms = member["session"]
                 if expires_ms * NS_PER_MS <= now_ns:
                     yield t.MemberExpired((member["letter"],), name, timeout_ms)
         for member in group["members"]:
             owner, owned = member["member_id"], member["partitions"]
+            # The first owner of a partition takes it over from nobody.
             if taken := tuple(one for one in owned if self._owners.get((name, one), owner) != owner):
                 yield t.OwnerChanged(taken, member["letter"], name)
             self._owners |= {(name, one): owner for one in owned}
 
 
 def _silent_members(groups: Values, leaders: Values, values: Values) -> Iterator[t.MemberSilent]:
+    """Yield the members that miss their heartbeats, and the demo consumers that are known to be dead or paused."""
     for name, group in groups.items():
         for member in group["members"]:
             state = values.get(f"demo {member['client_id']}", {}).get("state", "live")
@@ -137,6 +149,7 @@ def _unreplicated_writes(values: Values, waiting: set[str]) -> Iterator[t.AckedO
         is_held_up = name in waiting or values.get(f"problems {name}", {}).get("outage")
         if not writes or not is_held_up or values[f"broker {leader}"]["state"] in ("dead", "paused"):
             continue
+        # A replica without a sample, such as one on another host, may have the records too.
         are_all_sampled = all(f"log {name} {broker}" in values for broker in partition["replicas"])
         if writes["only_here"] and are_all_sampled:
             only_on[leader][name] = writes["only_here"]
@@ -149,6 +162,7 @@ def _unreplicated_writes(values: Values, waiting: set[str]) -> Iterator[t.AckedO
 
 
 def _copies(leaders: Values, values: Values) -> Iterator[t.Copying]:
+    """Yield the progress of each new replica of a reassignment that is behind its leader, unless its broker is away."""
     for name, move in named(values, "move").items():
         for broker in sorted(set(move["adding"]) - set(values[f"partition {name}"]["isr"])):
             log = values.get(f"log {name} {broker}")
