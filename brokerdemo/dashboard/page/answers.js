@@ -17,6 +17,7 @@ class Answers {
   /** Draw the banner for these `faults`, oldest first. */
   drawBanner(faults) {
     this.harmful = faults.filter((fault) => fault.harm && !this.closed.has(harmKey(fault)));
+    // The latest fault that has a count of lost records comes first, and else the latest with any harm.
     const alarm = this.harmful.findLast(({ lost }) => lost) ?? this.harmful.at(-1);
     this.banner.hidden = !alarm;
     if (alarm) setFittedText(this.text, `${alarm.harm}, after ${nameWithId(alarm)}`);

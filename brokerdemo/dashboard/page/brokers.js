@@ -70,6 +70,7 @@ class Brokers {
     if (columns !== this.columns) this.build(brokers, has);
     Object.assign(this, { columns, has, values, writers, groupOf, selected, lostSinceMs, moves });
     const names = this.rowNames();
+    // `start` is the number of the first row in the window, or null if the rows must be created again.
     if (`${names}` !== `${this.names}`) [this.names, this.start] = [names, null];
     if (onlySampled && this.start !== null) return this.drawLogs();
     this.table.parentNode.classList.toggle("long", names.length > ROWS_MAX);
@@ -91,19 +92,22 @@ class Brokers {
     });
   }
 
-  /** Return the name of each row's topic or partition. */
+  /** Return the name of each row's topic or partition. Topics have headings unless there is one, with a short name. */
   rowNames() {
     const topics = this.topics.arrange(this.values, this.moves);
     const needsNames = topics.length > 1 || topics[0]?.name.length > SHORT_NAME;
     this.byName = new Map(topics.map((topic) => [topic.name, topic]));
     this.chooser.hidden = !this.isProjected || !needsNames;
-    if (!this.isProjected) {
-      setText(this.corner, "");
-      return topics.flatMap(({ name, partitions, isOpen }) => [
-        ...(needsNames ? [name] : []),
-        ...(isOpen ? partitions : []),
-      ]);
-    }
+    if (this.isProjected) return this.projectedRowNames(topics);
+    setText(this.corner, "");
+    return topics.flatMap(({ name, partitions, isOpen }) => [
+      ...(needsNames ? [name] : []),
+      ...(isOpen ? partitions : []),
+    ]);
+  }
+
+  /** Return the few partitions of one topic that the projector shows, and draw the choice of that topic. */
+  projectedRowNames(topics) {
     const [topic, shown] = this.topics.projected(topics, this.values, this.moves);
     const choices = [...this.byName.keys()].sort(naturally);
     if (this.chooser.dataset.drawn !== `${choices} ${topic?.name}`)
@@ -118,6 +122,7 @@ class Brokers {
     return shown;
   }
 
+  /** Create the row of a partition, or the heading of a topic. */
   createRow(name) {
     if (!this.byName.has(name)) return new PartitionRow(name, [...this.heads.keys()], this.has, this.select);
     return new TopicRow(name, 1 + this.has.producer + this.heads.size, this.has.group, () => {
@@ -138,34 +143,40 @@ class Brokers {
     return this.rows[1]?.line.getBoundingClientRect().height || Infinity;
   }
 
+  /** Return true if the user has scrolled by a tenth of the window, or by any amount to the top or the bottom. */
   isWindowStale() {
     const start = this.windowStart();
     const isAtEdge = start === 0 || start === this.names.length - WINDOW_ROWS;
     return Math.abs(start - this.start) > (isAtEdge ? 0 : WINDOW_ROWS / 10);
   }
 
-  /** Draw the rows in the window. Two empty rows stand in for those above and below it. */
+  /** Draw the rows in the window. */
   drawRows() {
-    if (this.start === null || this.isWindowStale()) {
-      const known = new Map(this.rows.map((row) => [row.name, row]));
-      const focused = document.activeElement;
-      this.start = this.windowStart();
-      const names = this.names.slice(this.start, this.start + WINDOW_ROWS);
-      // The first row is out of sight, so it can be the heading that sticks to the top.
-      if (this.byName.has(this.names[0]) && !this.byName.has(names[0])) names[0] = topicOf(names[0]);
-      this.rows = names.map((name) => known.get(name) ?? this.createRow(name));
-      const counts = [this.start, this.names.length - this.start - this.rows.length];
-      const [above, below] = counts.map((count) => (count ? [element("tr", { "aria-hidden": "true" })] : []));
-      const { scrollTop } = this.table.parentNode;
-      this.table.tBodies[0].replaceChildren(...above, ...this.rows.map((row) => row.line), ...below);
-      [above, below].forEach(
-        ([filler], side) => filler && (filler.style.height = `${counts[side] * this.rowHeight()}px`),
-      );
-      this.table.parentNode.scrollTop = scrollTop;
-      if (this.table.contains(focused)) focused.focus({ preventScroll: true });
-    }
+    if (this.start === null || this.isWindowStale()) this.moveWindow();
     for (const row of this.rows) row.drawRoles?.(this.values, this.moves?.has(row.name), row.name === this.selected);
     this.drawLogs();
+  }
+
+  /** Put the rows around the visible ones into the table. Two empty rows stand in for those above and below them. */
+  moveWindow() {
+    const known = new Map(this.rows.map((row) => [row.name, row]));
+    const focused = document.activeElement;
+    this.start = this.windowStart();
+    const names = this.names.slice(this.start, this.start + WINDOW_ROWS);
+    // The first row is out of sight, so it can be the heading that sticks to the top.
+    const hasHeadings = this.byName.has(this.names[0]);
+    if (hasHeadings && !this.byName.has(names[0])) names[0] = topicOf(names[0]);
+    this.rows = names.map((name) => known.get(name) ?? this.createRow(name));
+    const counts = [this.start, this.names.length - this.start - this.rows.length];
+    const [above, below] = counts.map((count) => (count ? [element("tr", { "aria-hidden": "true" })] : []));
+    // Replacing the rows loses the scroll position and the focus.
+    const { scrollTop } = this.table.parentNode;
+    this.table.tBodies[0].replaceChildren(...above, ...this.rows.map((row) => row.line), ...below);
+    [above, below].forEach(([filler], side) => {
+      if (filler) filler.style.height = `${counts[side] * this.rowHeight()}px`;
+    });
+    this.table.parentNode.scrollTop = scrollTop;
+    if (this.table.contains(focused)) focused.focus({ preventScroll: true });
   }
 
   /** Draw what changes with each record: the logs and the clients. */
@@ -187,6 +198,7 @@ class Brokers {
         row.drawProducer(values, written.has(row.name), this.lostSinceMs);
       }
     }
+    // The last two entries of the legend are the committed offset and the open transaction.
     this.legend.at(-2).hidden = !shown.length;
     this.hadTransaction ||= this.rows.some((row) => row.hasTransaction); // short transactions must not make it flicker
     this.legend.at(-1).hidden = !this.hadTransaction;
@@ -242,6 +254,7 @@ class Brokers {
     );
   }
 
+  /** Create the head of a broker's column, and return its parts. `left` is the ring of the session's remaining time. */
   buildHead(id) {
     const circle = (name) => shape("circle", { class: name, cx: 32, cy: 32, r: 27 });
     const left = circle("left");
@@ -254,6 +267,7 @@ class Brokers {
     return { left, state, epoch, head, column: element("col") };
   }
 
+  /** Draw the head of a broker's column. `tick` draws its ring and its text, which change with the time. */
   drawBroker(id, values) {
     const part = this.heads.get(id);
     const broker = values[`broker ${id}`];
@@ -266,14 +280,15 @@ class Brokers {
     setText(part.epoch, isController ? `epoch ${values.controller.epoch}` : "");
     part.head.classList.toggle("away", broker.away);
     part.head.classList.toggle("faulty", fault !== undefined);
-    const role = isController && broker.state === "live" ? "controller" : STATES[broker.state];
-    part.stateText = broker.state === "live" ? (fault ?? role) : role;
+    if (broker.state !== "live") part.stateText = STATES[broker.state];
+    else part.stateText = fault ?? (isController ? "controller" : STATES.live);
   }
 
   /** Redraw the rings of the sessions that are about to expire. */
   tick(nowMs) {
     for (const part of this.heads.values()) {
       const leftMs = part.session ? Math.max(0, part.session.until_ms - nowMs) : null;
+      // While heartbeats arrive, the ring is full. Without a session, it is empty.
       const share = leftMs === null ? Number(part.hasSession) : leftMs / part.session.timeout_ms;
       if (part.share !== share) part.left.style.strokeDasharray = `${share * RING} ${RING}`;
       part.share = share;

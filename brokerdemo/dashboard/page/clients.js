@@ -73,7 +73,8 @@ class Clients {
     this.section.classList.toggle("unused", !this.empty.hidden);
     if (this.act) this.drawTraffic(keysOf(present, "demo ").length > 0);
     fill(this.producers, producers, (row, name) => this.drawProducer(row, name, values, faultName));
-    const [rows, outsiders] = [new Map(), new Set(demos.filter((name) => !isProducer(name)))];
+    const rows = new Map(); // by the key of each row: the function that draws it
+    const outsiders = new Set(demos.filter((name) => !isProducer(name))); // the demo consumers that are in no group
     for (const name of groups) {
       const { members } = values[`group ${name}`];
       rows.set(`group ${name}`, (row) => this.drawGroup(row, name, values, shown.has(name)));
@@ -86,6 +87,7 @@ class Clients {
     fill(this.groups, [...rows.keys()], (row, key) => rows.get(key)(row));
   }
 
+  /** Draw the buttons of the demo clients. They are hidden if there is no topic `demo` to write to. */
   drawTraffic(isRunning) {
     this.start.parentNode.hidden = !isRunning && !canStartTraffic(this.present);
     setText(this.start, isRunning ? "Restart producer" : "Start traffic");
@@ -93,6 +95,7 @@ class Clients {
     this.add.hidden = this.stop.hidden = !isRunning;
   }
 
+  /** Draw a producer's setting, rate, longest gap and errors. A demo producer may not have been sampled yet. */
   drawProducer(row, name, values, faultName) {
     const { records_per_s: rate = null, errors = {}, longest_gap: gap } = values[`producer ${name}`] ?? {};
     const acks = values[`demo ${name}`]?.acks ?? values[`producer ${name}`].acks;
@@ -110,6 +113,7 @@ class Clients {
     );
   }
 
+  /** Draw a group's row, whose button chooses it for the grid. Its lag is shown only if all partitions have one. */
   drawGroup(row, name, values, isChosen) {
     const group = values[`group ${name}`];
     const choose = () => {
@@ -123,9 +127,11 @@ class Clients {
     setText(row.facts, [group.protocol, stateOfGroup(group, values), lag].filter(Boolean).join(", "));
   }
 
+  /** Draw a member of a group. If its client id is not unique, the end of its member id tells it apart. */
   drawMember(row, member, members, values) {
     const isAmbiguous = members.filter((other) => other.client_id === member.client_id).length > 1;
     const id = isAmbiguous && `…${member.member_id.slice(-6)}`;
+    // Only a member that misses its heartbeats has a `session`. A demo client that is dead or paused says that instead.
     const isOverdue = member.session && (values[`demo ${member.client_id}`]?.state ?? "live") === "live";
     const facts = [id, isOverdue && "silent", plural(member.partitions.length, "partition")].filter(Boolean).join(", ");
     if (!row.firstChild) row.append(element("span"));
@@ -193,6 +199,7 @@ class GroupLabel {
   }
 }
 
+/** Return whether a member misses its heartbeats, or is a demo client that is dead or paused. */
 const isSilent = ({ session, client_id }, values) =>
   session || ["dead", "paused"].includes(values[`demo ${client_id}`]?.state);
 
@@ -200,6 +207,7 @@ const isSilent = ({ session, client_id }, values) =>
 const ownedBySilent = (group, values) =>
   group.members.filter((member) => isSilent(member, values)).flatMap((member) => member.partitions);
 
+/** Return a group's state. Its last sample is outdated if its coordinator is not live. */
 function stateOfGroup(group, values) {
   const coordinator = values[`broker ${group.coordinator}`];
   return coordinator?.state === "live" ? group.state : "no coordinator";

@@ -25,6 +25,7 @@ class BrokerControls {
     });
   }
 
+  /** Draw the buttons that apply to a broker's state. They are replaced only when that changes, so no click is lost. */
   drawButtons(buttons, id, broker, isUp) {
     const now = `${broker.state} ${isUp} ${Object.keys(broker.faults)}`;
     if (buttons.dataset.drawn === now) return;
@@ -51,6 +52,7 @@ class BrokerControls {
     return this.more;
   }
 
+  /** Open the dialog of the less common faults for a broker. */
   openMore(id) {
     const choose = (verb) => {
       this.more.close();

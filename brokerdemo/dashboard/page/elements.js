@@ -16,6 +16,7 @@ function button(attributes, ...children) {
   return element("button", { type: "button", ...attributes }, ...children);
 }
 
+/** Give a node its attributes and children. An attribute such as `onclick` becomes an event listener. */
 function filled(node, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) {
     if (name.startsWith("on")) node.addEventListener(name.slice(2), value);

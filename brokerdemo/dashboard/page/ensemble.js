@@ -53,6 +53,7 @@ class Ensemble {
       shape("text", { y: hasHistory ? 5 : 9 }, name.split(":")[1]),
       hasHistory && [
         shape("rect", { class: "room", x: -BAR / 2, y: 10, width: BAR, height: 6 }),
+        // Each txn that it lacks shortens the bar by a tenth.
         shape("rect", { x: -BAR / 2, y: 10, width: BAR * Math.max(0.15, 0.9 ** (newest - zxid)), height: 6 }),
       ],
     );
@@ -68,8 +69,9 @@ function sentence(servers) {
   const number = (name) => name.split(":")[1];
   const voters = members.length;
   const leader = members.findLast((member) => member.state === "live" && member.role === "leader");
-  if (leader && (voters === 1 || !members.every((member) => member === leader || isLooking(member))))
-    return `Server ${number(leader.name)} leads, epoch ${leader.epoch}`;
+  // A leader that all others have left, because it is cut off for example, has yet to learn that it no longer leads.
+  const isDeserted = voters > 1 && members.every((member) => member === leader || isLooking(member));
+  if (leader && !isDeserted) return `Server ${number(leader.name)} leads, epoch ${leader.epoch}`;
   const counts = new Map();
   for (const { vote } of members.filter(isLooking)) if (vote) counts.set(vote, (counts.get(vote) ?? 0) + 1);
   if (!counts.size) return "No leader";

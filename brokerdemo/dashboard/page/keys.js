@@ -2,36 +2,57 @@
 "use strict";
 
 const PROMPT_MS = 5000;
-let typed = null; // {verb, digits} of a command whose broker is not complete yet
 const VERBS = {
   k: () => "kill",
   r: () => "restart",
   p: (id) => (present.values[`broker ${id}`]?.state === "paused" ? "resume" : "pause"),
 };
 
-/** Continue a command such as `k 1 2`. It is sent once no other broker begins with its digits, or with Enter. */
-function typeCommand(event) {
-  const before = typed;
-  typed = VERBS[event.key] ? { verb: VERBS[event.key], digits: "" } : null;
-  if (!before || (before.prompt && notice !== before.prompt)) return;
-  if (before.prompt) announce(null);
-  const isEnter = event.key === "Enter" && before.digits;
-  if (!isEnter && !/^\d$/.test(event.key)) return;
-  event.preventDefault();
-  const digits = before.digits + (isEnter ? "" : event.key);
-  const isPrefix = keysOf(present.values, "broker ").some((id) => id !== digits && id.startsWith(digits));
-  if (isEnter || !isPrefix) return act(before.verb(digits), Number(digits));
-  const prompt = { title: `Press Enter to ${before.verb(digits)} broker ${digits}, or type another digit.` };
-  typed = { ...before, digits, prompt };
-  scheduler.interrupt();
-  announce(prompt, PROMPT_MS);
+/** A command that is being typed, such as `k 1 2`. Its states are:
+ *
+ *   IDLE       `k`, `r` or `p` leads to VERB, also from the other states.
+ *   VERB       A digit sends the command, or leads to PROMPTING if the id of another broker begins with it.
+ *   PROMPTING  The headline asks for Enter, which sends the command, or for another digit, which is handled as above.
+ *
+ * Any other key leads to IDLE, and so does a sent command. */
+class TypedCommand {
+  state = { name: "IDLE" };
+
+  type(event) {
+    const { name, verb, digits, prompt } = this.state;
+    this.state = VERBS[event.key] ? { name: "VERB", verb: VERBS[event.key], digits: "" } : { name: "IDLE" };
+    if (name === "IDLE") return;
+    if (name === "PROMPTING") {
+      if (notice !== prompt) return; // the prompt has timed out or was replaced, so the user no longer sees it
+      announce(null);
+    }
+    if (name === "PROMPTING" && event.key === "Enter") {
+      event.preventDefault();
+      act(verb(digits), Number(digits));
+    } else if (/^\d$/.test(event.key)) {
+      event.preventDefault();
+      this.sendOrPrompt(verb, digits + event.key);
+    }
+  }
+
+  /** Send the command for the broker `digits`, unless another id begins with them, as 12 does with 1. */
+  sendOrPrompt(verb, digits) {
+    const isPrefix = keysOf(present.values, "broker ").some((id) => id !== digits && id.startsWith(digits));
+    if (!isPrefix) return act(verb(digits), Number(digits));
+    const prompt = { title: `Press Enter to ${verb(digits)} broker ${digits}, or type another digit.` };
+    this.state = { name: "PROMPTING", verb, digits, prompt };
+    scheduler.interrupt();
+    announce(prompt, PROMPT_MS);
+  }
 }
+
+const typedCommand = new TypedCommand();
 
 document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]")) return;
   if (event.target.closest("select")) return;
   const isControl = event.target.closest("button, a");
-  if (command && event.key !== "Shift") typeCommand(event);
+  if (command && event.key !== "Shift") typedCommand.type(event);
   if (event.key === "?") at("help").showModal();
   else if (event.key === "f") at("projector").click();
   else if (event.key === "q") at("predict-first").click();

@@ -42,6 +42,7 @@ class Live {
     this.timer = setTimeout(() => this.again(), SILENT_AFTER_MS);
   }
 
+  /** Report the connection as lost, and open a new one shortly. */
   again() {
     this.stream.close();
     this.connected(false);

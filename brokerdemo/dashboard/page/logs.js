@@ -19,6 +19,7 @@ function logsOf(name, values) {
     replicas.set(id, { start, end, highWatermark, epochs, truncated, hasAcked: writes?.acked > 0 });
   }
   const known = [...replicas.values()].map((log) => log.highWatermark);
+  // Without a sample of the leader, the highest value that any replica has heard of is the best.
   const highWatermark = replicas.get(leader)?.highWatermark ?? (known.length ? Math.max(...known) : undefined);
   const [stable, lost = []] = [values[`stable ${name} ${leader}`], values[`lost ${name}`]];
   return { replicas, highWatermark, stable, lost, leader: replicas.get(leader) };
@@ -29,9 +30,11 @@ function scaleOf({ replicas, highWatermark }) {
   const start = Math.min(highWatermark, ...[...replicas.values()].map((log) => log.start ?? highWatermark));
   const size = highWatermark - start;
   const length = (COMMITTED_SHARE_MAX * size) / (size + HALF_LENGTH_RECORDS);
+  // This maps a distance from the high watermark to [0, 1). The first few records get most of that range.
   const magnified = (records) => records / (records + Math.max(20, size / 50));
   return (offset) => {
     if (offset >= highWatermark) return length + (1 - length) * magnified(offset - highWatermark);
+    // Below the high watermark, the scale is half linear and half magnified.
     const behind = Math.min(size, highWatermark - offset);
     return size ? length * (1 - behind / size / 2 - magnified(behind) / magnified(size) / 2) : 0;
   };
@@ -59,6 +62,7 @@ class Log {
 
   /** Draw one of a partition's `logs`, and the offset up to which a group has `consumed`. Each may be undefined. */
   draw(log, logs, scale, consumed) {
+    // A comparison with undefined is false, which hides each part for which a value is missing.
     const committed = log && Math.min(log.end, logs.highWatermark, divergesAt(log, logs));
     const place = (part, isShown, from, to) => {
       part.hidden = !isShown;

@@ -12,7 +12,7 @@ const SAMPLED = /^(log|truncated|stable|writes|group|producer|demo|headline|rece
 const present = { values: {}, acks: { partitions: [], since_ms: 0 }, clockMs: 0, isConnected: false };
 let notice = null; // a {title, detail} that replaces the headline for a few seconds
 let selected = null; // the name of the partition whose offsets are shown
-let undrawn = null; // what has changed since the last redraw of the live view
+let undrawn = null; // what has changed since the last redraw, as {state, sampled, acks, causes}; null if none is due
 
 const live = recording ? null : new Live({ heard, connected: drawConnection });
 const command = live?.token ? act : null; // without a token the page is read-only
@@ -65,6 +65,7 @@ function redraw() {
 
 // ---- the live view --------------------------------------------------------------------------------------------------
 
+/** Apply a message of the server. It has the whole state as `values`, or `changes`, or the prober's `acks`. */
 function heard(message) {
   present.clockMs = message.now_ms - performance.now();
   const before = present.values.cluster;
@@ -74,7 +75,8 @@ function heard(message) {
   if (message.acks) present.acks = message.acks;
   scheduler.noteEarlierFaults(keysOf(present.values, "fault "));
   const now = present.values.cluster;
-  if (before && now?.started_ms !== before.started_ms) scheduler.forgetFaults();
+  const isNewCluster = before && now?.started_ms !== before.started_ms;
+  if (isNewCluster) scheduler.forgetFaults();
   else if (before && now.state !== before.state) scheduler.interrupt();
   for (const id of keysOf({ ...message.values, ...message.changes }, "fault ").filter(faultOf)) {
     if (notice?.fault === id) Object.assign(notice, faultOf(id).verdict); // it has changed since the announcement
@@ -93,10 +95,14 @@ function drawSoon({ values, changes = {}, causes, acks }) {
   Object.assign(undrawn.causes, causes);
 }
 
+/** Redraw as little as the changes require: the roles in the table only if the `state` has changed. */
 function drawUndrawn() {
   const { state, sampled, acks, causes } = undrawn;
   undrawn = null;
-  if (player.open) return state && drawReplayed({});
+  if (player.open) {
+    if (state) drawReplayed({}); // the buttons and the list of faults show the present, also during a replay
+    return;
+  }
   if (acks) drawWrites(); // first, because it measures the layout, which the other parts would invalidate
   if (state) return drawPresent(causes);
   if (sampled) drawCluster(present.values, nowMs(), { onlySampled: true });
@@ -108,6 +114,7 @@ function showLive() {
   drawWrites();
 }
 
+/** Draw the whole live view. `causes` has the event behind each znode that has just changed. */
 function drawPresent(causes) {
   const { values } = present;
   const { name, state, unsafe } = values.cluster ?? {};
@@ -118,6 +125,7 @@ function drawPresent(causes) {
   if (live) drawName(name);
   at("unsafe").hidden = !unsafe;
   setText(at("unsafe"), unsafe ?? "");
+  // The answers would give away the end of a replay that is about to begin.
   const faults = scheduler.isReplayDue ? [] : faultsInOrder().map(faultOf);
   answers.drawBanner(faults);
   answers.drawLine(faults.at(-1));
@@ -136,7 +144,8 @@ function drawNow() {
   drawHeadline(notice ?? { ...headline, detail: headline.detail || suggestion() });
   const list = at("recent").firstChild;
   const rows = recent.map(([atMs, text]) => [`${Math.max(0, Math.round((nowMs() - atMs) / 1000))} s ago`, text]);
-  if (at("recent").hidden === !rows.length && list.textContent === rows.flat().join("")) return;
+  const isDrawn = at("recent").hidden === !rows.length && list.textContent === rows.flat().join("");
+  if (isDrawn) return;
   at("recent").hidden = !rows.length;
   list.replaceChildren(...rows.map((row) => element("li", {}, ...row.map((text) => element("span", {}, text)))));
   fitHeadline();
@@ -150,6 +159,7 @@ function suggestion() {
   return `${canStartTraffic(values) ? "Press Start traffic" : "Start a producer"} to fill the logs. Then kill a broker.`;
 }
 
+/** Draw the title, the line below it, and the `more` problems that did not fit into that line. */
 function drawHeadline({ title = "", detail = "", more = [] }) {
   setFittedText(at("title"), title);
   setFittedText(at("detail"), detail);
@@ -185,6 +195,7 @@ function drawWrites() {
 const faultsInOrder = () => keysOf(present.values, "fault ").sort((a, b) => faultOf(a).t_ms - faultOf(b).t_ms);
 const lastFault = () => faultsInOrder().findLast((id) => faultOf(id).complete);
 
+/** Show whether the server answers. If it does not, the headline says how to start it. A replay is not disturbed. */
 function drawConnection(isConnected) {
   present.isConnected = isConnected;
   document.body.classList.toggle("lost", !isConnected && !player.open);
@@ -199,6 +210,7 @@ function drawConnection(isConnected) {
   });
 }
 
+/** Send the command of a button or a key, return to the live view for its effects, and show its error. */
 async function act(verb, target) {
   scheduler.interrupt();
   const error = await live.command(verb, target, nowMs());
@@ -217,6 +229,7 @@ function announce(text, forMs) {
 
 // ---- replays --------------------------------------------------------------------------------------------------------
 
+/** Draw the cluster as of the player's current step. */
 function drawReplayed(causes) {
   const { values, replay, moved, index } = player;
   // Nothing tells how the fault ends before the replay does.
@@ -228,6 +241,7 @@ function drawReplayed(causes) {
   waterfall.draw(present.values, replay.fault);
 }
 
+/** Draw one frame of a replay, `ms` after its fault. `causes` is null if the step is that of the previous frame. */
 function drawMoment({ causes, step, ms, pace }) {
   const { replay, endMs } = player;
   const target = faultOf(replay.fault)?.target;
@@ -255,6 +269,7 @@ function setTheme(theme) {
   setText(at("theme").lastChild, theme);
 }
 
+/** Store a setting in the browser if a `value` is given, and return the stored one, or null. */
 function stored(name, value) {
   try {
     // a page that was opened from a file may have no storage
@@ -311,7 +326,7 @@ function drawReport({ title, status, message, thresholds, fault, comparison, ext
   setText(at("connection"), "recorded");
   at("verdict").hidden = !status;
   if (status) {
-    const rank = ({ passed, skipped }) => (skipped ? 2 : Number(passed));
+    const rank = ({ passed, skipped }) => (skipped ? 2 : Number(passed)); // failed, then passed, then skipped
     at("verdict").append(
       element("p", { class: status }, element("b", {}, status)),
       ...thresholds.sort((a, b) => rank(a) - rank(b)).map(thresholdButton),

@@ -73,10 +73,12 @@ function epochCell(log, logs, offset) {
   const epochOf = (one) => one.epochs.findLast(([, start]) => start <= offset)?.[0];
   const wasRemoved = offset >= log?.truncated?.[0] && offset < log.truncated[1];
   const isLost = hasLost(logs, offset, offset + 1);
+  // The log has no record there: it never had one, or has truncated it.
   if (!has(log) && !wasRemoved) return element("td");
   if (!has(log)) return element("td", { class: isLost && "was-acked" }, isLost ? "✂ lost" : "✂ removed");
   const epoch = epochOf(log);
   if (epoch === undefined) return element("td", {}, "older");
+  // A record of an earlier epoch than the leader's at the same offset is another record, which will be truncated.
   const diverges = has(leader) && epoch < epochOf(leader);
   const text = `${wasRemoved ? "✂ " : ""}${diverges ? "≠ " : ""}epoch ${epoch}`;
   const holdsLost = isLost && offset >= divergesAt(log, logs); // the new leader has other records at these offsets

@@ -1,8 +1,12 @@
 // Plays the replay of one fault about a hundred times slower than real time, and can pause at each event.
+//
+// The player is closed, `playing`, stopped by the user, or `isFinished`: it has played to the end, and was left there.
+// Times that end in S count seconds of the playback, and those in Ms real milliseconds since the fault.
 "use strict";
 
 const SPEEDS = { "1/100": 1, "1/200": 0.5, "1/50": 2 };
 const FAST_MS_PER_S = 1200; // faster than real time
+const LABEL_SHARE = 0.075; // the share of the time axis that one label needs
 const SOON_S = 0.001; // tolerance for the slider's rounding
 
 class Player {
@@ -51,10 +55,19 @@ class Player {
     this.slider.max = this.endS;
     this.captioned = replay.steps.filter((step) => step.title);
     this.moved = movedIn(replay);
+    this.drawMarks();
+    for (const part of this.parts) part.hidden = false;
+    this.redraw(0);
+    if (still.matches) this.stop();
+    else this.play();
+  }
+
+  /** Draw a mark on the time axis for each caption. A label that is too close to the previous one is `crowded`. */
+  drawMarks() {
     let labelledS = -Infinity;
     this.marks.replaceChildren(
       ...this.captioned.map((step) => {
-        const isCrowded = (step.at_s - labelledS) / this.endS < 0.075;
+        const isCrowded = (step.at_s - labelledS) / this.endS < LABEL_SHARE;
         if (step.label && !isCrowded) labelledS = step.at_s;
         const mark = button({
           class: `${isCrowded ? "crowded" : ""} ${step.is_loss ? "loss" : ""}`,
@@ -73,10 +86,6 @@ class Player {
         return mark;
       }),
     );
-    for (const part of this.parts) part.hidden = false;
-    this.redraw(0);
-    if (still.matches) this.stop();
-    else this.play();
   }
 
   close() {
@@ -84,6 +93,7 @@ class Player {
     for (const part of this.parts) part.hidden = true;
   }
 
+  /** Play from the current time, or from the beginning if the replay is at its end. */
   play() {
     if (this.playing) return;
     if (this.atS >= this.endS) this.seek(0);
@@ -139,7 +149,7 @@ class Player {
 
   /** Show the replay at the playback time `atS`. */
   seek(atS) {
-    this.isFinished &&= atS === this.atS; // true from when it has played to its end until the user moves it
+    this.isFinished &&= atS === this.atS;
     this.atS = Math.max(0, Math.min(atS, this.endS));
     this.slider.value = this.atS;
     const { steps } = this.replay;

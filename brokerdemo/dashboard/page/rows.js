@@ -58,7 +58,7 @@ class PartitionRow {
     this.outage = values[`problems ${this.name}`]?.outage;
     this.line.className = `${isMoving ? "moving" : ""} ${this.outage ? `outage ${this.outage}` : ""}`;
     this.button.setAttribute("aria-pressed", isSelected);
-    if (leader < 0) return;
+    if (leader < 0) return; // keep the last leader of an offline partition, from which the disc moves on later
     if (this.leader !== undefined && this.leader !== leader) this.moveLeader(this.leader, leader);
     this.leader = leader;
   }
@@ -130,7 +130,10 @@ function roleOf(id, name, values) {
   const { away: gone, state, led } = values[`broker ${id}`] ?? { away: true };
   const partition = values[`partition ${name}`];
   if (state === "stale" && led.includes(name)) return "stale";
-  if (partition.leader === id) return gone || state === "fenced" ? "lost" : partition.serving ? "leader" : "next";
+  if (partition.leader === id) {
+    if (gone || state === "fenced") return "lost"; // a fenced follower still copies, but a fenced leader does not serve
+    return partition.serving ? "leader" : "next";
+  }
   if (partition.isr.includes(id)) return gone ? "stuck" : "sync";
   if (partition.replicas.includes(id)) return gone ? "down" : "behind";
   return "";

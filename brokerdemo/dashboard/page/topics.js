@@ -4,6 +4,7 @@
 const ROWS_MAX = 6; // the projector shows this many partitions, and a longer table folds its idle topics
 const SHORT_NAME = 7; // a topic name with more characters does not fit into a row
 const TRAFFIC_FOR_MS = 60_000;
+// Each is a bit, so one reason to show a topic outweighs all lesser ones together.
 const WEIGHTS = { down: 16, silent: 8, traffic: 4, problem: 2, records: 1 };
 
 const topicOf = (partition) => partition.slice(0, partition.lastIndexOf("/"));
@@ -35,6 +36,7 @@ class Topics {
       const owned = keysOf(values, "group ").flatMap((name) => ownedBySilent(values[`group ${name}`], values));
       this.silent = new Set(owned.map(topicOf)); // the topics that have a silent consumer
       this.weights = new Map([...topics].map(([name, own]) => [name, this.weigh(name, own, values, moves)]));
+      // The weight from which a topic is open. A long table opens those with a problem or more, or else the heaviest.
       this.openFrom = all.length > ROWS_MAX ? Math.min(WEIGHTS.problem, Math.max(...this.weights.values())) : 0;
     }
     const weight = (name) => this.weights.get(name) ?? -1;
@@ -43,6 +45,7 @@ class Topics {
     return names.map((name) => ({ name, partitions: topics.get(name), isOpen: isOpen(name) }));
   }
 
+  /** Return the sum of a topic's `WEIGHTS`. In a replay, the partitions that it `moves` count as its problems. */
   weigh(topic, partitions, values, moves) {
     const isDown = (name) =>
       values[`partition ${name}`].leader < 0 || values[`problems ${name}`]?.outage === "rejecting";
@@ -78,6 +81,7 @@ class TopicRow {
     this.line = element("tr", { class: "topic" }, element("td", { colspan: columns }, this.button), group);
   }
 
+  /** Draw the number of partitions and of their problems, and the topic's producers and groups. */
   draw({ partitions, isOpen }, values, writers, readers) {
     const problems = partitions.filter((name) => `problems ${name}` in values).length;
     this.button.setAttribute("aria-expanded", isOpen);

@@ -19,6 +19,7 @@ class Waterfall {
     section.append(element("h2", { id: "faults-title" }, "Time to recover", this.legend), this.moments, rows);
   }
 
+  /** Draw the faults, newest first, and the moments of the one whose replay is `chosen`, or else of the newest. */
   draw(values, chosen) {
     const faults = keysOf(values, "fault ").map((id) => ({ id, ...values[`fault ${id}`] }));
     const now = JSON.stringify([faults, chosen]);

@@ -28,7 +28,7 @@ class Writes {
     setText(this.rate, `${Math.round(counted.reduce((sum, [, , records]) => sum + records, 0) / 3)} per second`);
     // Scale the threshold to this machine's usual latency. An entry with 0 records is a pending write.
     const waits = partitions.flat().flatMap(([due, acked, records]) => (records ? [acked - due] : []));
-    const usualMs = waits.sort((a, b) => a - b)[waits.length >> 2] ?? 0;
+    const usualMs = waits.sort((a, b) => a - b)[waits.length >> 2] ?? 0; // the lower quartile
     const labels = [`${LIVE_WINDOW_MS / 1000} s ago`, "now"];
     const toMs = nowMs - startMs;
     const longMs = Math.max(WAIT_MIN_MS, 5 * usualMs);
@@ -54,6 +54,7 @@ class Writes {
     [this.shownFault, this.shownSize] = [partitions, size];
     setText(this.rate, waited_ms !== null && ms >= waited_ms ? `longest wait ${duration(waited_ms)}` : "");
     this.hand.hidden = false;
+    // The chart begins a fortieth of its range before the fault.
     const share = Math.min(1, (ms + endMs / 40) / (endMs * 1.025));
     this.hand.style.transform = `translateX(${this.faultWidth * share}px)`;
   }
@@ -67,7 +68,8 @@ class Writes {
     const { width, height } = this.drawing.getBoundingClientRect();
     const rowHeight = height / Math.max(1, partitions.length);
     const x = (ms) => ((ms - fromMs) / (toMs - fromMs)) * width;
-    const size = Math.max(1.5, Math.min(4.5, rowHeight / 5, fromMs < 0 ? 4.5 : width / 200));
+    const isAroundFault = fromMs < 0; // times then count from the fault, and the chart begins shortly before it
+    const size = Math.max(1.5, Math.min(4.5, rowHeight / 5, isAroundFault ? 4.5 : width / 200)); // a dot's radius
     let [rows, dots, waits] = ["", "", ""];
     partitions.forEach((acks, row) => {
       const y = ((row + 0.5) * rowHeight).toFixed(1);
@@ -75,7 +77,7 @@ class Writes {
       let dotX = -Infinity;
       for (const [since, acked, records] of acks) {
         if (acked < fromMs) continue;
-        const due = Math.max(since, fromMs < 0 ? 0 : since); // count an outage from the fault at the earliest
+        const due = isAroundFault ? Math.max(since, 0) : since; // count an outage from the fault at the earliest
         // A pending write has no dot, and neither has one that the previous dot hides.
         if (records && x(acked) - dotX >= size / 2) {
           dotX = x(acked);

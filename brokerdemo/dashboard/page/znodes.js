@@ -48,6 +48,7 @@ class Znodes {
     light([this.cause, ...[...this.rows.values()].filter((row) => row.changed).map((row) => row.line)]);
   }
 
+  /** Create a row for each path, under a heading for its parent. A row's `value` is null until it is first drawn. */
   build(paths) {
     this.rows.clear();
     const lines = [];
@@ -74,6 +75,7 @@ class Znodes {
     this.tree.parentNode.style.setProperty("--rows", Math.ceil(heights.reduce((sum, height) => sum + height)));
   }
 
+  /** Draw each server's state in `values`, and its buttons, which act on the `present` state. */
   drawServers(values, present) {
     const names = keysOf(values, "server ");
     const isUp = present.cluster?.state === "up";
@@ -102,8 +104,13 @@ class Znodes {
   }
 }
 
-const stateOf = ({ state, role }) => (state === "paused" ? "hangs" : (state === "live" && role) || state);
+/** Return the word for a server's state. For a live member of an ensemble, that is its role. */
+function stateOf({ state, role }) {
+  if (state === "paused") return "hangs";
+  return state === "live" && role ? role : state;
+}
 
+/** Make these elements flash, even if they are still flashing. */
 function light(nodes) {
   for (const node of nodes) node.classList.remove("lit");
   void document.body.offsetWidth; // force one reflow, which restarts the animations
