@@ -66,8 +66,10 @@ def test_a_silent_consumer_loses_its_partitions(gone_ms, has_expired):
 def test_only_a_transaction_that_stays_open_is_the_title():
     page = Page()
     titles = [page.title(ms, stable={"t/0": offset}) for ms, offset in ((0, 0), (4_000, 3), (8_000, 3))]
-    assert (titles, page.view.values["stable t/0 1"]) == ([SERVED, SERVED, "A transaction is open on t/0."], 3)
-    assert (page.title(9_000), "stable t/0 1" in page.view.values) == (SERVED, False)
+    assert titles == [SERVED, SERVED, "A transaction is open on t/0."]
+    assert page.view.values["stable t/0 1"] == 3
+    assert page.title(9_000) == SERVED
+    assert "stable t/0 1" not in page.view.values
 
 
 def cut_leader(**of_leader):
@@ -170,7 +172,8 @@ def test_a_replay_measures_the_producer_instead_of_the_prober():
     for ms, gap_ms in ((200, 70), (400, 350), (800, 350)):
         producer = WRITING["shop"] | {"longest_gap": {"fault": "f1", "partition": "t/0", "ms": gap_ms}}
         log.add(ms, "brokers_sampled", **sample(ms, producers={"shop": producer}))
-    assert ("prober" in log.captions(), log.captions().count("Longest gap")) == (False, 1)
+    assert "prober" not in log.captions()
+    assert log.captions().count("Longest gap") == 1
     assert "Longest gap of shop: 350 ms, on t/0." in log.captions()
 
 

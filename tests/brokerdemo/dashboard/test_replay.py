@@ -99,7 +99,9 @@ def test_replay_steps_are_ordered_and_long_waits_are_shortened(name: str, fault:
 )
 def test_questions_have_answers_from_the_timeline(name: str, fault: str, ask: str, was: str) -> None:
     question = recording(name).values[f"fault {fault}"]["questions"][0]
-    assert (question["ask"], question["was"], question["answers"][question["truth"]]) == (ask, was, was)
+    assert question["ask"] == ask
+    assert question["was"] == was
+    assert question["answers"][question["truth"]] == was
 
 
 def test_a_question_about_a_wait_names_its_length() -> None:
@@ -109,8 +111,10 @@ def test_a_question_about_a_wait_names_its_length() -> None:
     assert [question["truth"] for question in recorded.values["fault f1"]["questions"]] == [None, None, None]
     recorded.apply(checked)
     _, wait, lost = recorded.values["fault f1"]["questions"]
-    assert (wait["answers"][wait["truth"]], wait["was"]) == ("0.9 to 3 s", "1.37 s")
-    assert (lost["answers"][lost["truth"]], lost["was"]) == ("none", "0 of 5")
+    assert wait["answers"][wait["truth"]] == "0.9 to 3 s"
+    assert wait["was"] == "1.37 s"
+    assert lost["answers"][lost["truth"]] == "none"
+    assert lost["was"] == "0 of 5"
 
 
 def test_replay_steps_update_the_state() -> None:
@@ -194,7 +198,9 @@ def test_only_a_fully_isolated_broker_is_away(peers: list[Any], text: str, away:
     log = Log()
     log.inject(0, "cut", 3, peers=peers)
     found = page_of(log)["broker 3"]
-    assert (found["faults"], found["away"], found["session"] is not None) == ({"f1": text}, away, is_silent)
+    assert found["faults"] == {"f1": text}
+    assert found["away"] == away
+    assert (found["session"] is not None) == is_silent
 
 
 def test_a_removed_broker_leaves_the_page() -> None:
@@ -218,10 +224,8 @@ def test_a_loss_that_a_later_check_finds_reaches_the_summary_and_the_replay() ->
     checks = [{**check, "t_ns": injected["t_ns"] + 10**9 * n, "lost": lost} for n, lost in enumerate((0, 0, 4), 1)]
     recorded = Recording([{**injected, "damage": "power-cut"}, *events, *checks])
     summary = recorded.values["fault f1"]
-    assert (summary["name"], summary["harm"]) == (
-        "power cut of broker 1",
-        "4 of 9 acknowledged records lost (the prober's)",
-    )
+    assert summary["name"] == "power cut of broker 1"
+    assert summary["harm"] == "4 of 9 acknowledged records lost (the prober's)"
     titles = [step["title"] for step in recorded.replay("f1")["steps"] if step["event"] == "records_checked"]
     assert titles == [f"{lost} of 9 acknowledged records lost (the prober's)." for lost in (0, 4)]
 
@@ -268,5 +272,6 @@ def test_the_page_of_one_fault_holds_no_other() -> None:
     recorded = Recording([*map(json.loads, events.splitlines()), {**injected, "fault": "other"}])
     whole = page_with("", [recorded])
     recorded.keep_only(injected["fault"])
-    assert (list(recorded.replays()), len(page_with("", [recorded])) < len(whole)) == ([injected["fault"]], True)
+    assert list(recorded.replays()) == [injected["fault"]]
+    assert len(page_with("", [recorded])) < len(whole)
     assert [key for key in recorded.values if key.startswith("fault ")] == [f"fault {injected['fault']}"]

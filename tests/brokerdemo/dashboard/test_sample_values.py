@@ -26,7 +26,9 @@ def test_a_replay_starts_from_a_sample_only_if_that_is_current():
     log.inject(5_000, "kill", 2)
     recording = Recording(log.events)
     first, second = (recording.replay(fault)["before"] for fault in ("f1", "f2"))
-    assert (first["log t/0 1"][1], first["log t/0 2"][1], "log t/0 3" in first) == (9, 5, False)
+    assert first["log t/0 1"][1] == 9
+    assert first["log t/0 2"][1] == 5
+    assert "log t/0 3" not in first
     assert [key for key in (*second, *recording.values) if key.startswith(("log ", "group "))] == []
 
 
@@ -44,7 +46,8 @@ def test_a_replay_does_not_start_with_the_gap_and_the_truncation_of_an_earlier_f
     values.apply(truncation(0))
     values.replace({**sample(10, {1: 5}), "producers": {"p": {"longest_gap": {"fault": "f1"}}}}, t_ns(10))
     before = values.at_fault(t_ns(20)).values
-    assert (before["producer p"], "truncated t/0 1" in before) == ({"longest_gap": None}, False)
+    assert before["producer p"] == {"longest_gap": None}
+    assert "truncated t/0 1" not in before
 
 
 def test_a_member_keeps_its_letter_and_a_new_member_does_not_inherit_one():

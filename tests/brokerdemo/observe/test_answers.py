@@ -124,7 +124,8 @@ def test_a_scenario_reports_the_worst_run():
     harmless, harmful = killed_leader(), killed_leader()
     lose_records(harmful, 90, 10, 19)
     (run, lost), _outage = answers.worst_of({1: [harmless.report()], 2: [harmful.report()]})
-    assert (run, lost.records) == (2, 10)
+    assert run == 2
+    assert lost.records == 10
 
 
 def test_a_group_is_named_with_its_new_coordinator():

@@ -128,7 +128,9 @@ def test_a_fault_of_the_coordination_server_is_drawn_as_a_list() -> None:
 
 def test_a_very_long_list_keeps_its_beginning_and_its_end() -> None:
     lines = lines_of([{"t_ns": number, "fault": "", "text": str(number)} for number in range(ROWS_MAX + 20)], 0)
-    assert (len(lines), lines[0].text, lines[-1].text) == (ROWS_MAX + 1, "0", str(ROWS_MAX + 19))
+    assert len(lines) == ROWS_MAX + 1
+    assert lines[0].text == "0"
+    assert lines[-1].text == str(ROWS_MAX + 19)
     assert lines[ROWS_MAX // 2].text.startswith("(20 more changes")
 
 

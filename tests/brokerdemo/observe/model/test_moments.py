@@ -140,7 +140,8 @@ def test_a_second_outage_of_a_lasting_fault_changes_the_metric_but_not_the_momen
     assert "writes are delayed" in log.text()
     assert isinstance(of_moments(log.report())["writable_ms"], str)
     log.resume_writes(13_000)
-    assert (log.moments()[0], of_moments(log.report())["writable_ms"]) == (1_400, 13_000)
+    assert log.moments()[0] == 1_400
+    assert of_moments(log.report())["writable_ms"] == 13_000
     assert "all partitions acknowledged writes within 1 s again at +13.0 s" in log.text()
 
 
@@ -166,7 +167,8 @@ def test_a_short_pause_is_an_outage_without_a_failover() -> None:
     log.inject(0, "pause", 2)
     log.heal(300, "f1")
     log.check(350)
-    assert ("recovered in 300 ms" in log.text(), "DETECTED" in log.text()) == (True, False)
+    assert "recovered in 300 ms" in log.text()
+    assert "DETECTED" not in log.text()
 
 
 def test_a_fenced_follower_keeps_copying_unless_it_has_missed_an_election() -> None:
@@ -201,10 +203,14 @@ def test_a_lasting_fault_is_not_credited_with_the_failover_of_a_kill(kind: str, 
     log.fail_over(500, 1, leader=2, isr=[2, 3])
     log.check(600)
     first, second = log.report("f1"), log.report("f2")
-    assert (first["detected_by"], set(first["stages_ms"].values()), first["moved"]) == (None, {None}, [])
-    assert (first["next_fault"], first["moments"]["shared_with"]["writable"]) == ({"fault": "f2", "ms": 500}, ["f2"])
+    assert first["detected_by"] is None
+    assert set(first["stages_ms"].values()) == {None}
+    assert first["moved"] == []
+    assert first["next_fault"] == {"fault": "f2", "ms": 500}
+    assert first["moments"]["shared_with"]["writable"] == ["f2"]
     assert "the last outage ended at +530 ms (overlapping faults: f1, f2)" in log.text("f1")
-    assert (second["detected_by"], second["stages_ms"]["serving"]) == ("certificate", 30)
+    assert second["detected_by"] == "certificate"
+    assert second["stages_ms"]["serving"] == 30
     assert log.captions("f1").splitlines()[-1].startswith("Broker 1 is killed.")
 
 
@@ -214,7 +220,8 @@ def test_a_paused_broker_that_is_killed_shares_only_the_new_leaders() -> None:
     log.fail_over(500, 1, leader=2, isr=[2, 3])
     log.check(600)
     report = log.report("f1")
-    assert (report["recovered"], report["detected_by"]) == (True, None)
+    assert report["recovered"] is True
+    assert report["detected_by"] is None
     assert list(report["stages_ms"].values()) == [None, None, None, 530, None]
     assert "+500 ms  f2  broker 1 is killed" in log.text("f1")
 
@@ -227,7 +234,8 @@ def test_overlapping_faults_get_no_chart_but_a_program_keeps_the_stages_that_are
     log.elect(1_410, 2, [2, 3])
     log.check(1_500)
     assert "DETECTED" not in log.text("f1")
-    assert (log.report("f1")["detected_by"], of_fault(log.report("f1"))["detect_ms"]) == ("session_timeout", 1_400)
+    assert log.report("f1")["detected_by"] == "session_timeout"
+    assert of_fault(log.report("f1"))["detect_ms"] == 1_400
 
 
 def test_a_moment_never_changes() -> None:
@@ -241,7 +249,8 @@ def test_a_moment_never_changes() -> None:
     log.heal(9_000, "f1")
     log.set_isr(9_100, [1, 2])
     log.check(9_200)
-    assert (log.moments("f1")[0], log.moments("f2")[0]) == (3_000, 1_100)
+    assert log.moments("f1")[0] == 3_000
+    assert log.moments("f2")[0] == 1_100
     assert log.report("f1")["moments"]["outages"] == []
 
 
@@ -250,7 +259,8 @@ def test_a_recovery_just_before_the_next_fault_is_not_shared() -> None:
     log.fail_over(0, 1, leader=2, isr=[2, 3])
     log.fail_over(40, 2, leader=3, isr=[3])
     log.check(120)
-    assert (log.moments("f1")[0], log.moments("f2")[0]) == (30, None)
+    assert log.moments("f1")[0] == 30
+    assert log.moments("f2")[0] is None
 
 
 def test_a_later_check_does_not_give_a_fault_the_wait_of_the_next() -> None:
@@ -268,7 +278,8 @@ def test_the_shutdown_is_no_part_of_a_recovery() -> None:
     log.add(100, "cluster_stopping", reason="down")
     log.add(110, "broker_stopping", 1)
     log.lose(120, 1, "goodbye")
-    assert (log.report()["detected_by"], log.report()["moments"]["outages"]) == (None, [])
+    assert log.report()["detected_by"] is None
+    assert log.report()["moments"]["outages"] == []
 
 
 def test_the_work_for_an_event_does_not_grow_while_a_replica_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -391,7 +402,8 @@ def paused_controller_that_succeeds_itself() -> Log:
 
 def test_the_time_without_any_broker_is_not_counted_as_an_election() -> None:
     log = paused_controller_that_succeeds_itself()
-    assert (log.report()["awaited_broker"], "CONTROLLER" in log.text()) == (["controller"], False)
+    assert log.report()["awaited_broker"] == ["controller"]
+    assert "CONTROLLER" not in log.text()
 
 
 def test_the_replay_continues_after_a_return_until_clients_can_write() -> None:
@@ -405,7 +417,8 @@ def test_the_pause_of_a_broker_that_was_lost_before_is_not_waited_for() -> None:
     log.lose(1_400, 1, "session_timeout")
     log.elect(1_410, 2, [2])
     assert log.model.fault("f2").settled
-    assert (log.report("f1")["recovered"], log.report("f1")["stages_ms"]["detected"]) == (True, 1_400)
+    assert log.report("f1")["recovered"] is True
+    assert log.report("f1")["stages_ms"]["detected"] == 1_400
 
 
 def test_a_healed_cut_is_over_and_its_lines_fit() -> None:

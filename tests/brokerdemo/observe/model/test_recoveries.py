@@ -79,7 +79,8 @@ def test_a_deletion_of_master_counts_from_the_vacancy_that_preceded_the_old_cont
     injected, *effects = load("kill_controller")
     next(event for event in effects if event["event"] == "controller_elected")["vacant_ms"] = 7.5
     report = deletion_reported_after(effects, injected, "/master").report()
-    assert (report["stages_ms"]["detected"], report["stages_ms"]["serving"]) == (0, 7.5)
+    assert report["stages_ms"]["detected"] == 0
+    assert report["stages_ms"]["serving"] == 7.5
     assert "recovered in 7.5 ms" in " ".join(drawn(report))
 
 
@@ -121,7 +122,8 @@ def test_controller_election_has_a_duration_without_a_certificate() -> None:
     for event in events:
         timeline.feed(event)
     stages = timeline.report()["stages_ms"]
-    assert (stages["detected"], stages["controller"]) == (1364.162, 1371.662)
+    assert stages["detected"] == 1364.162
+    assert stages["controller"] == 1371.662
 
 
 def test_a_pause_without_a_failover() -> None:
@@ -140,7 +142,9 @@ def test_a_broker_that_hands_over_is_replaced_before_it_leaves() -> None:
     assert not timeline.recovered  # the broker is still running
     timeline.feed({**lost, "t_ns": injected["t_ns"] + 4_000_000_000})
     stages = timeline.report()["stages_ms"]
-    assert (stages["detected"], stages["reassigned"], stages["serving"]) == (18.576, 18.576, 25.116)
+    assert stages["detected"] == 18.576
+    assert stages["reassigned"] == 18.576
+    assert stages["serving"] == 25.116
 
 
 def stop_of_the_controller(**cause: Any) -> dict[str, Any]:
@@ -225,7 +229,8 @@ def test_a_slow_link_does_not_take_the_failover_of_a_broker_that_was_stopping(is
     log.elect(50, 2, [2, 3])
     log.lose(100, 1, by="goodbye")
     report = log.report()
-    assert (report["detected_by"], set(report["stages_ms"].values())) == (None, {None})
+    assert report["detected_by"] is None
+    assert set(report["stages_ms"].values()) == {None}
 
 
 def test_a_detection_keeps_its_time_when_a_fenced_controller_reports_the_loss_later() -> None:
@@ -239,7 +244,8 @@ def test_a_detection_keeps_its_time_when_a_fenced_controller_reports_the_loss_la
     log.lose(9_010, 1)
     log.elect(9_020, 2, [2, 3])
     stages = log.report()["stages_ms"]
-    assert (stages["detected"], stages["serving"]) == (40, 9_030)
+    assert stages["detected"] == 40
+    assert stages["serving"] == 9_030
 
 
 def detection_and_election(log: Log) -> tuple[float | None, float | None]:
@@ -366,7 +372,9 @@ def test_replica_moves_are_reported() -> None:
     finished = {"event": "replica_moves_finished", "at_s": 11}
     assert second_act()["replica_moves"]["due_ms"] == 10_014
     moved = second_act(planned, {**finished, "partitions": ["demo/0"]})["replica_moves"]
-    assert (moved["moves"], moved["started_ms"], moved["finished_ms"]) == (3, 10_500, None)
+    assert moved["moves"] == 3
+    assert moved["started_ms"] == 10_500
+    assert moved["finished_ms"] is None
     moved = second_act(planned, {**finished, "partitions": ["demo/0", "demo/1"]})["replica_moves"]
     assert moved["finished_ms"] == 11_000
 
@@ -382,11 +390,14 @@ def test_the_report_says_when_an_offline_partition_was_served_again() -> None:
     served = [event for event in events[1:] if event["event"] == "leader_started" and event["topic"] == "demo"]
     for event in without_leaders(events[1:]):
         timeline.feed(event)
-    assert (timeline.settled, timeline.recovered) == (True, False)
+    assert timeline.settled is True
+    assert timeline.recovered is False
     for event in served:
         timeline.feed({**event, "t_ns": events[0]["t_ns"] + 7 * SECOND, "leader_epoch": 99, "seq": 10_000})
     report = timeline.report()
-    assert (report["recovered"], report["offline"], report["stages_ms"]["serving"]) == (True, [], 7_000)
+    assert report["recovered"] is True
+    assert report["offline"] == []
+    assert report["stages_ms"]["serving"] == 7_000
 
 
 def test_a_broker_without_partitions() -> None:
