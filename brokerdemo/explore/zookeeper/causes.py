@@ -2,127 +2,189 @@
 
 A pattern of requests is not enough, because a correct program shows most of them too. Each cause also needs its
 consequence: the znode is still there, the value was changed twice, or the program acted on what it knew before.
+
+Each rule returns the sentence for its cause, or an empty string if it does not apply.
 """
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import State
 from brokerdemo.explore.zookeeper.observations import ZooKeeperObservations
+from brokerdemo.explore.zookeeper.repeated_writes import harm_of_repeat
 from brokerdemo.explore.zookeeper.tree import parent_pattern, pattern
 from brokerdemo.harness.zookeeper.history import Call
-from brokerdemo.harness.zookeeper.points import name_and_path
+from brokerdemo.harness.zookeeper.points import ZooKeeperPoint, name_and_path
 from brokerdemo.judge.verdict import Evidence
 from brokerdemo.kafka.request_faults import SIGNALS_CLIENT, Action, Point
 
-_STORE_AN_ID = "store an id of the change with the value, and look for it before a retry"
-_CLAIM_FIRST = (
-    "which is how kazoo's Queue loses an item; "
-    "claim the znode with an ephemeral one, and delete it when the work is done"
-)
+
+@dataclass(frozen=True, slots=True)
+class _Failure:
+    """A failed run in which a ZooKeeper fault was triggered."""
+
+    run: Run
+    evidence: Evidence
+    point: ZooKeeperPoint
+    struck: Call
+    """The request that triggered the fault."""
+
+    @property
+    def later_calls(self) -> list[Call]:
+        """The requests of instance 1 that got a reply after the fault, in the order in which it sent them."""
+        zookeeper = self.run.zookeeper
+        after_fault = (call for call, t_ns in zookeeper.times_ns.items() if t_ns > zookeeper.fault_ns)
+        return [call for call in after_fault if call.error is not None]
+
+    @property
+    def retries(self) -> list[Call]:
+        """The `later_calls` that are of the same kind as `struck`."""
+        return [call for call in self.later_calls if _kind(call) == _kind(self.struck)]
+
+    @property
+    def is_back_at_work(self) -> bool:
+        """True if the program has finished and, if it is a service, has as many ephemeral znodes as in a clean run."""
+        zookeeper = self.run.zookeeper
+        has_vacant_role = not zookeeper.is_finite and bool(zookeeper.differences.vacant)
+        return self.evidence.is_finished and not has_vacant_role
 
 
 def classic_cause(run: Run, evidence: Evidence) -> str:
     """Return a sentence that explains a failed run, or an empty string."""
-    zookeeper = run.zookeeper
     if run.state is State.NOT_TAKEN_OVER:
         return "no other instance takes over when the owner of an ephemeral znode dies; watch the znode, and try again"
-    if zookeeper.point is None or zookeeper.struck is None:
+    if run.zookeeper.point is None or run.zookeeper.struck is None:
         return ""
-    later = [call for call, t_ns in zookeeper.times_ns.items() if t_ns > zookeeper.fault_ns and call.error is not None]
-    if zookeeper.point.action is Action.DROP:
-        return _after_connection_loss(run, zookeeper.struck, later, evidence)
-    if evidence.has_crashed or len(run.instances[FIRST].starts_ns) > 1:
-        return _after_restart(zookeeper, evidence)
-    if zookeeper.point.action is Action.DELAY:
-        return ""
-    return _after_expiry(zookeeper, later, evidence)
+    failure = _Failure(run, evidence, run.zookeeper.point, run.zookeeper.struck)
+    for rule in _rules_for(failure):
+        if cause := rule(failure):
+            return cause
+    return ""
 
 
-def _after_connection_loss(run: Run, struck: Call, later: list[Call], evidence: Evidence) -> str:
-    zookeeper, point = run.zookeeper, run.zookeeper.point
-    assert point is not None
-    repeats = [call for call in later if _kind(call) == _kind(struck)]
-    if repeats and point.after:
-        effect = _effect_of_repeat(zookeeper, struck, later[later.index(repeats[0]) :], evidence)
-        if effect:
-            return f"{point.request} {point.path} was repeated after its reply was lost: {effect}"
-    if run.gave_up and run.crashes[-1].instance == FIRST and not later:
+def _rules_for(failure: _Failure) -> Sequence[Callable[[_Failure], str]]:
+    """Return the rules to try, in order, by what instance 1 has lost: its connection, its process or its session."""
+    if failure.point.action is Action.DROP:
+        return _repeated_a_write, _exited_at_connection_loss, _did_not_retry_a_write
+    was_restarted = len(failure.run.instances[FIRST].starts_ns) > 1
+    if failure.evidence.has_crashed or was_restarted:
+        return (_did_not_repair_half_done_work,)
+    if failure.point.action is Action.DELAY:
+        return ()  # it has lost none of them
+    if failure.is_back_at_work:
+        return (_acted_as_owner_after_expiry,)
+    return _did_not_register_again, _fell_silent_after_expiry
+
+
+# --- after a connection loss
+
+
+def _repeated_a_write(failure: _Failure) -> str:
+    """Blame the retry of a write that had taken effect. `repeated_writes.py` has the harms, with examples."""
+    point, later_calls = failure.point, failure.later_calls
+    if not point.after or not failure.retries:
+        return ""
+    repeat = failure.retries[0]
+    following = later_calls[later_calls.index(repeat) + 1 :]
+    harm = harm_of_repeat(failure.run.zookeeper, repeat, following, failure.evidence)
+    return f"{point.request} {point.path} was repeated after its reply was lost: {harm}" if harm else ""
+
+
+def _exited_at_connection_loss(failure: _Failure) -> str:
+    """Blame an exit of instance 1 that came before it had completed another request.
+
+    Example: `get /n` fails with ConnectionLoss, and the program exits with 1. If it had repeated the request first, its
+    exit could have any reason.
+    """
+    run = failure.run
+    has_exited = run.gave_up and run.crashes[-1].instance == FIRST
+    if has_exited and not failure.later_calls:
         return "the program exits at a connection loss, although its session is alive; retry the request"
-    if struck.is_write and not point.after and not repeats and not evidence.has_crashed:
-        has_stand_in = any(_kind(call) == _kind(struck) and call.error == "" for call in _all_calls(zookeeper))
-        if not has_stand_in:
-            return f"{point.request} {point.path} was lost with its connection, and was not retried"
     return ""
 
 
-def _effect_of_repeat(run: ZooKeeperObservations, struck: Call, calls: list[Call], evidence: Evidence) -> str:
-    """Describe the harm that the first of `calls` has done by repeating `struck`, or return an empty string."""
-    repeat, *following = calls
-    if struck.is_multi or not struck.is_write:
+def _did_not_retry_a_write(failure: _Failure) -> str:
+    """Blame a write that never reached the server, if the program went on as if it had.
+
+    Example: `set /n` is lost with its connection. The program reconnects, and continues with `set /other`.
+    """
+    point, struck = failure.point, failure.struck
+    was_write_lost = struck.is_write and not point.after
+    if not was_write_lost or failure.retries or failure.evidence.has_crashed:
         return ""
-    original, again = struck.operations[0], repeat.operations[0]
-    uses = [one for call in following for one in call.operations if one.path == original.path]
-    is_same_znode = again.path == original.path
-    if original.verb == "create" and original.sequence and not repeat.error:
-        is_removed = any({original.path, again.path} & {*call.paths("delete")} for call in _all_calls(run))
-        if not is_removed or (original.ephemeral and original.path in {znode.path for znode in run.tree}):
-            return "it created a second sequential znode; before a retry, look for the first by a unique id in its name"
-    elif original.verb == "create" and repeat.error == "NodeExists" and is_same_znode:
-        # A program that wrongly concludes that another instance owns the znode only watches it or retries the create.
-        if all(one.watch or one.verb == "create" for one in uses) and (original.ephemeral or evidence.has_crashed):
-            return (
-                "it failed with NodeExists, although the znode is the program's own; compare the znode's "
-                "ephemeralOwner or its data with your own"
-            )
-    elif original.verb == "set" and is_same_znode:
-        if not repeat.error and again.value != original.value and evidence.is_finished:
-            return f"the change was applied twice, as kazoo's Counter does; {_STORE_AN_ID}"
-        is_set_again = any(one.verb == "set" and one.value != original.value for one in uses)
-        if repeat.error == "BadVersion" and (is_set_again or not uses):
-            return f"it failed with BadVersion because of the program's own write; {_STORE_AN_ID}"
-    elif original.verb == "delete" and evidence.is_finished and _is_queue_item(run, original.path):
-        if repeat.error == "NoNode" and is_same_znode:
-            return f"it failed with NoNode because of the program's own delete, {_CLAIM_FIRST}"
-        if not repeat.error:
-            return f"it deleted another znode, {_CLAIM_FIRST}"
-    return ""
+    # An earlier request, or that of another instance, may have done the same work.
+    if any(_kind(call) == _kind(struck) and call.error == "" for call in failure.run.zookeeper.calls):
+        return ""
+    return f"{point.request} {point.path} was lost with its connection, and was not retried"
 
 
-def _is_queue_item(run: ZooKeeperObservations, path: str) -> bool:
-    """Return whether a znode is persistent and has been read, unlike that of a lock."""
-    operations = [one for call in _all_calls(run) for one in call.operations if one.path == path]
-    return any(one.verb == "get" for one in operations) and not any(one.ephemeral for one in operations)
+# --- after a restart
 
 
-def _after_restart(run: ZooKeeperObservations, evidence: Evidence) -> str:
-    """Return the cause if a write before the crash has taken effect, and a znode that should follow it is missing."""
-    has_written = any(
-        call.is_write and call.error == "" and run.times_ns[call] <= run.fault_ns for call in run.times_ns
-    )
-    if has_written and run.differences.missing and not evidence.has_crashed:
+def _did_not_repair_half_done_work(failure: _Failure) -> str:
+    """Blame a restart that saw the first step of its work done, and skipped the second.
+
+    Example: the program creates `/a` and then `/b`, and is killed in between. Its next process finds `/a`, and never
+    creates `/b`.
+    """
+    zookeeper = failure.run.zookeeper
+    if failure.evidence.has_crashed:
+        return ""  # the crash explains the missing znodes
+    before_fault = (call for call, t_ns in zookeeper.times_ns.items() if t_ns <= zookeeper.fault_ns)
+    has_done_first_step = any(call.is_write and call.error == "" for call in before_fault)
+    if has_done_first_step and zookeeper.differences.missing:
         return "the restart did not repair a crash between two steps; use one multi, or make them safe to repeat"
     return ""
 
 
-def _after_expiry(run: ZooKeeperObservations, later: list[Call], evidence: Evidence) -> str:
-    is_vacant = not run.is_finite and bool(run.differences.vacant)
-    if evidence.is_finished and not is_vacant:
-        if run.ephemerals and run.has_acted_unaware:
-            return (
-                f"{FIRST} went on as the owner of {pattern(run.ephemerals[-1])} after its session had expired; "
-                "no check before a write prevents that, so let the resource reject a stale fencing token"
-            )
+# --- after the expiry of a session
+
+
+def _acted_as_owner_after_expiry(failure: _Failure) -> str:
+    """Blame a write outside ZooKeeper by an instance that had lost its lock or its leadership without knowing it.
+
+    Example: the owner of `/m` is paused until its session expires. It resumes, and writes a file before it reconnects.
+    """
+    zookeeper = failure.run.zookeeper
+    if not zookeeper.ephemerals or not zookeeper.has_acted_unaware:
         return ""
-    created = {parent_pattern(one.path) for call in later for one in call.requested if one.ephemeral}
-    present = {znode.path for znode in run.tree}
-    if gone := [path for path in run.ephemerals if parent_pattern(path) not in created and path not in present]:
-        return (
-            f"the expiry deleted {pattern(gone[-1])}, and {FIRST} did not create it again; "
-            "after an expiry, register again or exit"
-        )
-    if not evidence.is_finished and not later and FIRST not in run.exited:
-        return f"{FIRST} sent no request after the expiry, which ends all watches; start a new session, or exit"
-    return ""
+    return (
+        f"{FIRST} went on as the owner of {pattern(zookeeper.ephemerals[-1])} after its session had expired; "
+        "no check before a write prevents that, so let the resource reject a stale fencing token"
+    )
+
+
+def _did_not_register_again(failure: _Failure) -> str:
+    """Blame an ephemeral znode that the expiry has deleted, and that nobody has created again.
+
+    Example: a worker creates `/m` only when it starts. Its client opens a new session, in which it only reads. An
+    attempt to create any ephemeral sibling counts as a registration, because the name may differ in each session.
+    """
+    zookeeper = failure.run.zookeeper
+    requested = (operation for call in failure.later_calls for operation in call.requested)
+    registered_under = {parent_pattern(operation.path) for operation in requested if operation.ephemeral}
+    present = {znode.path for znode in zookeeper.tree}
+    gone = [path for path in zookeeper.ephemerals if path not in present]
+    forgotten = [path for path in gone if parent_pattern(path) not in registered_under]
+    if not forgotten:
+        return ""
+    return (
+        f"the expiry deleted {pattern(forgotten[-1])}, and {FIRST} did not create it again; "
+        "after an expiry, register again or exit"
+    )
+
+
+def _fell_silent_after_expiry(failure: _Failure) -> str:
+    """Blame an instance that keeps running, and still waits for a watch of its expired session.
+
+    Example: its session expires at `exists /a`, and it never sends another request.
+    """
+    has_exited = FIRST in failure.run.zookeeper.exited
+    if failure.evidence.is_finished or failure.later_calls or has_exited:
+        return ""
+    return f"{FIRST} sent no request after the expiry, which ends all watches; start a new session, or exit"
 
 
 def may_be_harmless(point: Point, run: ZooKeeperObservations, evidence: Evidence) -> bool:
@@ -133,13 +195,11 @@ def may_be_harmless(point: Point, run: ZooKeeperObservations, evidence: Evidence
     is_interrupted = point.is_lasting or point.action in SIGNALS_CLIENT
     if not is_interrupted or evidence.failures != ["changed"] or run.misuses:
         return False
+    # `changed` also counts missing znodes and wrong records, which are never harmless.
     return evidence.changed == len(run.differences.unexpected)
 
 
-def _all_calls(run: ZooKeeperObservations) -> list[Call]:
-    return [call for name in run.plan.names for call in run.history.calls[name]]
-
-
 def _kind(call: Call) -> tuple[str, str]:
+    """Return what a request has in common with its retry, such as `("delete", "/q/*")`."""
     name, path = name_and_path(call)
     return name, pattern(path)

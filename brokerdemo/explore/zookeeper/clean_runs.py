@@ -32,10 +32,13 @@ class ZooKeeperCleanRuns:
         The clean runs differ in which instance wins a contested znode, so that the requests of both roles are seen.
         """
         run = ZooKeeperObservations(plan, self.baseline, self.tree)
+        may_second_win = plan.instances > 1 and not self.needs_first_ahead
         if isinstance(point, ZooKeeperPoint):
-            run.point, run.winner = point, winner_for(point, self.runs)
-        elif sample in (1, SLOW_SAMPLE) and plan.instances > 1 and not self.needs_first_ahead:
-            run.winner, run.is_first_slow = plan.names[1], sample == SLOW_SAMPLE
+            run.point = point
+            run.winner = winner_for(point, self.runs)
+        elif may_second_win and sample in (1, SLOW_SAMPLE):
+            run.winner = plan.names[1]
+            run.is_first_slow = sample == SLOW_SAMPLE
         return run
 
     def learn(self, run: ZooKeeperObservations, *, has_failed: bool, check_failed: bool) -> bool:
@@ -59,7 +62,7 @@ class ZooKeeperCleanRuns:
         of a service failed while the service was running, all further runs stop the service before the check.
         """
         if self.runs:
-            return False
+            return False  # earlier clean runs have passed under the current conditions
         if failed.winner != FIRST:
             self.needs_first_ahead = True
             return True
@@ -70,6 +73,7 @@ class ZooKeeperCleanRuns:
         return False
 
     def add(self, *runs: ZooKeeperObservations) -> None:
+        """Add clean runs to the samples, and find out again what their trees have in common."""
         self.runs += runs
         if self.baseline.is_known:
             trees = [run.tree for run in self.runs]
@@ -77,6 +81,7 @@ class ZooKeeperCleanRuns:
 
     @property
     def notes(self) -> list[str]:
+        """What the user should know about the way in which the instances are run."""
         notes = []
         if self.tree and self.baseline.exits < self.runs[0].plan.instances:
             notes.append("the program does not exit, so a run ends when it has settled")

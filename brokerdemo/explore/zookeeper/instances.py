@@ -48,6 +48,7 @@ class Instances:
         self._interference = Interference(run.zookeeper, self._proxy, self.programs[FIRST], nursery, evict)
         self._connections: set[object] = set()
         self._connected_ns: dict[int, int] = {}
+        """When each session last had a connection, or a reason to lack one."""
 
     def access(self, name: str, number: int = 1) -> tuple[str, dict[str, str]]:
         """Return the connect string and the environment variables of an instance, or of another command of the run."""
@@ -56,6 +57,7 @@ class Instances:
         return address, {CONNECT_VARIABLE: variable, INSTANCE_VARIABLE: str(number)}
 
     def _note_connections(self) -> None:
+        """Tell the run which sessions have a connection. The proxy calls this after each change."""
         zookeeper, sessions = self._run.zookeeper, self._history.sessions
         established = {connection for connection in self._proxy.connections if connection.session in sessions}
         for connection in established - self._connections:
@@ -64,6 +66,7 @@ class Instances:
         zookeeper.connected = {connection.session for connection in established}
 
     async def expire_abandoned_sessions(self) -> None:
+        """Expire each session that has had no connection for `ABANDONED_NS`, as its timeout would."""
         run, now_ns = self._run, time.monotonic_ns()
         connected = {connection.session for connection in self._proxy.connections}
         may_reconnect = run.state in (State.IN_FAULT, State.RECOVERING) and not run.zookeeper.has_reconnected
@@ -86,5 +89,6 @@ class Instances:
             await self.close_sessions(name)
 
     async def close_sessions(self, name: str) -> None:
+        """End the sessions of a process that has exited, so that nobody waits for their timeout."""
         for session_id in self._history.sessions_of(name):
             await self._proxy.close_session(session_id)

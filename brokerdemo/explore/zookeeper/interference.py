@@ -15,6 +15,7 @@ import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -43,6 +44,8 @@ _POLL_S = 0.01
 
 
 class Interference:
+    """Installs the hooks in `proxy`. `first` is instance 1, and `evict` removes it from its Kafka groups."""
+
     def __init__(
         self,
         run: ZooKeeperObservations,
@@ -58,27 +61,43 @@ class Interference:
         self._evict = evict
         self._trigger = Trigger(run.point) if run.point else None
         self._claims = defaultdict[str, set[object]](set)
+        """The kinds of claim that each instance has made."""
         self._first_sent_ns = defaultdict[str, dict[object, int]](dict)
         """When each instance first sent each kind of request."""
         proxy.before_request, proxy.before_reply = self._before_request, self._before_reply
         proxy.after_reply = self._after_reply
 
     async def _before_request(self, call: Call) -> None:
+        """Hold a request until it is its instance's turn, and inject a fault that comes before it takes effect."""
         run, name = self._run, call.program
         if name not in run.plan.names:
-            return
+            return  # it is a request of the setup, the feed command or the check
         run.requested(call, time.monotonic_ns())
-        is_first = not self._first_sent_ns[name]
+        is_first_request = not self._first_sent_ns[name]
         self._first_sent_ns[name].setdefault(_kind(call), time.monotonic_ns())
-        if is_first and name != run.winner:
-            await self._let_run(
-                [run.winner], lambda winner: run.struck or (self._claims[winner] and not run.is_first_slow)
-            )
-        if name != run.winner and self._is_new_claim(call):
-            await self._let_run([run.winner], lambda winner: run.struck or _kind(call) in self._claims[winner])
-        await self._inject(call, after=False)
+        if name != run.winner:
+            if is_first_request:
+                await self._let_run([run.winner], self._has_had_head_start)
+            if self._is_new_claim(call):
+                await self._let_run([run.winner], partial(self._has_had_turn_to_claim, call))
+        if self._triggers_fault(call, after=False):
+            await self._inject(call)
+
+    def _has_had_head_start(self, winner: str) -> bool:
+        """Return whether the other instances may begin: the winner has made a claim, or the fault has come.
+
+        In the clean run with a long head start, they wait until the winner has nothing new to do.
+        """
+        if self._run.struck:
+            return True
+        return bool(self._claims[winner]) and not self._run.is_first_slow
+
+    def _has_had_turn_to_claim(self, claim: Call, name: str) -> bool:
+        """Return whether an instance has made the same claim. From the fault on, no order is enforced."""
+        return self._run.struck is not None or _kind(claim) in self._claims[name]
 
     async def _before_reply(self, call: Call) -> None:
+        """Hold the reply to the winner's claim until the others have lost, and inject a fault that hits a reply."""
         run, name = self._run, call.program
         if name not in run.plan.names:
             return
@@ -86,17 +105,21 @@ class Interference:
         if self._is_new_claim(call) and call.error != "NoNode":  # the claim is repeated once its parent exists
             self._claims[name].add(_kind(call))
             if name == run.winner and not run.is_first_slow:
-                await self._let_run(run.plan.names, lambda other: run.struck or _kind(call) in self._claims[other])
-        await self._inject(call, after=True)
+                await self._let_run(run.plan.names, partial(self._has_had_turn_to_claim, call))
+        if self._triggers_fault(call, after=True):
+            await self._inject(call)
 
     async def _after_reply(self, call: Call) -> None:
+        """Begin a pause, once the reply to the request that has triggered it is on its way."""
         if call is self._run.struck and (point := self._run.point) and point.action is Action.PAUSE_CLIENT:
             self._nursery.start_soon(self._pause, point)
 
     def _is_new_claim(self, call: Call) -> bool:
-        is_claim = call.is_write
+        """Return whether a request is a claim, of a kind that its instance has not made before."""
         if self._run.baseline.has_ephemerals:
-            is_claim = any(one.ephemeral for one in call.requested)
+            is_claim = any(operation.ephemeral for operation in call.requested)
+        else:
+            is_claim = call.is_write
         return is_claim and _kind(call) not in self._claims[call.program]
 
     async def _let_run(self, names: Iterable[str], is_done: Callable[[str], object]) -> None:
@@ -105,28 +128,37 @@ class Interference:
         turn_ns = 3 * TURN_NS if run.is_first_slow else TURN_NS
 
         def is_busy(name: str, now_ns: int) -> bool:
-            turn_ends_ns = max(began_ns, *self._first_sent_ns[name].values(), 0) + turn_ns
-            is_starting = name in run.starting_ns and run.is_starting(now_ns)
-            return name not in run.exited and not is_done(name) and (is_starting or now_ns < turn_ends_ns)
+            if name in run.exited or is_done(name):
+                return False
+            if name in run.starting_ns and run.is_starting(now_ns):
+                return True  # its turn begins with its first request
+            last_new_request_ns = max(began_ns, *self._first_sent_ns[name].values(), 0)
+            return now_ns < last_new_request_ns + turn_ns
 
         await _wait_while(lambda now_ns: any(is_busy(name, now_ns) for name in names), run.plan.within_ns)
 
-    async def _inject(self, call: Call, *, after: bool) -> None:
-        run = self._run
+    def _triggers_fault(self, call: Call, *, after: bool) -> bool:
+        """Count a request of instance 1, before or `after` it takes effect, and return whether the fault is due."""
         if call.program != FIRST:
-            return
-        run.times_ns[call] = time.monotonic_ns()
-        if self._trigger is None or not self._trigger.fires(call, after=after):
-            return
-        point = self._trigger.point
+            return False
+        self._run.times_ns[call] = time.monotonic_ns()
+        return self._trigger is not None and self._trigger.fires(call, after=after)
+
+    async def _inject(self, call: Call) -> None:
+        """Carry out the fault at a request. Raises Lose if the request or its reply is not to be delivered."""
+        run, point = self._run, self._run.point
+        assert point is not None
         run.triggered(call, time.monotonic_ns())
-        if point.action is Action.PAUSE_CLIENT:
+        if point.action is Action.PAUSE_CLIENT:  # `_after_reply` does the rest
             if not point.ms:
                 self._first.send_signal(signal.SIGSTOP)  # the reply then waits in its socket
             return
-        ends = (SERVER, FIRST) if after else (FIRST, SERVER)
-        text = f"FAULT: {point.effect}" if after else f"FAULT: {call.step.text}: {point.effect}"
-        run.history.steps.append(Step(*ends, text, is_fault=True, is_lost=point.action is not Action.DELAY))
+        is_lost = point.action is not Action.DELAY
+        if point.after:
+            arrow = Step(SERVER, FIRST, f"FAULT: {point.effect}", is_fault=True, is_lost=is_lost)
+        else:
+            arrow = Step(FIRST, SERVER, f"FAULT: {call.step.text}: {point.effect}", is_fault=True, is_lost=is_lost)
+        run.history.steps.append(arrow)
         with trio.CancelScope(shield=True):  # the connection may end first
             if point.action is Action.DROP:
                 # Let the other instances act before instance 1 can retry its request.
@@ -138,22 +170,24 @@ class Interference:
                 if point.action is Action.KILL_CLIENT:
                     await self._first.kill()
         run.fault_ended(time.monotonic_ns())
-        if point.action is not Action.DELAY:
+        if is_lost:
             raise Lose
 
     async def _let_work(self, work_ns: int) -> None:
         """Let instance 1 run for `work_ns`. On a busy machine, wait until it has had the CPU to act on its reply."""
-        due_ns, (_, before_ns) = time.monotonic_ns() + work_ns, _scheduling(self._first.pid)
+        due_ns = time.monotonic_ns() + work_ns
+        _, cpu_before_ns = _scheduling(self._first.pid)
         await trio.sleep(max(0, due_ns - time.monotonic_ns()) / NS_PER_S)
 
         def is_starved(_now_ns: int) -> bool:
             is_runnable, cpu_ns = _scheduling(self._first.pid)
-            return is_runnable and cpu_ns < before_ns + work_ns // 2
+            return is_runnable and cpu_ns < cpu_before_ns + work_ns // 2
 
         await _wait_while(is_starved, TURN_NS)
         self._run.is_mistimed = time.monotonic_ns() > due_ns + work_ns // 2
 
     async def _pause(self, point: ZooKeeperPoint) -> None:
+        """Pause instance 1 and end its sessions, let the others take over, and let it resume before it knows."""
         run = self._run
         if point.ms:
             await self._let_work(point.ms * NS_PER_MS)
@@ -165,15 +199,7 @@ class Interference:
                 await isolation.enter_async_context(self._proxy.isolated(session_id))
                 await self._proxy.close_session(session_id)
             await self._evict()
-            paused_ns = time.monotonic_ns()
-
-            def are_others_busy(now_ns: int) -> bool:
-                active_ns = max(run.progress_ns.values(), default=0)
-                idle_from_ns = max(active_ns, paused_ns)
-                if active_ns <= paused_ns and run.ephemerals:
-                    idle_from_ns += TAKEOVER_NS
-                is_busy = now_ns < idle_from_ns + run.quiet_ns or run.is_starting(now_ns)
-                return is_busy and not run.exited.issuperset(run.plan.names[1:])
+            are_others_busy = partial(self._are_others_busy, time.monotonic_ns())
 
             await _wait_while(are_others_busy, TAKEOVER_NS + run.quiet_ns + 2 * run.baseline.work_ns)
             run.resumed_ns = time.monotonic_ns()
@@ -182,10 +208,30 @@ class Interference:
             await trio.sleep(UNAWARE_S)
         run.fault_ended(time.monotonic_ns())
 
+    def _are_others_busy(self, paused_ns: int, now_ns: int) -> bool:
+        """Return whether the other instances may still react to the pause of instance 1, which began at `paused_ns`."""
+        run = self._run
+        if run.exited.issuperset(run.plan.names[1:]):
+            return False
+        if run.is_starting(now_ns):
+            return True
+        last_progress_ns = max(run.progress_ns.values(), default=0)
+        if last_progress_ns > paused_ns:
+            return now_ns < last_progress_ns + run.quiet_ns
+        # Nobody has reacted yet. If there is a znode to take over, a standby may notice that only at its next poll.
+        takeover_ns = TAKEOVER_NS if run.ephemerals else 0
+        return now_ns < paused_ns + takeover_ns + run.quiet_ns
+
 
 def _kind(call: Call) -> tuple[str, str]:
+    """Return what the requests of rivals have in common, such as `("create", "/lock/")`.
+
+    Their znodes may have different names, so only the parent counts. Children of the root, such as `/master`, are
+    unrelated to each other, and keep their names.
+    """
     name, path = name_and_path(call)
-    return name, parent_pattern(path) if parent_pattern(path) != "/" else path
+    parent = parent_pattern(path)
+    return name, path if parent == "/" else parent
 
 
 def _scheduling(pid: int) -> tuple[bool, int]:
@@ -194,13 +240,15 @@ def _scheduling(pid: int) -> tuple[bool, int]:
     for process in pids:
         with suppress(OSError):
             for thread in Path("/proc", process, "task").iterdir():
-                is_runnable |= (thread / "stat").read_bytes().rpartition(b")")[2].split()[0] in b"RD"
+                state = (thread / "stat").read_bytes().rpartition(b")")[2].split()[0]
+                is_runnable |= state in b"RD"  # running, or waiting for the disk
                 cpu_ns += int((thread / "schedstat").read_text().split()[0])
                 pids += (thread / "children").read_text().split()
     return is_runnable, cpu_ns
 
 
 async def _wait_while(is_busy: Callable[[int], bool], within_ns: int) -> None:
+    """Poll `is_busy` with the current time until it returns False, for at most `within_ns`."""
     with trio.move_on_after(within_ns / NS_PER_S):
         while is_busy(time.monotonic_ns()):  # noqa: ASYNC110 - the condition depends on the time
             await trio.sleep(_POLL_S)

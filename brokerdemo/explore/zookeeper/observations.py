@@ -75,13 +75,17 @@ class ZooKeeperObservations:
     """The sessions that a fault or a crash has ended."""
 
     struck: Call | None = None
+    """The request that has triggered the fault."""
     fault_ns: int = 0
+    """When the fault took effect."""
     ephemerals: list[str] = field(default_factory=list)
     """The ephemeral znodes of instance 1 at the fault."""
     is_injecting: bool = False
+    """True from the request that triggers the fault until the end of the fault."""
     is_mistimed: bool = False
     """True if a pause began much later than planned, because the machine was busy."""
     resumed_ns: int = 0
+    """When instance 1 got SIGCONT after a pause."""
     has_acted_unaware: bool = False
     """True if a file or a record was written between the end of a pause and the reconnection of instance 1."""
     _connected_ns: int = 0
@@ -89,23 +93,38 @@ class ZooKeeperObservations:
     _requested_ns: int = 0
     """When instance 1 last sent a request."""
 
+    _since_ns: int = 0
+    """When the program was last given work to do, by a start, a fault or new input. All waits count from then."""
+
+    # What a clean run contributes to the baseline:
     _has_session: bool = False
+    """True if instance 1 had a session when the run ended."""
     _stopped_ns: int = 0
     _written_ns: dict[str, int] = field(default_factory=dict)
-    _since_ns: int = 0
+    """The time of the latest write to each pattern of paths."""
     _startup_ns: int = 0
+    """The longest time from the start of an instance to its first request."""
     _pause_ns: int = 0
+    """The longest time without progress."""
+
+    @property
+    def calls(self) -> list[Call]:
+        """The requests of all instances, without those of the setup and the check."""
+        return [call for name in self.plan.names for call in self.history.calls[name]]
 
     @property
     def is_used(self) -> bool:
+        """True if the program has sent a ZooKeeper request, in a clean run or in this one."""
         return self.baseline.is_known or any(self.history.calls.get(name) for name in self.plan.names)
 
     @property
     def is_finite(self) -> bool:
+        """True if every instance exits when it has done its work. Otherwise the program is a service."""
         return self.baseline.exits == self.plan.instances
 
     @property
     def has_missed_point(self) -> bool:
+        """True if the request of the point never came, or if its pause began too late."""
         return self.point is not None and (self.struck is None or self.is_mistimed)
 
     # --- events
@@ -118,6 +137,7 @@ class ZooKeeperObservations:
         self.starting_ns[name] = self._since_ns = now_ns
 
     def ended(self, name: str, now_ns: int, *, has_finished: bool) -> None:
+        """Record the exit of an instance. If it had not finished, it had no time to clean up its sessions."""
         self.starting_ns.pop(name, None)
         self.progressed("exit", now_ns)
         if has_finished:
@@ -131,21 +151,28 @@ class ZooKeeperObservations:
         self._has_session = bool(self.history.sessions_of(FIRST))
 
     def session_connected(self, name: str, now_ns: int) -> None:
+        """Record that an instance has established or resumed a session."""
         if name != FIRST:
             return
-        if self.struck and not self.has_reconnected:
-            self.disturbed(now_ns)
+        is_first_since_fault = self.struck is not None and not self.has_reconnected
+        if is_first_since_fault:
+            self.disturbed(now_ns)  # it could not work until now
         self._connected_ns = now_ns
 
     def requested(self, call: Call, now_ns: int) -> None:
+        """Record a request. The first one after a start or a reconnection restarts all waiting times."""
         if started_ns := self.starting_ns.pop(call.program, 0):
-            self._startup_ns, self._since_ns = max(self._startup_ns, now_ns - started_ns), now_ns
-        if call.program == FIRST:
-            if self.struck and self._requested_ns < self._connected_ns:
-                self.disturbed(now_ns)
-            self._requested_ns = now_ns
+            self._startup_ns = max(self._startup_ns, now_ns - started_ns)
+            self._since_ns = now_ns
+        if call.program != FIRST:
+            return
+        is_first_on_connection = self._requested_ns < self._connected_ns
+        if self.struck and is_first_on_connection:
+            self.disturbed(now_ns)  # Curator, for example, backs off between its reconnection and its retry
+        self._requested_ns = now_ns
 
     def replied(self, call: Call, now_ns: int) -> None:
+        """Record a reply. A successful write is progress, of a kind such as `create /jobs/`."""
         self.ownership.replied(call, self.history.sessions, self.connected)
         if call.error or not call.is_write:
             return
@@ -154,12 +181,17 @@ class ZooKeeperObservations:
             self._written_ns[pattern(operation.path)] = now_ns
 
     def progressed(self, kind: str, now_ns: int) -> None:
-        self._pause_ns = max(self._pause_ns, now_ns - max(self._since_ns, *self.progress_ns.values(), 0))
+        """Record progress. Its `kind` is a write such as `create /jobs/`, or `file`, `record`, `exit` or `expiry`."""
+        last_active_ns = max(self._since_ns, *self.progress_ns.values(), 0)
+        self._pause_ns = max(self._pause_ns, now_ns - last_active_ns)
         self.progress_ns[kind] = now_ns
-        if kind in ("file", "record") and self._connected_ns < self.resumed_ns <= now_ns:
+        is_outside_zookeeper = kind in ("file", "record")
+        has_resumed_but_not_reconnected = self._connected_ns < self.resumed_ns <= now_ns
+        if is_outside_zookeeper and has_resumed_but_not_reconnected:
             self.has_acted_unaware = True
 
     def triggered(self, call: Call, now_ns: int) -> None:
+        """Record that a request has triggered the fault, and mark it for the diagram."""
         self.struck, self.is_injecting, self._since_ns = call, True, now_ns
         self.note_ephemerals(now_ns)
         self.history.begin_excerpt(FIRST)
@@ -182,6 +214,7 @@ class ZooKeeperObservations:
 
     @property
     def has_reconnected(self) -> bool:
+        """True if instance 1 has established or resumed a session since the fault."""
         return self._connected_ns > self.fault_ns
 
     @property
@@ -234,31 +267,53 @@ class ZooKeeperObservations:
         return now_ns - self._since_ns
 
     def _idle_ns(self, now_ns: int) -> int:
+        """Return the time since the program was last given work, or made progress that is not periodic."""
         work_ns = (t_ns for kind, t_ns in self.progress_ns.items() if kind not in self.baseline.periodic)
         return now_ns - max(self._since_ns, *work_ns, 0)
 
     def _is_overdue(self, now_ns: int, limit_ns: int) -> bool:
-        limit_ns += with_margin(self.baseline.pause_ns)
-        return self._idle_ns(now_ns) > limit_ns or self.waited_ns(now_ns) > 2 * (limit_ns + self.baseline.work_ns)
+        """Return whether the program has been idle for `limit_ns` beyond its usual pause, or has worked too long."""
+        idle_ns_max = limit_ns + with_margin(self.baseline.pause_ns)
+        if self._idle_ns(now_ns) > idle_ns_max:
+            return True
+        # A program that keeps writing without getting anywhere is never idle.
+        return self.waited_ns(now_ns) > 2 * (idle_ns_max + self.baseline.work_ns)
 
     @property
     def _has_resumed(self) -> bool:
         """True if a service has resumed its periodic work, and an instance has exited if one did in the clean runs."""
-        if self.is_finite or (self.baseline.exits and not self.exited):
+        if self.is_finite:
+            return False  # it is no service, and has to exit
+        if self.baseline.exits and not self.exited:
             return False
-        return all(self.progress_ns.get(kind, 0) > self._since_ns + QUIET_NS for kind in self.baseline.periodic)
+        # A heartbeat right after the fault does not show that the next one will come.
+        settled_ns = self._since_ns + QUIET_NS
+        return all(self.progress_ns.get(kind, 0) > settled_ns for kind in self.baseline.periodic)
 
     def may_have_settled(self, now_ns: int) -> bool:
         """Return whether it is time to inspect the results of the run."""
         if self.is_injecting or self.is_starting(now_ns):
             return False
         if not self.baseline.is_known:
-            if max(self.progress_ns.values(), default=0) > self._since_ns + 2 * self._patience_ns:
-                return True  # it writes forever
-            # With a check, a shorter wait is safe: if we take a slow program for an idle one, the check fails.
-            return self._idle_ns(now_ns) > (self._patience_ns if self.plan.has_check else self.plan.within_ns)
-        is_quiet = self._idle_ns(now_ns) > self.quiet_ns and self.waited_ns(now_ns) > self.baseline.work_ns
-        return (is_quiet and self._has_resumed) or self._is_overdue(now_ns, self.plan.within_ns)
+            return self._may_first_run_have_settled(now_ns)
+        is_idle = self._idle_ns(now_ns) > self.quiet_ns
+        has_had_its_usual_time = self.waited_ns(now_ns) > self.baseline.work_ns
+        if is_idle and has_had_its_usual_time and self._has_resumed:
+            return True
+        return self._is_overdue(now_ns, self.plan.within_ns)
+
+    def _may_first_run_have_settled(self, now_ns: int) -> bool:
+        """Return whether to end a clean run without a baseline, in which periodic progress looks like work.
+
+        By default it ends if the program still writes after 10 s, or if it has been idle for 15 s.
+        """
+        last_progress_ns = max(self.progress_ns.values(), default=0)
+        writes_forever = last_progress_ns > self._since_ns + 2 * self._patience_ns
+        if writes_forever:
+            return True
+        # With a check, a shorter wait is safe: if we take a slow program for an idle one, the check fails.
+        wait_ns = self._patience_ns if self.plan.has_check else self.plan.within_ns
+        return self._idle_ns(now_ns) > wait_ns
 
     @property
     def _is_serving(self) -> bool:
@@ -271,7 +326,10 @@ class ZooKeeperObservations:
 
     @property
     def is_ready_for_check(self) -> bool:
-        return not self.baseline.is_checked_late and (self._is_serving or not self.baseline.is_known)
+        """True if `--check` may run now, while the service is still running."""
+        if self.baseline.is_checked_late:
+            return False
+        return self._is_serving or not self.baseline.is_known
 
     def has_finished(self, now_ns: int, *, is_complete: bool) -> bool:
         """Return whether a service that has become quiet has finished, judging by its current `tree`.
@@ -285,35 +343,41 @@ class ZooKeeperObservations:
         return (is_complete and not self.differences.vacant) or self._is_overdue(now_ns, self._patience_ns)
 
     def is_stuck(self, now_ns: int) -> bool:
+        """Return whether the program has neither exited nor resumed its service, although it has had `--within`."""
         return self.baseline.is_known and not self._is_serving and self._is_overdue(now_ns, self.plan.within_ns)
 
     def learned(self, known: ZooKeeperBaseline) -> ZooKeeperBaseline:
         """Return the known baseline, updated with what this clean run has shown."""
-        exits, periodic, changing = max(known.exits, len(self.exited)), known.periodic, known.changing
-        if not known.is_known and exits < self.plan.instances:
-            since_ns = self._stopped_ns - self._patience_ns
-            periodic = frozenset(kind for kind, t_ns in self.progress_ns.items() if t_ns > since_ns)
-            changing = frozenset(path for path, t_ns in self._written_ns.items() if t_ns > since_ns)
-        last_ns = max((t_ns for kind, t_ns in self.progress_ns.items() if kind not in periodic), default=0)
+        exits = max(known.exits, len(self.exited))
+        is_service = exits < self.plan.instances
+        periodic, changing = known.periodic, known.changing
+        if is_service and not known.is_known:
+            # Only the first run lasts so long that whatever the service still does near its end must be periodic.
+            near_end_ns = self._stopped_ns - self._patience_ns
+            periodic = frozenset(kind for kind, t_ns in self.progress_ns.items() if t_ns > near_end_ns)
+            changing = frozenset(path for path, t_ns in self._written_ns.items() if t_ns > near_end_ns)
+        last_work_ns = max((t_ns for kind, t_ns in self.progress_ns.items() if kind not in periodic), default=0)
+        earlier_runs_kept_session = known.keeps_session or not known.is_known
         operations = (one for calls in self.history.calls.values() for call in calls for one in call.operations)
         return replace(
             known,
             is_known=True,
             exits=exits,
-            keeps_session=self._has_session and (known.keeps_session or not known.is_known),
+            keeps_session=self._has_session and earlier_runs_kept_session,
             has_ephemerals=any(operation.ephemeral for operation in operations),
             ownership=self.ownership.learned(known.ownership),
             periodic=periodic,
             changing=changing,
             startup_ns=max(known.startup_ns, self._startup_ns),
             pause_ns=max(known.pause_ns, self._pause_ns),
-            work_ns=max(known.work_ns, last_ns - self._since_ns),
+            work_ns=max(known.work_ns, last_work_ns - self._since_ns),
         )
 
     # --- the verdict
 
     @property
     def differences(self) -> Differences:
+        """How the current `tree` differs from those of the clean runs."""
         return self.reference.differences(self.tree) if self.reference else Differences()
 
     @property
@@ -325,10 +389,17 @@ class ZooKeeperObservations:
 
     def explain_ephemerals(self) -> list[str]:
         """Return what the tree shows about a failure: an ephemeral znode that may be an orphan, or missing ones."""
-        orphans = []
-        if self.struck and self.struck.error == "" and self.struck.session not in self.ended_by_us:
-            orphans = [one.path for one in self.tree if one.is_ephemeral and one.path in self.struck.paths("create")]
-        return [
-            *(f"{FIRST} still owns {path}, which it created at the fault" for path in orphans),
-            *self.differences.vacant,
-        ]
+        orphans = [f"{FIRST} still owns {path}, which it created at the fault" for path in self._possible_orphans()]
+        return [*orphans, *self.differences.vacant]
+
+    def _possible_orphans(self) -> list[str]:
+        """Return the ephemeral znodes that the request of the fault has created, and that still exist.
+
+        Example: the reply to `create /m (ephemeral)` is lost, so the program may not know that it owns `/m`.
+        """
+        struck = self.struck
+        if struck is None or struck.error != "":
+            return []
+        if struck.session in self.ended_by_us:
+            return []  # its znodes were deleted, so one with the same path belongs to another session
+        return [znode.path for znode in self.tree if znode.is_ephemeral and znode.path in struck.paths("create")]

@@ -28,6 +28,7 @@ class UsualOwnership:
     """The most znodes that one session has owned at once under one parent, by the pattern of the parent."""
 
     def claimants(self, path: str) -> set[str]:
+        """Return the instances that try to create this ephemeral znode in the clean runs."""
         return {instance for claimed, instance in self.claims if claimed == path}
 
 
@@ -37,6 +38,8 @@ class _Owner(NamedTuple):
 
 
 class Ownership:
+    """The ephemeral znodes of one run, as the replies to its requests show them."""
+
     def __init__(self) -> None:
         self._owners: dict[str, _Owner] = {}
         """The last creator of each path, even if it has since deleted the znode or lost its session."""
@@ -69,27 +72,33 @@ class Ownership:
                 self._readers[operation.path].add(call.program)
 
     def _claimed(self, call: Call, create: Operation) -> None:
+        """Record an attempt to create an ephemeral znode: its sender is now the owner, or waits for the owner."""
         path, owner = create.path, _Owner(call.program, call.session)
         if not create.sequence:
             self._claims.add((path, call.program))
         if call.error == "NodeExists":
             self._refused[path].add(call.program)
-        elif not call.error:
-            self._owners[path] = owner
-            self._owned[owner].add(path)
-            self._refused[path].clear()
-            self._readers[path].clear()
-            siblings = _by_parent(self._owned[owner])[_parent(path)]
-            self._peaks[parent_pattern(path)] = max(self._peaks[parent_pattern(path)], len(siblings))
+        if call.error:
+            return
+        self._owners[path] = owner
+        self._owned[owner].add(path)
+        self._refused[path].clear()
+        self._readers[path].clear()
+        owned_siblings = _by_parent(self._owned[owner])[_parent(path)]
+        self._peaks[parent_pattern(path)] = max(self._peaks[parent_pattern(path)], len(owned_siblings))
 
     def _deleted(self, call: Call, path: str, live: Collection[int], connected: Collection[int]) -> None:
+        """Record a delete. It is an eviction if it takes an ephemeral znode away from another live session."""
         owner = self._owners.get(path)
         if owner is None or path not in self._owned[owner]:
-            return
+            return  # the znode was persistent
         self._owned[owner].remove(path)
         self._released.add(path)
+        if owner.session == call.session or owner.session not in live:
+            return
+        # An instance that has abandoned its session may delete the `/master` of that session, and create it again.
         is_own_leftover = owner.instance == call.program and owner.session not in connected
-        if owner.session != call.session and owner.session in live and not is_own_leftover:
+        if not is_own_leftover:
             self._evictions.append((call.program, path, owner.instance))
 
     def learned(self, known: UsualOwnership) -> UsualOwnership:
@@ -111,22 +120,23 @@ class Ownership:
         """
         paths = []
         for path, owner in self._owners.items():
-            claimants = usual.claimants(path)
+            claimants = usual.claimants(path)  # a sequential znode has none
             if owner.instance != FIRST or not claimants or path in usual.released:
                 continue
+            # A standby has failed to create the znode, or has seen it exist and creates it in some clean run.
             contenders = self._refused[path] | (self._readers[path] & claimants)
             if any(name in running and not self._has_alternative(name, path, usual) for name in contenders):
                 paths.append(path)
         return paths
 
     def _has_alternative(self, instance: str, path: str, usual: UsualOwnership) -> bool:
-        """Return whether an instance has taken a sibling of `path` instead, and so no longer waits for `path`.
-
-        For example, it failed to create `/ids/1`, and then created `/ids/2`.
-        """
-        for other, owner in self._owners.items():
-            is_sibling = owner.instance == instance and _parent(other) == _parent(path)
-            if is_sibling and (pattern(other) == pattern(path) or len(usual.claimants(other)) > 1):
+        """Return whether an instance has taken a sibling of `path` instead, and so no longer waits for `path`."""
+        for taken, owner in self._owners.items():
+            if owner.instance != instance or _parent(taken) != _parent(path):
+                continue
+            is_next_free_id = pattern(taken) == pattern(path)  # it failed to create `/ids/0`, and created `/ids/1`
+            is_contested_too = len(usual.claimants(taken)) > 1  # it failed at the shard `/s/a`, and took `/s/b`
+            if is_next_free_id or is_contested_too:
                 return True
         return False
 
@@ -144,11 +154,21 @@ class Ownership:
                 continue
             for parent, paths in _by_parent(owned).items():
                 peak = usual.peaks.get(parent_pattern(paths[0]), 0)
-                # A session may inherit the znodes that other sessions own in the clean runs, such as shards.
-                is_inherited = all(usual.claimants(path) for path in paths)
-                if 0 < peak < len(paths) and not is_inherited and not self._written.issuperset(paths):
+                if self._include_an_orphan(paths, peak, usual):
                     kept = f"{owner.instance} kept {len(paths)} ephemeral znodes in {parent}/"
                     yield f"{kept}; no session of a clean run owns more than {peak}"
+
+    def _include_an_orphan(self, siblings: Collection[str], peak: int, usual: UsualOwnership) -> bool:
+        """Return whether a session owns more `siblings` than the `peak` of the clean runs, for no good reason.
+
+        Example: a worker creates `/members/m- (ephemeral, sequence)` again after a lost reply, and is listed twice.
+        """
+        if peak == 0:
+            return False  # no clean run shows how many are usual under this parent
+        # A session may inherit the znodes that other sessions own in the clean runs, such as shards.
+        are_inherited = all(usual.claimants(path) for path in siblings)
+        are_all_in_use = self._written.issuperset(siblings)
+        return len(siblings) > peak and not are_inherited and not are_all_in_use
 
 
 def _parent(path: str) -> str:
@@ -156,6 +176,7 @@ def _parent(path: str) -> str:
 
 
 def _by_parent(paths: Collection[str]) -> dict[str, list[str]]:
+    """Group paths by the path of their parent."""
     children = defaultdict(list)
     for path in paths:
         children[_parent(path)].append(path)

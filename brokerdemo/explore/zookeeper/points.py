@@ -4,8 +4,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from itertools import zip_longest
-from typing import Final
+from typing import Final, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.explore.plan import FIRST
@@ -15,14 +14,30 @@ from brokerdemo.harness.zookeeper.history import Call
 from brokerdemo.harness.zookeeper.points import ZooKeeperPoint, name_and_path
 from brokerdemo.kafka.request_faults import Action
 
+
+class _Fault(NamedTuple):
+    action: Action
+    after: bool
+    is_also_for_reads: bool
+
+
+class _RequestKind(NamedTuple):
+    """What two requests must have in common to show the same bugs."""
+
+    name: str
+    path_pattern: str
+    is_ephemeral: bool
+    sets_watch: bool
+    is_successful_write: bool
+
+
 FAULTS: Final = (
-    # action, after, also at reads
-    (Action.DROP, True, False),
-    (Action.PAUSE_CLIENT, True, True),
-    (Action.EXPIRE, False, True),
-    (Action.KILL_CLIENT, True, False),
-    (Action.DROP, False, True),
-    (Action.KILL_CLIENT, False, False),
+    _Fault(Action.DROP, after=True, is_also_for_reads=False),
+    _Fault(Action.PAUSE_CLIENT, after=True, is_also_for_reads=True),
+    _Fault(Action.EXPIRE, after=False, is_also_for_reads=True),
+    _Fault(Action.KILL_CLIENT, after=True, is_also_for_reads=False),
+    _Fault(Action.DROP, after=False, is_also_for_reads=True),
+    _Fault(Action.KILL_CLIENT, after=False, is_also_for_reads=False),
 )
 """The faults to try, with those that find the most bugs first."""
 PAUSE_AFTER_MS_MIN, PAUSE_AFTER_MS_MAX = 5, 50
@@ -49,33 +64,65 @@ def zookeeper_points(runs: Sequence[ZooKeeperObservations]) -> list[ZooKeeperPoi
     Two requests are of one kind if they have the same name, path pattern and flags and, for writes, if both succeed or
     both fail.
     """
-    found: dict[object, ZooKeeperPoint] = {}
-    for run in sorted(runs, key=lambda run: run.winner):
-        for kind, point in _points(run):
-            found.setdefault(kind, point)
-    order = [fault[:2] for fault in FAULTS]
-    return sorted(dict.fromkeys(found.values()), key=lambda point: order.index((point.action, point.after)))
+    points: dict[object, ZooKeeperPoint] = {}
+    for run in sorted(runs, key=lambda run: run.winner):  # a run that instance 1 has won decides the request's number
+        for purpose, point in _points(run):
+            points.setdefault(purpose, point)
+    order = [(fault.action, fault.after) for fault in FAULTS]
+    return sorted(dict.fromkeys(points.values()), key=lambda point: order.index((point.action, point.after)))
 
 
 def _points(run: ZooKeeperObservations) -> Iterator[tuple[object, ZooKeeperPoint]]:
-    calls, kinds = run.history.calls[FIRST], set()
-    has_writes, skipped = any(call.is_write for call in calls), _further_siblings(calls)
-    for index, (call, following) in enumerate(zip_longest(calls, calls[1:])):
-        name, path = name_and_path(call)
-        kind = name, pattern(path), call.requested[0].ephemeral, bool(call.watched), call.is_write and not call.error
-        if kind in kinds or call.error is None or pattern(path) in skipped or path.startswith("/zookeeper/"):
-            continue
-        kinds.add(kind)
-        for action, after, is_for_reads in FAULTS:
-            point = ZooKeeperPoint(name, action, after, topic=_printable(pattern(path)))
-            nth = _count(point, calls[: index + 1])
-            is_applicable = call.is_write or is_for_reads or not has_writes
-            if not is_applicable or not point.selects(call) or nth > NTH_MAX:
+    """Yield the points of one clean run, each after a key that is the same for its counterpart in another run."""
+    calls = run.history.calls[FIRST]
+    only_reads = not any(call.is_write for call in calls)
+    for kind, index in _first_of_each_kind(calls).items():
+        call = calls[index]
+        for fault in FAULTS:
+            if not (call.is_write or fault.is_also_for_reads or only_reads):
                 continue
-            yield (kind, action, after), replace(point, nth=nth)
-            gap_ms = (run.times_ns[following] - run.times_ns[call]) // NS_PER_MS if following else 1000
-            if action is Action.PAUSE_CLIENT and gap_ms >= 4 * PAUSE_AFTER_MS_MIN:
-                yield (kind, "later"), replace(point, nth=nth, ms=min(PAUSE_AFTER_MS_MAX, gap_ms // 10 * 5))
+            point = ZooKeeperPoint(kind.name, fault.action, fault.after, topic=_printable(kind.path_pattern))
+            nth = _count(point, calls[: index + 1])
+            if not point.selects(call) or nth > NTH_MAX:
+                continue
+            yield (kind, fault), replace(point, nth=nth)
+            if fault.action is Action.PAUSE_CLIENT and (delay_ms := _delay_of_later_pause_ms(run, index)):
+                yield (kind, "later"), replace(point, nth=nth, ms=delay_ms)
+
+
+def _first_of_each_kind(calls: Sequence[Call]) -> dict[_RequestKind, int]:
+    """Return the index of the first request of each kind that gets points."""
+    indexes: dict[_RequestKind, int] = {}
+    further_siblings = _further_siblings(calls)
+    for index, call in enumerate(calls):
+        name, path = name_and_path(call)
+        has_reply = call.error is not None
+        is_zookeepers_own = path.startswith("/zookeeper/")  # such as `/zookeeper/config`
+        if not has_reply or is_zookeepers_own or pattern(path) in further_siblings:
+            continue
+        kind = _RequestKind(
+            name,
+            pattern(path),
+            is_ephemeral=call.requested[0].ephemeral,
+            sets_watch=bool(call.watched),
+            is_successful_write=call.is_write and not call.error,
+        )
+        indexes.setdefault(kind, index)
+    return indexes
+
+
+def _delay_of_later_pause_ms(run: ZooKeeperObservations, index: int) -> int | None:
+    """Return half of the time from a request of instance 1 to its next one, or None if that is too short to aim at.
+
+    The result is a multiple of 5 ms: a gap of 69 ms gives 30 ms.
+    """
+    calls = run.history.calls[FIRST]
+    if index == len(calls) - 1:
+        return PAUSE_AFTER_MS_MAX
+    gap_ms = (run.times_ns[calls[index + 1]] - run.times_ns[calls[index]]) // NS_PER_MS
+    if gap_ms < 4 * PAUSE_AFTER_MS_MIN:
+        return None
+    return min(PAUSE_AFTER_MS_MAX, gap_ms // 10 * 5)
 
 
 def _further_siblings(calls: Sequence[Call]) -> set[str]:
@@ -97,6 +144,7 @@ def _printable(path: str) -> str:
 
 
 def _count(point: ZooKeeperPoint, calls: Sequence[Call]) -> int:
+    """Return how many of the requests have the name and the path that a point names."""
     return sum(map(point.selects, calls))
 
 

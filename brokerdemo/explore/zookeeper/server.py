@@ -24,6 +24,8 @@ SESSION_TIMEOUT_MS = 60_000
 
 
 class Server:
+    """A coordination server in a child process, which keeps its tree in memory."""
+
     def __init__(self) -> None:
         self._credential = f"super:{secrets.token_hex()}"  # the program's ACLs do not apply to the super user
         self._guard = Guard()
@@ -39,6 +41,7 @@ class Server:
         return f"127.0.0.1:{self._port}"
 
     async def _start(self) -> int:
+        """Start the server, wait until it listens, and return its port."""
         with tempfile.NamedTemporaryFile("w", suffix=".properties") as properties:
             digest = f"zookeeper.DigestAuthenticationProvider.superDigest={generate_digest(self._credential)}"
             print("maxClientCnxns=0", f"znode.container.checkIntervalMs={2**31 - 1}", digest, sep="\n", file=properties)
@@ -67,11 +70,13 @@ class Server:
         return await trio.to_thread.run_sync(self._read) if self._port else []
 
     async def empty(self) -> None:
+        """Delete all znodes of the previous run, if the server has been started."""
         if self._port:
             await trio.to_thread.run_sync(self._empty)
 
     @contextmanager
     def _client(self) -> Iterator[RawClient]:
+        """Open a session of the super user for the block."""
         client = RawClient(self._port, answer_timeout_s=60)
         try:
             client.call(requests.Auth(opcodes.XID_AUTH, "digest", self._credential.encode()))
@@ -80,21 +85,23 @@ class Server:
             client.end_session()
 
     def _read(self) -> list[Znode]:
+        """Read the tree breadth first, without the root and `/zookeeper`. This blocks."""
         paths, znodes = ["/"], []
         with self._client() as client:
-            for path in paths:
-                data, children = (
-                    client.call(read(0, path, False)) for read in (requests.GetData, requests.GetChildren)
-                )
-                if path != "/zookeeper" and not data.err and not children.err:
-                    value, stat = data.decode(replies.data)
-                    znodes.append(
-                        Znode(path, (value or b"").decode(errors="backslashreplace"), stat.ephemeral_owner != 0)
-                    )
-                    paths += [f"{path.rstrip('/')}/{child}" for child in children.decode(replies.children)]
+            for path in paths:  # the loop appends the children
+                data = client.call(requests.GetData(0, path, False))
+                children = client.call(requests.GetChildren(0, path, False))
+                is_deleted = bool(data.err or children.err)  # the program may still be running
+                if path == "/zookeeper" or is_deleted:
+                    continue
+                value, stat = data.decode(replies.data)
+                text = (value or b"").decode(errors="backslashreplace")
+                znodes.append(Znode(path, text, is_ephemeral=stat.ephemeral_owner != 0))
+                paths += [f"{path.rstrip('/')}/{child}" for child in children.decode(replies.children)]
         return znodes[1:]
 
     def _empty(self) -> None:
+        """Reset the data and the ACL of the root, and delete all other znodes, children first. This blocks."""
         with self._client() as client:
             client.error_codes(requests.SetData(0, "/", b"", -1), requests.SetAcl(0, "/", OPEN_ACL, -1))
             for znode in reversed(self._read()):

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 _UUID = r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}|(?=[a-f]*\d)[0-9a-f]{8,}"
 _SEQUENCE_OR_TIME = r"(?<![0-9a-f])\d{10,}(?:\.\d+)?(?![0-9a-f])|\d{4}-\d\d-\d\d[T ][\d:.]+"
+_EVERYTHING = "(?s)^.*"
 VALUE_SHOWN_MAX = 40
 
 
@@ -27,6 +28,7 @@ def shortened(text: str) -> str:
 
 
 def parent_pattern(path: str) -> str:
+    """Return the `pattern` of a path's parent, with a final slash: `/jobs/*/` for `/jobs/7/owner`."""
     return pattern(path.rpartition("/")[0]) + "/"
 
 
@@ -38,6 +40,43 @@ class Differences(NamedTuple):
     """Surplus znodes, and wrong values."""
     vacant: Sequence[str] = ()
     """Missing ephemeral znodes: an instance has not registered again, or nobody leads."""
+
+
+class _Mask(NamedTuple):
+    """The regular expressions for the parts of a znode that a comparison ignores."""
+
+    in_path: str
+    in_value: str
+
+    def apply(self, znodes: Iterable[Znode]) -> Counter[Znode]:
+        """Replace the ignored parts with `*`, and count the znodes that are then equal."""
+        return Counter(
+            Znode(re.sub(self.in_path, "*", znode.path), re.sub(self.in_value, "*", znode.value)) for znode in znodes
+        )
+
+
+_STRICTEST = _Mask(_SEQUENCE_OR_TIME, _SEQUENCE_OR_TIME)
+
+
+class _Group(NamedTuple):
+    """The persistent znodes with one `pattern` that every clean run has left, after `mask` was applied to them."""
+
+    mask: _Mask
+    znodes: Counter[Znode]
+
+    def differences(self, znodes: Iterable[Znode]) -> Differences:
+        """Compare another run's znodes of this pattern. A surplus and a missing one of one path are a wrong value."""
+        actual = self.mask.apply(znodes)
+        absent = list((self.znodes - actual).elements())
+        unexpected = []
+        for znode in (actual - self.znodes).elements():
+            counterpart = next((clean for clean in absent if clean.path == znode.path), None)
+            if counterpart is None:
+                unexpected.append(f"{znode.path} ({_shown(znode)}) is surplus")
+            else:
+                absent.remove(counterpart)
+                unexpected.append(f"{znode.path} is {_shown(znode)}, not {_shown(counterpart)}")
+        return Differences([f"{znode.path} ({_shown(znode)}) is missing" for znode in absent], unexpected)
 
 
 class TreeReference:
@@ -55,65 +94,82 @@ class TreeReference:
     """
 
     def __init__(self, trees: Sequence[Sequence[Znode]], instances: int, changing: Collection[str] = ()) -> None:
-        numbers = "|".join(str(number + 1) for number in range(instances))
-        anonymous = rf"{_SEQUENCE_OR_TIME}|{_UUID}|(?<![\d.])(?:{numbers})(?![\d.])"
-        self._masks = ((_SEQUENCE_OR_TIME, _SEQUENCE_OR_TIME), (anonymous, anonymous), (anonymous, "(?s)^.*"))
+        instance_numbers = "|".join(str(number + 1) for number in range(instances))
+        anonymous = rf"{_SEQUENCE_OR_TIME}|{_UUID}|(?<![\d.])(?:{instance_numbers})(?![\d.])"
+        self._masks = (_STRICTEST, _Mask(anonymous, anonymous), _Mask(anonymous, _EVERYTHING))
         self._changing = changing
-        self._expected: dict[str, tuple[int, Counter[Znode]]] = {}
+        self._expected: dict[str, _Group] = {}
+        """The groups on which the clean runs agree in one of the three ways, by their pattern."""
         self.unjudged: list[str] = []
         """The patterns of the znodes on whose names or values the clean runs disagree."""
         samples = [_by_pattern(tree) for tree in trees]
         for name in sorted({name for sample in samples for name in sample}):
-            if name in changing:
-                self.unjudged.append(name)
-                continue
-            for level in range(len(self._masks)):
-                first, *others = (self._masked(sample[name], level) for sample in samples)
-                if all(other == first for other in others):
-                    self._expected[name] = level, first
-                    break
-            if name not in self._expected or self._expected[name][0] == len(self._masks) - 1:
+            group = None if name in changing else self._agreed([sample[name] for sample in samples])
+            if group is not None:
+                self._expected[name] = group
+            if group is None or group.mask.in_value == _EVERYTHING:
                 self.unjudged.append(name)
         counts = [self._ephemerals(tree) for tree in trees]
-        self._ephemeral_counts = {parent: [count[parent] for count in counts] for one in counts for parent in one}
+        parents = (parent for count in counts for parent in count)
+        self._ephemeral_counts = {parent: [count[parent] for count in counts] for parent in parents}
+        """The number of ephemeral znodes in each clean run, by the pattern of their parent."""
         self.size = min(map(len, trees), default=0)
+        """The number of znodes in the smallest of the trees."""
 
-    def _masked(self, znodes: Iterable[Znode], level: int) -> Counter[Znode]:
-        in_path, in_value = self._masks[level]
-        return Counter(Znode(re.sub(in_path, "*", one.path), re.sub(in_value, "*", one.value)) for one in znodes)
+    def _agreed(self, samples: Sequence[Sequence[Znode]]) -> _Group | None:
+        """Return a group under the strictest mask that makes it equal in all clean runs, or None if no mask does."""
+        for mask in self._masks:
+            first, *others = (mask.apply(sample) for sample in samples)
+            if all(other == first for other in others):
+                return _Group(mask, first)
+        return None
 
     def _ephemerals(self, tree: Iterable[Znode]) -> Counter[str]:
+        """Count the ephemeral znodes by the pattern of their parent, except those that a service keeps writing."""
         paths = (one.path for one in tree if one.is_ephemeral)
         return Counter(parent_pattern(path) for path in paths if pattern(path) not in self._changing)
 
     def differences(self, tree: Sequence[Znode]) -> Differences:
-        missing, unexpected, vacant, groups = [], [], [], _by_pattern(tree)
-        varying = tuple(parent_pattern(name) for name in self.unjudged if name not in self._expected)
+        """Compare a tree with those of the clean runs."""
+        persistent, ephemeral = self._persistent_differences(tree), self._ephemeral_differences(tree)
+        return Differences(persistent.missing, [*persistent.unexpected, *ephemeral.unexpected], ephemeral.vacant)
+
+    def _persistent_differences(self, tree: Sequence[Znode]) -> Differences:
+        """Compare the persistent znodes, group by group."""
+        missing: list[str] = []
+        unexpected: list[str] = []
+        groups = _by_pattern(tree)
+        # If the clean runs disagree on the names under a parent, one more name under it shows nothing.
+        varying_parents = tuple(parent_pattern(name) for name in self.unjudged if name not in self._expected)
         for name in sorted(groups.keys() | self._expected.keys()):
-            if name not in self._expected and name.startswith(varying):
+            if name not in self._expected and name.startswith(varying_parents):
                 continue
-            level, expected = self._expected.get(name, (0, Counter()))
-            found = self._masked(groups[name], level)
-            absent = list((expected - found).elements())
-            for znode in (found - expected).elements():
-                if clean := next((one for one in absent if one.path == znode.path), None):
-                    absent.remove(clean)
-                    unexpected.append(f"{znode.path} is {_shown(znode)}, not {_shown(clean)}")
-                else:
-                    unexpected.append(f"{znode.path} ({_shown(znode)}) is surplus")
-            missing += [f"{znode.path} ({_shown(znode)}) is missing" for znode in absent]
+            expected = self._expected.get(name, _Group(_STRICTEST, Counter()))
+            differences = expected.differences(groups[name])
+            missing += differences.missing
+            unexpected += differences.unexpected
+        return Differences(missing, unexpected)
+
+    def _ephemeral_differences(self, tree: Sequence[Znode]) -> Differences:
+        """Compare the number of ephemeral znodes under each parent.
+
+        Too many count only among sequential znodes, where a repeated create leaves an orphan: for example,
+        `/l/a-0000000001` beside `/l/a-0000000002`.
+        """
+        unexpected, vacant = [], []
         counts = self._ephemerals(tree)
-        sequential = {parent_pattern(one.path) for one in tree if re.search(r"\d{10}$", one.path)}
+        parents_of_sequential = {parent_pattern(znode.path) for znode in tree if re.search(r"\d{10}$", znode.path)}
         for parent, in_clean_runs in self._ephemeral_counts.items():
             text = f"the number of ephemeral znodes in {parent} is {counts[parent]}, not {min(in_clean_runs)}"
             if counts[parent] < min(in_clean_runs):
                 vacant.append(text)
-            elif counts[parent] > max(in_clean_runs) and parent in sequential:
+            elif counts[parent] > max(in_clean_runs) and parent in parents_of_sequential:
                 unexpected.append(text)
-        return Differences(missing, unexpected, vacant)
+        return Differences(unexpected=unexpected, vacant=vacant)
 
 
 def _by_pattern(tree: Iterable[Znode]) -> defaultdict[str, list[Znode]]:
+    """Group the persistent znodes by the `pattern` of their paths."""
     groups = defaultdict(list)
     for znode in tree:
         if not znode.is_ephemeral:
@@ -122,6 +178,7 @@ def _by_pattern(tree: Iterable[Znode]) -> defaultdict[str, list[Znode]]:
 
 
 def _shown(znode: Znode) -> str:
+    """Return the value of a znode for a message: quoted, and cut if it is long."""
     if len(znode.value) > VALUE_SHOWN_MAX:
         return repr(f"{znode.value[:VALUE_SHOWN_MAX]}...")
     return repr(znode.value)
