@@ -18,8 +18,16 @@ These modules do no I/O:
     points.py              the fault points to try, derived from a clean run
     run_states.py          the states of a run, and the table of its transitions
     run.py                 the state machine of one run
-    finishing.py           when a program of each kind has finished
+    feeding.py             when a program gets its next instalment of input
+    finishing.py           when a program of each kind has finished, or is stuck
+    time_limits.py         the fixed waiting times of these rules
     kafka_observations.py  what the Kafka requests show about a run; `zookeeper/` has the same for ZooKeeper
+      run_context.py       the facts that its parts share, and the waiting times that follow from the baseline
+      activity.py          for how long the program has been idle
+      run_input.py         how much of the input has been fed, read and committed
+      run_output.py        how its records differ from those of the clean runs
+      lingering.py         whether more output came after it had seemed finished
+      broker_outage.py     whether a killed broker has been replaced
     destination.py         the points at a destination, and what the requests to it show about a run
     offers.py              which records the feed command has delivered
     process_faults.py      the faults that take several steps, such as a second instance

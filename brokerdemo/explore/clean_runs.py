@@ -9,10 +9,11 @@ from brokerdemo.durations import NS_PER_MS, NS_PER_S, format_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore import timed_commit
 from brokerdemo.explore.destination import DestinationObservations, DestinationPoint
-from brokerdemo.explore.kafka_observations import QUIET_NS, KafkaObservations
+from brokerdemo.explore.kafka_observations import KafkaObservations
 from brokerdemo.explore.plan import Baseline, Kind, Linger, Plan, instalments, probe_index, with_margin
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import State
+from brokerdemo.explore.time_limits import QUIET_NS
 from brokerdemo.explore.zookeeper.clean_runs import ZooKeeperCleanRuns
 from brokerdemo.judge.content import masked
 from brokerdemo.judge.expectations import Comparison, Expectation, compare_commits, outputs_in
@@ -101,17 +102,17 @@ class CleanRuns:
         if run.crashes:
             what = f"the program ended with exit code {run.crashes[0].code} without any fault"
             do = "correct the error that its last lines show; output.txt has all of them"
-        elif run.kafka.is_offering:
-            what = f"input {len(run.kafka.offers.accepted) + 1} was not accepted without any fault,{waited}"
-            output = _with_program_output(run.kafka.offers.refusal or "the feed command had not ended", run)
+        elif run.kafka.input.is_offering:
+            what = f"input {len(run.kafka.input.offers.accepted) + 1} was not accepted without any fault,{waited}"
+            output = _with_program_output(run.kafka.input.offers.refusal or "the feed command had not ended", run)
             do = "--feed-command gets a record on stdin and must exit with 0; let a service listen on $BROKERDEMO_PORT"
         elif not run.kafka.history.requests and not run.zookeeper.is_used:
             what = f"the program sent no request{waited}"
             do = "give it the address with {bootstrap} or $KAFKA_BOOTSTRAP_SERVERS, {zookeeper} or $ZOOKEEPER_CONNECT"
             if waited:
                 do += ", or allow more time with --within"
-        elif run.is_stuck and run.kafka.input_topics:
-            what = f"the program did not read all of {min(run.kafka.input_topics)} without any fault,{waited}"
+        elif run.is_stuck and run.kafka.input.topics:
+            what = f"the program did not read all of {min(run.kafka.input.topics)} without any fault,{waited}"
             do = "name its input in the first --topic, or allow more time with --within"
         elif run.is_stuck:
             what = f"the program did not end without any fault,{waited}"
@@ -125,8 +126,8 @@ class CleanRuns:
         elif run.check_failure:
             what, output = "the check failed without any fault", _with_program_output(run.check_failure, run)
             do = "the check has to exit with 0 if all is well"
-            if run.state is State.FINISHED and run.kafka.linger.always_ns:
-                idle_s = run.kafka.final_idle_ns // NS_PER_S
+            if run.state is State.FINISHED and run.kafka.lingering.linger.always_ns:
+                idle_s = run.kafka.lingering.final_idle_ns // NS_PER_S
                 do += f"; the program had been idle for {idle_s} s, and --within allows more"
         else:
             return None
@@ -158,7 +159,7 @@ class CleanRuns:
 
         The offsets differ between runs if a feed command writes the input, or if an odd record is inserted.
         """
-        samples, internal = [run.kafka.findings.outputs for run in self._runs], self._internal_topics
+        samples, internal = [run.kafka.output.findings.outputs for run in self._runs], self._internal_topics
         topics = {topic for sample in samples for topic in sample if sample[topic]} - {one.topic for one in inputs[:1]}
         references, errors = [], []
         # A record that is offered again takes another number from a counter or a database sequence.
@@ -175,13 +176,13 @@ class CleanRuns:
         return references
 
     def references_of(self, run: Run) -> list[Reference]:
-        inputs = run.kafka.inputs
+        inputs = run.kafka.input.records
         return self.references if inputs is self.plan.inputs else self.references_for(inputs)
 
     def compare(self, run: Run) -> None:
         """Compare a run that has ended with the current samples, including those that were added after it began."""
         run.zookeeper.reference, run.zookeeper.baseline = self.zookeeper.tree, self.zookeeper.baseline
-        run.compare(self.references_of(run), run.kafka.compared_ns)
+        run.compare(self.references_of(run), run.kafka.output.compared_ns)
 
     def commit_comparisons(self, run: Run) -> list[Comparison]:
         """Return for each output topic whether a clean run committed any input before its output was acknowledged.
@@ -190,14 +191,16 @@ class CleanRuns:
         paired by order: the first commit of an input belongs to the first acknowledged output, and so on.
         """
         self.compare(run)
-        kafka, comparisons = run.kafka, list(run.kafka.findings.comparisons)
+        kafka, comparisons = run.kafka, list(run.kafka.output.findings.comparisons)
         compared = {comparison.expectation.outputs for comparison in comparisons}
         for topic in sorted({reference.topic for reference in self.outputs} - compared):
-            outputs, inputs = outputs_in(topic, kafka.history, kafka.logs), list(kafka.inputs)
+            outputs, inputs = outputs_in(topic, kafka.history, kafka.output.logs), list(kafka.input.records)
             if 0 < len(outputs) == len(inputs) and inputs[0].topic in kafka.history.reads.committed_topics:
                 expectation = Expectation(topic, inputs[0].topic)
                 matching = Matching(BY_COUNTING, [Match(inputs, list(outputs))])
-                comparisons.append(compare_commits(expectation, matching, outputs, kafka.history, kafka.compared_ns))
+                comparisons.append(
+                    compare_commits(expectation, matching, outputs, kafka.history, kafka.output.compared_ns)
+                )
         return comparisons
 
     @property
@@ -385,10 +388,10 @@ def _status_topics(run: Run) -> set[str]:
     history, early = run.kafka.history, Counter[str]()
     reads_ns = (entry.t_ns for entry in history.requests if any(one.next_offset for one in entry.fetched))
     first_read_ns = next(reads_ns, 0)
-    if run.kafka.offers.accepted and not run.kafka.input_topics:
-        first_read_ns = run.kafka.offers.accepted[0].offered_ns
+    if run.kafka.input.offers.accepted and not run.kafka.input.topics:
+        first_read_ns = run.kafka.input.offers.accepted[0].offered_ns
     for batch in history.writes.batches:
         if batch.sent_ns[0] < first_read_ns:
             early[batch.partition[0]] += batch.records
-    contents = {topic: set(map(masked, records)) for topic, records in run.kafka.findings.outputs.items()}
+    contents = {topic: set(map(masked, records)) for topic, records in run.kafka.output.findings.outputs.items()}
     return {topic for topic in contents if 0 < len(contents[topic]) <= early[topic]}

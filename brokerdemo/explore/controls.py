@@ -156,7 +156,7 @@ class Controls:
         if failed is None or not failed.check_failure or failed.state is not State.FINISHED or failed.zookeeper.is_used:
             return False
         long_ns, sample = control_linger(failed).always_ns, runs.index(failed)
-        if failed.missed_file or failed.kafka.final_idle_ns >= long_ns:
+        if failed.missed_file or failed.kafka.lingering.final_idle_ns >= long_ns:
             return False
         if problem := clean.problem(await self._valid_run(runner, sample, long_ns)):
             raise problem
@@ -176,7 +176,7 @@ class Controls:
             return False
         if not any(run.zookeeper.is_used for run in runs):
             return False
-        has_done_nothing = not any(run.zookeeper.tree or run.kafka.findings.outputs for run in runs)
+        has_done_nothing = not any(run.zookeeper.tree or run.kafka.output.findings.outputs for run in runs)
         return self._problem(runs) is not None or (has_done_nothing and not self._clean.plan.has_check)
 
     async def _without_zookeeper_variable(self, failed: list[Run]) -> list[Run]:
@@ -202,8 +202,8 @@ class Controls:
     async def _has_late_output(self) -> bool:
         """Return whether more output comes if a clean run waits for `--within`, and record how late it comes."""
         run = await self._valid_run(self._pool.runners[0], 0, self._clean.plan.within_ns)
-        self._clean.output_delay_ns = run.kafka.output_delay_ns
-        return bool(run.kafka.output_delay_ns)
+        self._clean.output_delay_ns = run.kafka.lingering.output_delay_ns
+        return bool(run.kafka.lingering.output_delay_ns)
 
     async def allows_parallel_runs(self) -> bool:
         """Return whether two clean runs pass at once, which suggests that they share no state."""
@@ -316,7 +316,7 @@ class Controls:
             return "a clean run failed beside another one"
         for run in runs:
             self._clean.compare(run)
-            if not run.kafka.has_outputs or any(one.twice for one in run.kafka.findings.differences):
+            if not run.kafka.output.is_all_found or any(one.twice for one in run.kafka.output.findings.differences):
                 return "a clean run wrote other records beside another one"
         return ""
 

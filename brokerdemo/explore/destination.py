@@ -42,7 +42,8 @@ class DestinationPoint(Point):
             raise ValueError(f"{self} is not a fault of a destination; use {valid}")
         if self.error and not self.ms:
             raise ValueError(f"{REFUSED} needs a duration, such as {REFUSED}=4s")
-        if self.ms > (0 if self.action is Action.DROP else DURATION_MS_MAX):
+        ms_max = 0 if self.action is Action.DROP else DURATION_MS_MAX
+        if self.ms > ms_max:
             raise ValueError(f"{self._what} cannot last {format_ms(self.ms)}")
 
     @property
@@ -78,6 +79,8 @@ def parse_destination(text: str) -> tuple[str, int]:
 
 @dataclass(slots=True, eq=False)
 class Request:
+    """One request of the program to its destination. `replied_ns` is 0 until a reply has been forwarded."""
+
     sent_ns: int
     number: int
     """The number by which a point names this request: 1 for the first request of the probe, or 0 before the probe."""
@@ -94,6 +97,7 @@ class DestinationObservations:
     probe: int = 0
     requests: list[Request] = field(default_factory=list)
     struck: Request | None = None
+    """The request that has triggered the fault."""
     struck_ns: int = 0
     ended_ns: int = 0
     """When the fault was over."""
@@ -102,6 +106,7 @@ class DestinationObservations:
     instalment: int = 0
     """The index of the first record of the latest instalment of input."""
     _counted: int = 0
+    """The number of requests from the probe on."""
 
     def feeding(self, index: int) -> None:
         """Record that the instalment which begins with this record is about to be fed."""
@@ -113,8 +118,8 @@ class DestinationObservations:
             self._counted += 1
         request = Request(now_ns, self._counted, self.instalment)
         self.requests.append(request)
-        if self.ended_ns and not self.recovered_ns and not any(one.replied_ns for one in self.requests):
-            self.recovered_ns = now_ns
+        if self._is_reconnecting and not any(earlier.replied_ns for earlier in self.requests):
+            self.recovered_ns = now_ns  # the server never replies, so a request is all that can show a recovery
         if self.point and not self.point.after and request.number == self.point.nth:
             self.struck, self.struck_ns = request, now_ns
         return request
@@ -125,7 +130,7 @@ class DestinationObservations:
             self.struck, self.struck_ns, self.ended_ns = request, now_ns, now_ns
             return False
         request.replied_ns = now_ns
-        if self.ended_ns and not self.recovered_ns:
+        if self._is_reconnecting:
             self.recovered_ns = now_ns
         return True
 
@@ -139,6 +144,16 @@ class DestinationObservations:
         return self.struck is not None and not self.ended_ns
 
     @property
+    def _is_reconnecting(self) -> bool:
+        """True from the end of the fault until the program has reached the destination again."""
+        return bool(self.ended_ns) and not self.recovered_ns
+
+    @property
+    def awaits_recovery(self) -> bool:
+        """True from the beginning of the fault until the program has reached the destination again."""
+        return self.struck is not None and not self.recovered_ns
+
+    @property
     def last_request_ns(self) -> int:
         return self.requests[-1].sent_ns if self.requests else 0
 
@@ -150,4 +165,5 @@ class DestinationObservations:
 
     @property
     def replied_before_fault_ns(self) -> int:
+        """When the destination last replied before the fault, or 0."""
         return max((one.replied_ns for one in self.requests if one.replied_ns < self.struck_ns), default=0)

@@ -4,7 +4,7 @@ from brokerdemo.explore.offers import Refusal
 from brokerdemo.explore.plan import FIRST, Kind
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import State
-from brokerdemo.explore.timed_commit import records_fetched_before_commit
+from brokerdemo.explore.timed_commit import is_aimed_at_commit, records_fetched_before_commit
 from brokerdemo.judge.known_bugs import hangs_by_chance
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.verdict import Evidence
@@ -13,10 +13,13 @@ from brokerdemo.kafka.request_faults import Action
 
 def evidence_of(run: Run, *, is_compared: bool) -> Evidence:
     """Return what a run with a fault has shown. `is_compared` is false if an output topic is not judged."""
-    findings, has_failed = run.kafka.findings, run.is_stuck or run.gave_up
-    is_incomplete = not findings.is_complete and any(one.missing for one in findings.differences)
-    is_finished = not has_failed and not is_incomplete and not run.needed_restart
-    changed = sum(len(one.changed) for one in findings.differences) + len(surplus(run)) + len(run.wrong_znodes)
+    findings = run.kafka.output.findings
+    has_failed = run.is_stuck or run.gave_up
+    # Records that are missing while their input is uncommitted are not lost: the program has stopped too soon.
+    has_work_left = not findings.is_complete and any(difference.missing for difference in findings.differences)
+    is_finished = not has_failed and not has_work_left and not run.needed_restart
+    wrong_values = sum(len(difference.changed) for difference in findings.differences)
+    changed = wrong_values + len(surplus(run)) + len(run.wrong_znodes)
     return Evidence(
         is_triggered=run.is_triggered and not run.fault.skipped,
         is_finished=is_finished,
@@ -24,7 +27,7 @@ def evidence_of(run: Run, *, is_compared: bool) -> Evidence:
         lost=len(findings.gone),
         twice=len(twice(run)),
         changed=changed if is_finished else 0,  # the last values of an unfinished run are out of date
-        reordered=len(run.kafka.reordered),
+        reordered=len(run.kafka.output.reordered),
         check_failed=bool(run.check_failure) and not has_failed,
         has_crashed=run.fault.second_has_crashed or not all(crash.is_allowed for crash in run.crashes),
     )
@@ -32,7 +35,7 @@ def evidence_of(run: Run, *, is_compared: bool) -> Evidence:
 
 def has_wrong_records(run: Run) -> bool:
     """Return whether a run has lost, repeated or reordered records, or has written additional ones, so far."""
-    return bool(run.kafka.findings.gone or twice(run) or surplus(run) or run.kafka.reordered)
+    return bool(run.kafka.output.findings.gone or twice(run) or surplus(run) or run.kafka.output.reordered)
 
 
 def is_void(run: Run) -> bool:
@@ -44,8 +47,9 @@ def is_void(run: Run) -> bool:
     """
     if run.is_stuck and hangs_by_chance(run.kafka.history):
         return True
-    has_missed_commit = bool(run.kafka.leads_ns) and not records_fetched_before_commit(run.kafka.history)
-    return (run.zookeeper.has_missed_point or has_missed_commit) and not evidence_of(run, is_compared=True).failures
+    has_missed_commit = is_aimed_at_commit(run.kafka) and not records_fetched_before_commit(run.kafka.history)
+    is_mistimed = run.zookeeper.has_missed_point or has_missed_commit
+    return is_mistimed and not evidence_of(run, is_compared=True).failures
 
 
 def refusals_in_outage(run: Run) -> list[Refusal]:
@@ -54,10 +58,11 @@ def refusals_in_outage(run: Run) -> list[Refusal]:
     Example: an HTTP handler calls `flush(3)`, and responds with 503 if the record is not acknowledged by then. Nothing
     is lost, but on Apache Kafka its callers get errors at each failover, which they never do here.
     """
-    strike, is_outage_point = run.kafka.history.strike, run.point is not None and run.point.outage_ms > 0
+    strike = run.kafka.history.strike
+    is_outage_point = run.point is not None and run.point.outage_ms > 0
     if strike is None or not is_outage_point or not run.baseline.feed_needs_program:
         return []
-    return [refusal for refusal in run.kafka.offers.refusals if refusal.t_ns > strike.t_ns]
+    return [refusal for refusal in run.kafka.input.offers.refusals if refusal.t_ns > strike.t_ns]
 
 
 def rests_on_timeout(run: Run, evidence: Evidence) -> bool:
@@ -68,13 +73,14 @@ def rests_on_timeout(run: Run, evidence: Evidence) -> bool:
         return True
     if evidence.has_crashed:
         return not evidence.is_triggered  # one of its own timeouts may have ended it
-    return run.state is State.FINISHED and run.zookeeper.is_used and not run.kafka.is_all_committed
+    # We end the run of a ZooKeeper service after a time without progress, unless a commit shows that it is done.
+    return run.state is State.FINISHED and run.zookeeper.is_used and not run.kafka.input.is_all_committed
 
 
 def has_crashed_after_early_commit(run: Run) -> bool:
     """Return whether the program was killed between the commit of an input and the acknowledgement of its output."""
     killed_ns = run.kafka.history.killed_ns
-    violations = (one for comparison in run.kafka.findings.comparisons for one in comparison.at_risk)
+    violations = (one for comparison in run.kafka.output.findings.comparisons for one in comparison.at_risk)
     return any(one.output and one.committed_ns < killed_ns < one.output.safe_ns for one in violations)
 
 
@@ -82,39 +88,43 @@ def may_depend_on_timing(run: Run) -> bool:
     """Return whether a run's differences may stem from timing, such as batching, which more clean runs would show."""
     if run.is_stuck or run.gave_up:
         return False
-    return any(one.may_depend_on_timing for one in run.kafka.findings.differences) or bool(
-        surplus(run) or run.wrong_znodes
-    )
+    if surplus(run) or run.wrong_znodes:
+        return True
+    return any(difference.may_depend_on_timing for difference in run.kafka.output.findings.differences)
 
 
 def doubts(run: Run) -> list[str]:
     """Return the reasons why a loss could have gone unnoticed in a run."""
     if run.plan.has_check and run.baseline.can_check_fail:
-        return []
-    return [one.doubt for one in run.kafka.findings.differences if one.doubt]
+        return []  # the check would have noticed it
+    return [one.doubt for one in run.kafka.output.findings.differences if one.doubt]
 
 
 def twice(run: Run) -> list[TopicRecord]:
     """Return the records that were written more than once, or an empty list if this run may repeat records."""
     if not _must_not_repeat(run):
         return []
-    repeated = (record for one in run.kafka.findings.differences for record in one.twice)
-    return sorted(repeated, key=lambda record: record[:3])
+    repeated = (record for one in run.kafka.output.findings.differences for record in one.twice)
+    return sorted(repeated, key=lambda record: (record.topic, record.partition, record.offset))
 
 
 def surplus(run: Run) -> list[TopicRecord]:
     """Return the records that no clean run has written, or an empty list if this run may repeat records."""
     if not _must_not_repeat(run):
         return []
-    return [record for one in run.kafka.findings.differences for record in one.unexpected]
+    return [record for one in run.kafka.output.findings.differences for record in one.unexpected]
 
 
 def _must_not_repeat(run: Run) -> bool:
-    action = run.point and run.point.action
+    """Return whether a repeated or an additional record fails this run. As a rule, it does only with `--once`."""
+    action = run.point.action if run.point else None
     if action is Action.ABORTED_TRANSACTION:
         return True  # any additional output stems from the aborted record
-    if run.plan.inputs or run.baseline.kind is Kind.SOURCE or run.zookeeper.point:
-        return run.plan.once
-    # A finite program without input starts from scratch after a restart.
+    if not run.plan.once:
+        return False
+    can_resume = bool(run.plan.inputs) or run.baseline.kind is Kind.SOURCE or run.zookeeper.point is not None
+    if can_resume:
+        return True
+    # A finite program without input starts from scratch after a restart, and so writes its first records again.
     was_killed = len(run.instances[FIRST].starts_ns) > 1 or action is Action.KILL_CLIENT
-    return run.plan.once and not was_killed
+    return not was_killed

@@ -21,8 +21,8 @@ from brokerdemo.explore.clean_runs import hint_for_missed_file
 from brokerdemo.explore.destination_proxy import DestinationProxy
 from brokerdemo.explore.evidence import has_wrong_records
 from brokerdemo.explore.feed_command import FeedCommand
+from brokerdemo.explore.finishing import needs_comparison
 from brokerdemo.explore.kafka_driver import KafkaDriver
-from brokerdemo.explore.kafka_observations import QUIET_NS
 from brokerdemo.explore.open_transactions import left_open
 from brokerdemo.explore.plan import FIRST, Plan
 from brokerdemo.explore.project_files import environment_for, missed_file
@@ -30,6 +30,8 @@ from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_files import RunFiles
 from brokerdemo.explore.run_states import Step
 from brokerdemo.explore.run_variables import DESTINATION_VARIABLE, LOOPBACK, RunVariables
+from brokerdemo.explore.time_limits import QUIET_NS
+from brokerdemo.explore.timed_commit import is_commit_imminent
 from brokerdemo.explore.working_directory import FileWatcher, files_open_outside
 from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLE, INSTANCE_VARIABLE, Instances
 from brokerdemo.explore.zookeeper.server import Server
@@ -188,7 +190,7 @@ class Execution:
             if not self._is_checked and not has_failed_in_zookeeper:
                 run.check_failure = await self._check()
         if run.point is None:
-            output = run.kafka.offers.refusal if run.kafka.is_offering else run.check_failure
+            output = run.kafka.input.offers.refusal if run.kafka.input.is_offering else run.check_failure
             output = run.last_output if run.crashes or not output else output
             run.missed_file = missed_file(output, self._subject.origin, run.directory / "work")
 
@@ -267,7 +269,7 @@ class Execution:
     async def _carry_out(self, step: Step) -> None:
         match step:
             case Step.WAIT:
-                await trio.sleep(QUICK_POLL_S if self._run.kafka.is_commit_imminent(time.monotonic_ns()) else POLL_S)
+                await trio.sleep(QUICK_POLL_S if is_commit_imminent(self._run.kafka, time.monotonic_ns()) else POLL_S)
             case Step.START:
                 await self._start()
             case Step.FEED:
@@ -290,7 +292,7 @@ class Execution:
             case Step.STOP_SECOND:
                 await self._stop_second()
             case Step.ABORT:
-                await self._abort(self._run.kafka.open_transactions)
+                await self._abort(self._run.kafka.transactions.ids)
             case Step.INSPECT:
                 await self._inspect()
 
@@ -302,7 +304,7 @@ class Execution:
         self._kafka.read_requests()
         if not run.is_starting(time.monotonic_ns()):
             self._release_core()
-        if run.kafka.needs_comparison(time.monotonic_ns()):
+        if needs_comparison(run.kafka, time.monotonic_ns()):
             await self._compare()
         if self._second and run.fault.second_exit_code is None and (code := self._second.exit_code) is not None:
             output = self._second.last_output()
@@ -341,7 +343,7 @@ class Execution:
         await self._evict()
 
     async def _wait_for_failover(self) -> None:
-        while self._run.kafka.is_in_outage:  # noqa: ASYNC110 - the run is polled throughout
+        while self._run.kafka.outage.is_in_progress:  # noqa: ASYNC110 - the run is polled throughout
             await trio.sleep(POLL_S)
 
     async def _start(self) -> None:
@@ -381,7 +383,7 @@ class Execution:
         self._run.kafka.fed(indexes, time.monotonic_ns())
 
     async def _write(self, indexes: range) -> None:
-        if self._run.kafka.is_in_outage:
+        if self._run.kafka.outage.is_in_progress:
             self._nursery.start_soon(self._kafka.feed, indexes)  # we keep observing while it waits for a new leader
         else:
             await self._kafka.feed(indexes)
@@ -413,8 +415,8 @@ class Execution:
     async def _abort(self, transactional_ids: Collection[str]) -> None:
         for transactional_id in sorted(transactional_ids):
             await self._kafka.abort(transactional_id)
-            self._run.kafka.aborted.add(transactional_id)
-            self._run.kafka.disturbed(time.monotonic_ns())
+            self._run.kafka.transactions.aborted.add(transactional_id)
+            self._run.kafka.activity.disturbed(time.monotonic_ns())
             self._note(f"explore aborts the open transaction of {transactional_id}, as its timeout would")
 
     async def _stop_second(self) -> None:
@@ -466,14 +468,14 @@ class Execution:
         run.zookeeper.stopped(time.monotonic_ns())
         await self._compare()
         if any(program.runs() for program in self._instances.programs.values()):
-            is_right = run.point is not None and kafka.has_outputs and not has_wrong_records(run)
+            is_right = run.point is not None and kafka.output.is_all_found and not has_wrong_records(run)
             await self._stop(is_graceful=run.plan.once or run.plan.has_check or not is_right)
             self._kafka.read_requests()
             if not is_right:
                 await self._compare()
         if run.may_have_stalled:
             await self._restart_for_missing_records()
-        await self._abort(kafka.open_transactions)  # they would block a check that reads committed records
+        await self._abort(kafka.transactions.ids)  # they would block a check that reads committed records
 
     async def _restart_for_missing_records(self) -> None:
         run = self._run

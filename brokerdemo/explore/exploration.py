@@ -283,7 +283,7 @@ class _Explorer:
             crashes = early_commit_points(run.kafka.history, self._clean.commit_comparisons(run))
             crashes += early_commit_points_at_destination(run.kafka.history, run.destination, baseline.pause_ns)
             for point in crashes:
-                self._early_commits.setdefault(point, run.kafka.instalments)
+                self._early_commits.setdefault(point, run.kafka.input.instalments)
         points: list[Point] = []
         if self._clean.plan.has_destination:
             points += destination_points(self._clean.probed_destination.probe_requests, baseline.pause_ns)
@@ -291,7 +291,7 @@ class _Explorer:
         points += zookeeper_points(self._clean.zookeeper.runs)
         points += self._early_commits
         points += points_of(
-            kafka.history, until_ns=kafka.first_part_done_ns, is_service=baseline.kind is not Kind.BATCH_JOB,
+            kafka.history, until_ns=kafka.input.first_part_done_ns, is_service=baseline.kind is not Kind.BATCH_JOB,
             may_run_twice=not baseline.runs_alone, pause_ns=baseline.pause_ns,
             commits_on_timer=baseline.is_service_with_timed_commits,
         )  # fmt: skip
@@ -402,9 +402,9 @@ class _Explorer:
     ) -> Outcome[Run]:
         """Run a fault point once, and judge the run."""
         clean, run = self._clean, self._clean.new_run(point)
-        run.kafka.instalments = self._early_commits.get(point, run.kafka.instalments)
+        run.kafka.input.instalments = self._early_commits.get(point, run.kafka.input.instalments)
         if is_control:
-            run.kafka.linger = control_linger(run)
+            run.kafka.lingering.linger = control_linger(run)
         async with self._slots:
             await self.pool.execute(runner, run, clean.references_of(run), alone=alone)
             await self._controls.compare_with_more_samples(runner, run)
@@ -421,7 +421,11 @@ class _Explorer:
         bug = known_bug(run.kafka.history, evidence.failures, run.last_output)
         outcome = self._exploration.outcome(point, evidence, run, bug)
         outcome = replace(
-            outcome, seconds=run.seconds, is_void=is_invalid, was_alone=run.was_alone, was_late=run.kafka.was_late
+            outcome,
+            seconds=run.seconds,
+            is_void=is_invalid,
+            was_alone=run.was_alone,
+            was_late=run.kafka.lingering.was_late,
         )
         if outcome.status is Status.SURVIVED and refusals_in_outage(run):
             return replace(outcome, status=Status.WARNING)

@@ -13,7 +13,7 @@ from brokerdemo.explore.outcomes import Outcome, Status
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import State
-from brokerdemo.explore.timed_commit import records_fetched_before_commit
+from brokerdemo.explore.timed_commit import is_aimed_at_commit, records_fetched_before_commit
 from brokerdemo.explore.zookeeper.tree import shortened
 from brokerdemo.judge.advice import Advice, advise_on_symptoms
 from brokerdemo.judge.content import FieldChange, changed_fields
@@ -75,10 +75,10 @@ def details(outcome: Outcome[Run]) -> list[str]:
 
 
 def _on_records(outcome: Outcome[Run]) -> Lines:
-    run, failures, differences = outcome.run, outcome.evidence.failures, outcome.run.kafka.findings.differences
+    run, failures, differences = outcome.run, outcome.evidence.failures, outcome.run.kafka.output.findings.differences
     for name, records in affected(outcome):
         yield name, _named(records)
-    if any(record.partition < 0 for record in run.kafka.findings.gone):
+    if any(record.partition < 0 for record in run.kafka.output.findings.gone):
         yield "note", "these inputs had been accepted: the feed command exited with 0"
     for difference in differences:
         if "lost" in failures and difference.is_counted and difference.missing:
@@ -89,7 +89,7 @@ def _on_records(outcome: Outcome[Run]) -> Lines:
         for difference in differences:
             yield from _on_wrong_content(difference)
         yield "surplus", _named(surplus(run))
-    for late, early in run.kafka.reordered[:RECORDS_NAMED]:
+    for late, early in run.kafka.output.reordered[:RECORDS_NAMED]:
         yield "order", f"{late} came before {early}"
 
 
@@ -118,9 +118,9 @@ def _on_process(outcome: Outcome[Run]) -> Lines:
         yield "crashed", _crash(run)
     if "stuck" in failures:
         yield "stuck", _hang(run)
-        if run.kafka.is_offering:
-            yield "feed", f"input {len(run.kafka.offers.accepted) + 1} was not accepted"
-            for line in run.kafka.offers.refusal.splitlines():
+        if run.kafka.input.is_offering:
+            yield "feed", f"input {len(run.kafka.input.offers.accepted) + 1} was not accepted"
+            for line in run.kafka.input.offers.refusal.splitlines():
                 yield "feed", line
     if "stuck" in failures or ("check" in failures and run.state is not State.EXITED):
         for text in run.zookeeper.explain_ephemerals():
@@ -129,7 +129,7 @@ def _on_process(outcome: Outcome[Run]) -> Lines:
         for line in run.check_failure.splitlines():
             yield "check", line
     if may_have_ended_too_soon(run, outcome.evidence):
-        idle_s = run.kafka.final_idle_ns / NS_PER_S
+        idle_s = run.kafka.lingering.final_idle_ns / NS_PER_S
         yield "waited", f"{idle_s:.{int(idle_s < 10)}f} s after the program's last progress; --within allows more time"
     for line in run.last_output.splitlines():
         yield "output", line
@@ -138,8 +138,11 @@ def _on_process(outcome: Outcome[Run]) -> Lines:
 
 
 def _on_timed_commit(outcome: Outcome[Run]) -> Lines:
+    """Yield the lines about a loss at a periodic commit that covered records which were still in progress."""
     kafka = outcome.run.kafka
-    if kafka.leads_ns and outcome.evidence.shows_loss and (records := records_fetched_before_commit(kafka.history)):
+    if not is_aimed_at_commit(kafka) or not outcome.evidence.shows_loss:
+        return
+    if records := records_fetched_before_commit(kafka.history):
         interval_s = kafka.baseline.commit_interval_ns / NS_PER_S
         yield "early", f"{records_were(records)} fetched just before this commit, which comes every {interval_s:.1f} s"
         if not advice(outcome):
@@ -170,7 +173,7 @@ def outage_warning(outcome: Outcome[Run]) -> OutageWarning | None:
 def _on_destination(run: Run) -> Lines:
     point = run.destination.point
     if point and (records := committed_in_outage(run)):
-        done, do = ("committed", "commit") if run.kafka.input_topics else ("accepted", "accept")
+        done, do = ("committed", "commit") if run.kafka.input.topics else ("accepted", "accept")
         when = "connections were refused" if point.error else "their write was held"
         yield "early", f"{done} while {when}: {_named(records)}"
         yield "advice", f"{do} an input only after the destination has confirmed its write"
@@ -187,10 +190,10 @@ def committed_in_outage(run: Run) -> list[TopicRecord]:
     if len(commits_ns := kafka.history.commits_between(written_ns, destination.struck_ns)) > 1:
         written_ns = commits_ns[0]  # this commit belongs to the write that the destination had just confirmed
     records = []
-    for index, record in enumerate(kafka.inputs[first:], first):
+    for index, record in enumerate(kafka.input.records[first:], first):
         # The fault is within the write of the probe. Any other input may have been written before the fault.
         since_ns = 0 if 0 < index == destination.probe else written_ns
-        if since_ns < kafka.confirmed_ns(index) <= destination.ended_ns:
+        if since_ns < kafka.input.confirmed_ns(index) <= destination.ended_ns:
             records.append(record)
     return records
 
@@ -206,7 +209,7 @@ def _crash(run: Run) -> str:
         when = "although the fault did not end its session"
     elif run.point and run.point.request == INPUT:
         when = "at odd input"
-    elif run.kafka.has_outage and (strike := run.kafka.history.strike):
+    elif run.kafka.outage.is_planned and (strike := run.kafka.history.strike):
         when = f"{(crash.t_ns - strike.t_ns) / NS_PER_S:.1f} s after the death of broker {strike.broker}"
     else:
         when = "at a transient fault"
@@ -254,18 +257,18 @@ def _on_reproduction(outcome: Outcome[Run]) -> Lines:
 
 def advice(outcome: Outcome[Run]) -> list[Advice]:
     run, kafka, strike = outcome.run, outcome.run.kafka, outcome.run.kafka.history.strike
-    on_symptoms = advise_on_symptoms(kafka.findings, kafka.history, outcome.evidence.failures)
-    if on_symptoms or not outcome.evidence.failures or not kafka.has_outage or strike is None:
+    on_symptoms = advise_on_symptoms(kafka.output.findings, kafka.history, outcome.evidence.failures)
+    if on_symptoms or not outcome.evidence.failures or not kafka.outage.is_planned or strike is None:
         return on_symptoms
     outage = Outage(
-        history=kafka.history, broker=strike.broker, began_ns=strike.t_ns, ended_ns=kafka.failed_over_ns,
+        history=kafka.history, broker=strike.broker, began_ns=strike.t_ns, ended_ns=kafka.outage.ended_ns,
         exited_ns=run.crashes[0].t_ns if run.crashes else None, output=run.last_output,
     )  # fmt: skip
     return list(filter(None, [advise_on_outage(outage)]))
 
 
 def affected(outcome: Outcome[Run]) -> list[tuple[str, Sequence[TopicRecord]]]:
-    named = (("lost", outcome.run.kafka.findings.gone), ("twice", twice(outcome.run)))
+    named = (("lost", outcome.run.kafka.output.findings.gone), ("twice", twice(outcome.run)))
     return [(name, records) for name, records in named if records]
 
 
@@ -307,7 +310,7 @@ def diagram(outcome: Outcome[Run]) -> list[Message]:
         program, messages = PROGRAM, _diagram_of_destination(run)
     else:
         # In an outage, a client looks for its coordinator twice a second, which would fill the diagram.
-        hidden = "FindCoordinator" if run.kafka.has_outage else ""
+        hidden = "FindCoordinator" if run.kafka.outage.is_planned else ""
         requests = (entry for entry in run.kafka.history.requests if entry.api != hidden or entry.struck)
         program, messages = PROGRAM, request_diagram(requests, run.notes, one_program=True)
     results = [f"{name}: {some(dict.fromkeys(records), RECORDS_NAMED)}" for name, records in affected(outcome)]

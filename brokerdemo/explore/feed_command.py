@@ -51,9 +51,9 @@ class FeedCommand:
         with self._scope:
             while True:
                 is_down = kafka.baseline.feed_needs_program and not self._run.instances[FIRST].is_running
-                if is_down or not kafka.is_offering:
+                if is_down or not kafka.input.is_offering:
                     await trio.sleep(POLL_S)
-                elif await self._offer(len(kafka.offers.accepted)):
+                elif await self._offer(len(kafka.input.offers.accepted)):
                     backoff_s = BACKOFF_S_MIN
                 else:
                     await trio.sleep(backoff_s)
@@ -69,8 +69,8 @@ class FeedCommand:
         start, as with `--feed`. A command that calls the program, such as `curl`, fails or hangs, which ends this wait.
         """
         kafka, began_ns = self._run.kafka, time.monotonic_ns()
-        while kafka.is_offering and not kafka.baseline.feed_needs_program and not kafka.offers.refusal:
-            if time.monotonic_ns() > max(began_ns, kafka.offers.offered_ns) + WITHOUT_PROGRAM_NS:
+        while kafka.input.is_offering and not kafka.baseline.feed_needs_program and not kafka.input.offers.refusal:
+            if time.monotonic_ns() > max(began_ns, kafka.input.offers.offered_ns) + WITHOUT_PROGRAM_NS:
                 return
             await trio.sleep(POLL_S)
 
@@ -78,7 +78,7 @@ class FeedCommand:
         kafka, command = self._run.kafka, self._command
         record_file = self._run.directory / "record"
         record_file.write_bytes(self._stdin_of(index))
-        kafka.offers.offered_ns = time.monotonic_ns()
+        kafka.input.offers.offered_ns = time.monotonic_ns()
         try:
             await command.start(stdin=record_file)
             await command.wait()
@@ -88,7 +88,9 @@ class FeedCommand:
             do = "check that the command runs in a shell in this directory"
             raise ClusterError(Code.USAGE, "the feed command cannot be started", command.last_output(), do)
         if command.exit_code != 0:
-            kafka.offers.refuse(f"{command.last_output()}\nexit code {command.exit_code}".lstrip(), time.monotonic_ns())
+            kafka.input.offers.refuse(
+                f"{command.last_output()}\nexit code {command.exit_code}".lstrip(), time.monotonic_ns()
+            )
             return False
         await trio.to_thread.run_sync(self._copies.move_changes)
         self._read_requests()

@@ -117,7 +117,7 @@ class KafkaDriver:
         self._logs.read()
 
     async def read_records(self) -> None:
-        self._run.kafka.logs = await self._logs.partition_logs()
+        self._run.kafka.output.logs = await self._logs.partition_logs()
 
     async def feed(self, indexes: range) -> None:
         """Write these records of the input, and the odd record of an `Input` point among the first ones."""
@@ -175,9 +175,9 @@ class KafkaDriver:
         The broker stays dead for the rest of the run, unless a topic has too few replicas without it.
         """
         strike = await self._cluster.struck(fault, within="1h")
-        if self._run.kafka.has_outage:
+        if self._run.kafka.outage.is_planned:
             await self._cluster.event("registration_ended", broker=strike.target, since=strike.seq, within="2h")
-            self._run.kafka.failed_over_ns = time.monotonic_ns()
+            self._run.kafka.outage.ended_ns = time.monotonic_ns()
             self._run.note(f"the outage is over: broker {strike.target} is replaced", time.monotonic_ns())
         topics = (await self._cluster.refresh()).status["topics"]
         if any(len(row["replicas"]) < 3 for topic in topics for row in topic["partitions"]):

@@ -5,10 +5,10 @@
 
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore.evidence import twice
-from brokerdemo.explore.kafka_observations import FLUSH_NS
 from brokerdemo.explore.plan import Linger
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import State
+from brokerdemo.explore.time_limits import FLUSH_NS
 from brokerdemo.judge.verdict import Evidence
 
 LEASE_NS = 60 * NS_PER_S
@@ -25,8 +25,11 @@ def may_have_ended_too_soon(run: Run, evidence: Evidence) -> bool:
     """
     if run.state is not State.FINISHED or run.zookeeper.is_used:
         return False
-    is_beyond_repair = bool(run.kafka.findings.lost or run.kafka.findings.skipped or twice(run) or run.kafka.reordered)
-    return (_lacks_records(run) or evidence.check_failed) and not is_beyond_repair and not evidence.has_crashed
+    output = run.kafka.output
+    is_beyond_repair = bool(output.findings.lost or output.findings.skipped or twice(run) or output.reordered)
+    if is_beyond_repair or evidence.has_crashed:
+        return False  # no further output would undo that
+    return _lacks_records(run) or evidence.check_failed
 
 
 def control_linger(run: Run) -> Linger:
@@ -35,16 +38,17 @@ def control_linger(run: Run) -> Linger:
     A program that does not commit offsets already gets that much time for missing records in an ordinary run. Its
     control therefore waits longer still, so that a lease that the killed process held can expire (`LEASE_NS`).
     """
-    within_ns, is_committing = run.kafka.pause_ns_max, run.baseline.commits and not run.kafka.ends_when_idle
-    lease_ns = 0 if is_committing else min(LEASE_NS, 4 * run.plan.within_ns)
-    return Linger(within_ns if run.plan.has_check else 0, within_ns + lease_ns)
+    within_ns = run.kafka.pause_ns_max
+    lease_ns = 0 if run.kafka.finishes_by_commit else min(LEASE_NS, 4 * run.plan.within_ns)
+    # Nothing shows when the effects that a check verifies have arrived, so with a check the whole time is spent.
+    return Linger(always_ns=within_ns if run.plan.has_check else 0, for_output_ns=within_ns + lease_ns)
 
 
 def has_waited_long(run: Run) -> bool:
     """Return whether a run that lacks output has waited as long as a control would."""
     if _lacks_records(run):
-        return run.kafka.linger.for_output_ns >= control_linger(run).for_output_ns
-    return run.kafka.final_idle_ns >= control_linger(run).always_ns
+        return run.kafka.lingering.linger.for_output_ns >= control_linger(run).for_output_ns
+    return run.kafka.lingering.final_idle_ns >= control_linger(run).always_ns
 
 
 def longer_linger(linger: Linger, too_short: Run) -> Linger:
@@ -57,9 +61,10 @@ def longer_linger(linger: Linger, too_short: Run) -> Linger:
     longest = control_linger(too_short)
     if _lacks_records(too_short):
         return linger._replace(for_output_ns=longest.for_output_ns)
-    doubled_ns = max(FLUSH_NS, 2 * too_short.kafka.final_idle_ns, linger.always_ns)
+    doubled_ns = max(FLUSH_NS, 2 * too_short.kafka.lingering.final_idle_ns, linger.always_ns)
     return linger._replace(always_ns=min(doubled_ns, longest.always_ns))
 
 
 def _lacks_records(run: Run) -> bool:
-    return run.kafka.lacks_records or run.needed_restart
+    """Return whether records were missing when a run ended, even if one more start then brought them."""
+    return run.kafka.output.lacks_records or run.needed_restart

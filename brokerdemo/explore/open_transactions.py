@@ -5,10 +5,40 @@ its checkpoint names. A program with a new transactional id for each start inste
 minutes. So we abort a transaction only when the restarted program has left it alone and has nothing else to do.
 """
 
+from dataclasses import dataclass, field
+
+from brokerdemo.explore.activity import Activity
+from brokerdemo.explore.run_context import RunContext
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.records import RETRY_NS
 
 _OPEN_A_TRANSACTION = ("AddPartitionsToTxn", "AddOffsetsToTxn", "Produce", "TxnOffsetCommit")
+
+
+@dataclass(slots=True, eq=False)
+class OpenTransactions:
+    """The transactions that the killed process of one run has left open."""
+
+    _context: RunContext
+    _activity: Activity
+    aborted: set[str] = field(default_factory=set)
+    """The transactional ids whose transactions we have aborted."""
+
+    @property
+    def ids(self) -> set[str]:
+        """The transactional ids whose transactions are still open."""
+        history = self._context.history
+        if not history.killed_ns:
+            return set()
+        return left_open(history, history.killed_ns) - self.aborted
+
+    def are_due_for_abort(self, now_ns: int) -> bool:
+        """Return whether there are any, and the restarted program has had its chance to finish them."""
+        if not self.ids:
+            return False
+        context, idle_ns = self._context, self._activity.idle_ns(now_ns)
+        history = context.history
+        return is_time_to_abort(history, history.killed_ns, now_ns, idle_ns, context.pause_ns_max, context.settling_ns)
 
 
 def left_open(history: ProgramHistory, killed_ns: int) -> set[str]:
@@ -44,10 +74,16 @@ def is_time_to_abort(
         within_ns: How long it may make no progress before it counts as stuck.
         settling_ns: How long it is usually idle before it acts on what it has read.
     """
-    requests = [entry for entry in history.requests if entry.arrived_ns > killed_ns]
+    since_restart = [entry for entry in history.requests if entry.arrived_ns > killed_ns]
+    if not since_restart:
+        return False  # it is still starting
+    if idle_ns > within_ns:
+        return True
+    blocked = [entry for entry in since_restart if entry.locked_groups]
+    initialisations = [entry for entry in since_restart if entry.api == "InitProducerId" and entry.transactional_id]
     wait_ns = within_ns // 2
-    if any(entry.locked_groups for entry in requests):
+    if blocked:
         wait_ns = min(wait_ns, max(RETRY_NS, settling_ns))
-    signs = (one for one in requests if one.locked_groups or (one.api == "InitProducerId" and one.transactional_id))
-    has_recovered = any(sign.arrived_ns <= now_ns - wait_ns for sign in signs)
-    return bool(requests) and (idle_ns > within_ns or (has_recovered and idle_ns >= wait_ns))
+    # Neither kind of request is progress, so the wait must also have passed since the first of them.
+    has_waited_since_request = any(entry.arrived_ns <= now_ns - wait_ns for entry in (*blocked, *initialisations))
+    return has_waited_since_request and idle_ns >= wait_ns

@@ -10,8 +10,9 @@ from typing import Final
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.explore.destination import DESTINATION
-from brokerdemo.explore.kafka_observations import STARTUP_NS, KafkaObservations
+from brokerdemo.explore.kafka_observations import KafkaObservations
 from brokerdemo.explore.run_states import Step
+from brokerdemo.explore.time_limits import STARTUP_NS
 from brokerdemo.judge.reads import Member
 from brokerdemo.kafka.request_faults import REBALANCE_ERRORS, Action, Point
 
@@ -62,7 +63,7 @@ class ProcessFault:
             self._steps = self._all_steps(struck_ns)
         step = next(self._steps, None)
         if step is None and self.is_in_steps:
-            self._kafka.disturbed(now_ns)  # until now the program has been waiting for us
+            self._kafka.activity.disturbed(now_ns)  # until now the program has been waiting for us
         self.is_in_steps = step is not None
         return step
 
@@ -94,7 +95,7 @@ class ProcessFault:
         broker may have responded to its last fetch after it had exited.
         """
         kafka, stopped_ns = self._kafka, self._second_stopped_ns
-        if not stopped_ns or now_ns > stopped_ns + kafka.pause_ns_max or kafka.is_committed:
+        if not stopped_ns or now_ns > stopped_ns + kafka.pause_ns_max or kafka.input.is_committed:
             return False
         members = kafka.history.members_since(0).values()
         return not any(member.last_ns > stopped_ns and not member.has_left for member in members)
@@ -102,10 +103,10 @@ class ProcessFault:
     @property
     def next_instalment(self) -> range:
         """The indexes of the records that the next `FEED` step writes. The last record is left for after the fault."""
-        plan, fed = self._kafka.plan, self._kafka.records_fed
+        plan, fed = self._kafka.plan, self._kafka.input.records_fed
         # A second instance needs two instalments: one is in flight when it joins, and it processes the next itself.
         shares = 4 if self._point.action is Action.SECOND_INSTANCE else 2
-        if self._kafka.has_outage:
+        if self._kafka.outage.is_planned:
             shares = 1  # as many records as possible wait for the new leader
         end = min(fed + ceil((len(plan.inputs) - plan.half) / shares), len(plan.inputs) - 1)
         return range(fed, max(fed, end))
@@ -122,7 +123,7 @@ class ProcessFault:
         is_rejected_for_good = point.request == "Produce" and point.is_lasting and not point.ms
         if point.request == DESTINATION:
             yield from self._outage_of_destination()
-        elif kafka.has_outage:
+        elif kafka.outage.is_planned:
             yield from self._outage_of_broker()
         elif point.action is Action.KILL_CLIENT:
             yield from self._wait(point.duration_ms * NS_PER_MS, since_ns=struck_ns)
@@ -154,7 +155,7 @@ class ProcessFault:
     def _outage_of_broker(self) -> Steps:
         """Give the program more input while the broker is dead, because in production the input does not stop."""
         yield Step.FEED
-        while self._kafka.is_in_outage:
+        while self._kafka.outage.is_in_progress:
             yield Step.WAIT
 
     def _stop(self) -> Steps:
@@ -166,7 +167,7 @@ class ProcessFault:
 
     def _release_with_input_in_flight(self) -> Steps:
         yield Step.FEED
-        yield from self._wait(FETCHED_WITHIN_NS, lambda: self._kafka.has_read_everything)
+        yield from self._wait(FETCHED_WITHIN_NS, lambda: self._kafka.input.is_read)
         yield from self._wait(HAND_OVER_NS)
         yield Step.RELEASE
 
@@ -227,10 +228,10 @@ class ProcessFault:
         input has been fetched, and the program has since been idle.
         """
         kafka = self._kafka
-        if kafka.is_committed:
+        if kafka.input.is_committed:
             return True
-        is_idle = kafka.idle_ns(self._now_ns) > kafka.settling_ns
-        return kafka.has_read_everything and is_idle and kafka.history.reads.assigned_ns > self.second_started_ns
+        is_idle = kafka.activity.idle_ns(self._now_ns) > kafka.settling_ns
+        return kafka.input.is_read and is_idle and kafka.history.reads.assigned_ns > self.second_started_ns
 
     def _wait(self, within_ns: int, until: Callable[[], object] = lambda: False, since_ns: int = 0) -> Steps:
         """Yield `WAIT` until a condition holds, or at most for `within_ns` from `since_ns` or from now."""

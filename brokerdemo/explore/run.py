@@ -12,11 +12,14 @@ from typing import NamedTuple
 
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore.destination import DestinationObservations
-from brokerdemo.explore.finishing import seems_finished
-from brokerdemo.explore.kafka_observations import LINGER_PERIODS, STARTUP_NS, KafkaObservations
+from brokerdemo.explore.feeding import wants_input_after_fault, wants_input_before_fault
+from brokerdemo.explore.finishing import is_overdue, seems_finished
+from brokerdemo.explore.kafka_observations import KafkaObservations
+from brokerdemo.explore.lingering import LINGER_PERIODS
 from brokerdemo.explore.plan import FIRST, Baseline, Kind, Plan
 from brokerdemo.explore.process_faults import ProcessFault
 from brokerdemo.explore.run_states import TRANSITIONS, Event, State, Step
+from brokerdemo.explore.time_limits import STARTUP_NS
 from brokerdemo.explore.zookeeper.observations import ZooKeeperObservations
 from brokerdemo.judge.records import RETRY_NS
 from brokerdemo.judge.reference import Reference
@@ -41,6 +44,8 @@ _NOTES = {
 
 @dataclass(slots=True)
 class Instance:
+    """One instance of the program, across its restarts."""
+
     starts_ns: list[int] = field(default_factory=list)
     exit_codes: list[int] = field(default_factory=list)
     """The exit code of each start. A negative code is the signal that ended it."""
@@ -89,6 +94,7 @@ class Run:
     needed_restart: bool = False
     """True if records were missing when the program had fallen idle, and it wrote them after one more start."""
     check_failure: str = ""
+    """The output of `--check` if it has failed, or else an empty string."""
     last_output: str = ""
     """The end of the program's output at its last crash, or else at the end of the run, with its last traceback."""
     second_output: str = ""
@@ -105,6 +111,7 @@ class Run:
     was_alone: bool = True
     """False if another run was active at the same time."""
     _observed: Baseline = field(default_factory=Baseline)
+    """How the program has behaved in this run, once it has finished."""
     _entered_ns: int = 0
     """When the current state began."""
     _inspected_ns: int = 0
@@ -137,12 +144,13 @@ class Run:
         if decision in (Step.KILL, Step.TERMINATE):
             self.is_signalled = True
         if decision is Step.FEED:
-            self.destination.feeding(self.kafka.records_fed)
+            self.destination.feeding(self.kafka.input.records_fed)
         if decision in _NOTES:
             self.note(_NOTES[decision], now_ns)
         return decision
 
     def _apply(self, event: Event, now_ns: int) -> None:
+        """Enter the state that follows an event. If the program has finished, record how it has behaved."""
         self.state, self._entered_ns = TRANSITIONS[self.state][event], now_ns
         if self.state in (State.FINISHED, State.EXITED):
             writes_after_commit = 0 < self.kafka.history.reads.committed_ns < self.destination.last_request_ns
@@ -157,25 +165,26 @@ class Run:
         if zookeeper.is_used:
             is_held_up = self.state in (State.AWAITING_TAKEOVER, State.RECOVERING) or zookeeper.is_injecting
             if is_held_up or zookeeper.is_starting(now_ns):
-                kafka.disturbed(now_ns)
+                kafka.activity.disturbed(now_ns)
             if kafka.history.advanced_ns > zookeeper.progress_ns.get("record", 0):
                 zookeeper.progressed("record", kafka.history.advanced_ns)
         kafka.note_progress()
-        was_awaiting = kafka.awaits_destination
-        kafka.awaits_destination = self.destination.struck is not None and not self.destination.recovered_ns
-        if (was_awaiting and not kafka.awaits_destination) or self.fault.awaits_rebalance(now_ns):
-            kafka.disturbed(now_ns)
+        was_awaiting_destination = kafka.awaits_destination
+        kafka.awaits_destination = self.destination.awaits_recovery
+        has_just_reached_destination = was_awaiting_destination and not kafka.awaits_destination
+        if has_just_reached_destination or self.fault.awaits_rebalance(now_ns):
+            kafka.activity.disturbed(now_ns)
 
     def _decide(self, now_ns: int) -> Event | Step:
-        if self.state not in TRANSITIONS:
+        """Return the event that changes the current state, or else the step to take in it."""
+        if self.is_over:
             return Step.END
         if self.state is State.AWAITING_TAKEOVER:
             return self._await_takeover(now_ns)
         if self.to_start:
             return Step.START
         running_ns = now_ns - self.instances[FIRST].starts_ns[0]
-        limit_ns = 2 * STARTUP_NS + PAUSES_MAX * self.kafka.pause_ns_max + LINGER_PERIODS * max(self.kafka.linger)
-        if running_ns > limit_ns:
+        if running_ns > self._duration_ns_max:
             return self._time_out("it kept working, and had not finished", running_ns)
         if self.state is State.BEFORE_FAULT and self._has_struck:
             return Event.FAULT_TRIGGERED
@@ -185,7 +194,14 @@ class Run:
             return self._await_recovery(now_ns)
         return self._work(now_ns)
 
+    @property
+    def _duration_ns_max(self) -> int:
+        """How long a run may last even if the program is never idle: for two starts, its pauses, and the lingering."""
+        lingering_ns = LINGER_PERIODS * max(self.kafka.lingering.linger)
+        return 2 * STARTUP_NS + PAUSES_MAX * self.kafka.pause_ns_max + lingering_ns
+
     def _inject(self, now_ns: int) -> Event | Step:
+        """Decide during the fault. The proxy carries out a ZooKeeper fault, and `self.fault` the steps of any other."""
         if self.zookeeper.is_injecting:
             return self._feed_or_wait(now_ns)
         if self._fault_struck_ns and (step := self.fault.next_step(now_ns, self._fault_struck_ns)):
@@ -194,6 +210,7 @@ class Run:
         return Event.FAULT_ENDED
 
     def _await_takeover(self, now_ns: int) -> Event | Step:
+        """Keep instance 1 down until other instances own its ephemeral znodes, or have had their time for that."""
         vacant, waited_ns = self._awaited_znodes, now_ns - self._entered_ns
         if not vacant:
             self.to_start.append(FIRST)
@@ -203,6 +220,7 @@ class Run:
         return Step.START if self.to_start else Step.WAIT
 
     def _await_recovery(self, now_ns: int) -> Event | Step:
+        """Wait until instance 1 has recovered its ZooKeeper session. Without a ZooKeeper fault, there is no wait."""
         if not self.instances[FIRST].is_running or self.zookeeper.has_recovered(now_ns):
             return Event.RECOVERED
         waited_ns = now_ns - max(self._entered_ns, self.instances[FIRST].starts_ns[-1])
@@ -211,31 +229,47 @@ class Run:
         return Step.WAIT
 
     def _work(self, now_ns: int) -> Event | Step:
-        kafka, zookeeper = self.kafka, self.zookeeper
-        if self.point is None and kafka.skips_input:
+        """Decide while no fault is in effect. The program must finish its work in Kafka, and then that in ZooKeeper."""
+        assert self.state in (State.BEFORE_FAULT, State.AFTER_FAULT)
+        if self.point is None and self.kafka.input.is_skipped:
             return Event.WORK_DONE  # the run is repeated, with the input fed later
-        awaits_fault = self.point is not None and self.state is State.BEFORE_FAULT and not zookeeper.is_used
-        has_kafka_work = bool(self.plan.inputs) or not zookeeper.is_used
-        if has_kafka_work and not kafka.seemed_finished_ns and seems_finished(kafka, now_ns, awaits_fault=awaits_fault):
-            kafka.begin_lingering()
-        if has_kafka_work and not (kafka.seemed_finished_ns and kafka.has_lingered(now_ns)):
-            zookeeper.disturbed(now_ns)
-            if kafka.is_blocked_by_transactions(now_ns):
-                return Step.ABORT
-            step = self._feed_or_wait(now_ns)
-            if step is Step.WAIT and not kafka.seemed_finished_ns and kafka.is_overdue(now_ns):
-                return self._time_out("it kept running, and had made no more progress", kafka.idle_ns(now_ns))
-            return step
-        if not zookeeper.is_used:
-            return Event.WORK_DONE
-        zookeeper.disturbed(now_ns if kafka.idle_ns(now_ns) < 0 else kafka.history.struck_ns)
-        if zookeeper.may_have_settled(now_ns) and now_ns >= self._inspected_ns + INSPECT_EVERY_NS:
-            return Step.INSPECT
-        return Step.WAIT
+        has_kafka_work = bool(self.plan.inputs) or not self.zookeeper.is_used
+        if has_kafka_work and (decision := self._await_kafka_work(now_ns)):
+            self.zookeeper.disturbed(now_ns)
+            return decision
+        if self.zookeeper.is_used:
+            return self._await_zookeeper_work(now_ns)
+        return Event.WORK_DONE
+
+    def _await_kafka_work(self, now_ns: int) -> Event | Step | None:
+        """Feed the program and wait for it. Return None once it has finished, and the run has lingered."""
+        kafka, lingering = self.kafka, self.kafka.lingering
+        awaits_fault = self.point is not None and self.state is State.BEFORE_FAULT and not self.zookeeper.is_used
+        if not lingering.has_begun and seems_finished(kafka, now_ns, awaits_fault=awaits_fault):
+            lingering.begin()
+        if lingering.is_over(now_ns):
+            return None
+        if kafka.transactions.are_due_for_abort(now_ns):
+            return Step.ABORT
+        step = self._feed_or_wait(now_ns)
+        if step is Step.WAIT and not lingering.has_begun and is_overdue(kafka, now_ns):
+            return self._time_out("it kept running, and had made no more progress", kafka.activity.idle_ns(now_ns))
+        return step
+
+    def _await_zookeeper_work(self, now_ns: int) -> Step:
+        """Wait until the instances may have settled, and then inspect them from time to time; see `inspected`."""
+        # A Kafka fault, such as a delay of 3 s, restarts the waiting times, and so does a rebalance.
+        is_held_up_by_kafka = self.kafka.activity.idle_ns(now_ns) < 0
+        self.zookeeper.disturbed(now_ns if is_held_up_by_kafka else self.kafka.history.struck_ns)
+        is_inspection_due = now_ns >= self._inspected_ns + INSPECT_EVERY_NS
+        return Step.INSPECT if is_inspection_due and self.zookeeper.may_have_settled(now_ns) else Step.WAIT
 
     def _feed_or_wait(self, now_ns: int) -> Step:
-        wants_input = self.kafka.wants_input(now_ns, is_triggered=self.is_triggered)
-        return Step.FEED if wants_input and not self._is_writing_around_probe(now_ns) else Step.WAIT
+        """Return `FEED` if the next instalment of input is due, and otherwise `WAIT`."""
+        wants_input = wants_input_after_fault if self.is_triggered else wants_input_before_fault
+        if wants_input(self.kafka, now_ns) and not self._is_writing_around_probe(now_ns):
+            return Step.FEED
+        return Step.WAIT
 
     def _is_writing_around_probe(self, now_ns: int) -> bool:
         """Return whether the next instalment must wait because the probe, or the input before it, is being written.
@@ -248,14 +282,19 @@ class Run:
         destination, committed_ns = self.destination, self.kafka.history.reads.committed_ns
         if not destination.probe or destination.struck or not committed_ns:
             return False
-        if self.kafka.records_fed == destination.probe + 1:
+        records_fed = self.kafka.input.records_fed
+        if records_fed == destination.probe:  # the probe comes next
+            commits_first = self.baseline.writes_after_commit
+        elif records_fed == destination.probe + 1:  # the probe was the latest instalment
             commits_first = all(request.sent_ns > committed_ns for request in destination.probe_requests)
         else:
-            commits_first = self.kafka.records_fed == destination.probe and self.baseline.writes_after_commit
-        is_silent = committed_ns < destination.last_request_ns < now_ns - RETRY_NS // 2
-        return commits_first and not is_silent and self.kafka.idle_ns(now_ns) < self.kafka.retry_wait_ns
+            return False
+        has_written_and_stopped = committed_ns < destination.last_request_ns < now_ns - RETRY_NS // 2
+        has_had_its_time = self.kafka.activity.idle_ns(now_ns) >= self.kafka.retry_wait_ns
+        return commits_first and not has_written_and_stopped and not has_had_its_time
 
     def _time_out(self, what: str, waited_ns: int) -> Event:
+        """Record what did not happen in time, for the report, and return the event that ends the run."""
         self.timeout = Timeout(what, waited_ns)
         return Event.TIMED_OUT
 
@@ -267,6 +306,7 @@ class Run:
         self.zookeeper.history.add(name, None, text).is_pinned = True
 
     def started(self, name: str, now_ns: int) -> None:
+        """Record that an instance of `to_start` is being started."""
         instance = self.instances[name]
         if instance.starts_ns:
             self.note("started again", now_ns, name)
@@ -285,13 +325,14 @@ class Run:
             self._apply(Event.FAULT_TRIGGERED, now_ns)
         if name == FIRST and self._fault_struck_ns:  # otherwise the fault may still come after the restart
             self.fault.abandon()
-        if name == FIRST and (self.is_signalled or (code == 0 and self._is_about_to_kill_one_of_several)):
+        is_ended_by_us = self.is_signalled or (code == 0 and self._is_about_to_kill_one_of_several)
+        if name == FIRST and is_ended_by_us:
             self.is_signalled = False
             self._restart(name, now_ns)
         elif code != 0 or not self._may_finish(name):
             self._crashed(name, code, now_ns)
         elif self._has_left_input and len(instance.starts_ns) == 1:
-            self._restart(name, now_ns)
+            self._restart(name, now_ns)  # as its scheduler would, but only once
         else:
             instance.has_finished = True
         self.zookeeper.ended(name, now_ns, has_finished=instance.has_finished)
@@ -309,25 +350,28 @@ class Run:
         return is_kill and self.plan.instances > 1 and self.state is State.IN_FAULT and not self.zookeeper.point
 
     def _may_finish(self, name: str) -> bool:
-        if self.point is None or self.baseline.kind is Kind.BATCH_JOB or name in self.baseline.exiting:
+        """Return whether an exit with 0 means that an instance has done its work. Otherwise it has given up."""
+        if self.point is None:
+            return True  # a clean run finds out whether the program exits
+        if self.baseline.kind is Kind.BATCH_JOB or name in self.baseline.exiting:
             return True
-        return self.kafka.is_all_committed and not self.zookeeper.is_used
+        # A service may exit once all input is committed, unless it also has a role in ZooKeeper.
+        return self.kafka.input.is_all_committed and not self.zookeeper.is_used
 
     @property
     def _has_left_input(self) -> bool:
         """True if a batch job has exited after a fault, and has left some of its input to its next run."""
         if self.point is None or not self.plan.inputs or not self.baseline.commits_everything:
             return False
-        return not self.kafka.is_all_committed and not any(one.is_running for one in self.instances.values())
+        return not self.kafka.input.is_all_committed and not any(one.is_running for one in self.instances.values())
 
     def _crashed(self, name: str, code: int, now_ns: int) -> None:
+        """Record an exit before the work was done. Restart the instance once, if the run can still show something."""
         is_after_restart = len(self.instances[name].starts_ns) > 1
-        crash = Crash(
-            name, code, is_after_restart, is_allowed=self._may_exit(name) and not is_after_restart, t_ns=now_ns
-        )
-        self.crashes.append(crash)
+        is_allowed = self._may_exit(name) and not is_after_restart
+        self.crashes.append(Crash(name, code, is_after_restart, is_allowed, now_ns))
         # A crash that is not allowed has failed the run. With Kafka alone, a restart still shows what it has lost.
-        is_worth_restarting = crash.is_allowed or not self.zookeeper.is_used
+        is_worth_restarting = is_allowed or not self.zookeeper.is_used
         if self.point is not None and not is_after_restart and is_worth_restarting:
             self._restart(name, now_ns)
         else:
@@ -343,6 +387,7 @@ class Run:
         return self.point.is_lasting or (name == FIRST and self.point.action in SIGNALS_CLIENT)
 
     def _restart(self, name: str, now_ns: int) -> None:
+        """Start an instance again: at once, or when others have taken over the ephemeral znodes of instance 1."""
         if name == FIRST and self.state is not State.BEFORE_FAULT and (vacant := self._awaited_znodes):
             self.note(f"is kept down until another instance owns {vacant[0]}", now_ns)
             self._apply(Event.OWNER_EXITED, now_ns)
@@ -366,10 +411,11 @@ class Run:
 
     @property
     def _has_struck(self) -> bool:
+        """True if the request of the point has come. The fault may still be in effect."""
         if self.zookeeper.point:
             return self.zookeeper.struck is not None
         if self.point and self.point.request == INPUT:
-            return self.kafka.records_fed > 0
+            return self.kafka.input.records_fed > 0  # the odd record is in the first instalment
         return bool(self._fault_struck_ns)
 
     @property
@@ -385,6 +431,7 @@ class Run:
 
     @property
     def _awaited_znodes(self) -> list[str]:
+        """The ephemeral znodes of instance 1 that a running instance has yet to take over."""
         running = {name for name, instance in self.instances.items() if instance.is_running}
         return self.zookeeper.ownership.awaited(running, self.zookeeper.baseline.ownership)
 
@@ -393,13 +440,13 @@ class Run:
         """The indexes of the records that the next `FEED` step writes."""
         if self.fault.is_in_steps:
             return self.fault.next_instalment
-        return self.kafka.next_instalment(is_triggered=self.is_triggered)
+        return self.kafka.input.rest if self.is_triggered else self.kafka.input.next_instalment
 
     def is_starting(self, now_ns: int) -> bool:
         """Return whether a process is still starting, and so needs a core to itself."""
         if self.zookeeper.baseline.is_known:
             return self.zookeeper.is_starting(now_ns)
-        return self.kafka.is_starting(now_ns)
+        return self.kafka.activity.is_starting(now_ns)
 
     @property
     def is_over(self) -> bool:
@@ -411,6 +458,7 @@ class Run:
 
     @property
     def gave_up(self) -> bool:
+        """True if the run has ended with a crash after which the program was not restarted."""
         return self.state is State.CRASHED
 
     @property
@@ -425,7 +473,7 @@ class Run:
     @property
     def is_complete(self) -> bool:
         """True if the fault, if any, was triggered, and the latest comparisons found everything of the clean runs."""
-        return (self.point is None or self.is_triggered) and self.kafka.has_outputs and not self.wrong_znodes
+        return (self.point is None or self.is_triggered) and self.kafka.output.is_all_found and not self.wrong_znodes
 
     @property
     def may_have_stalled(self) -> bool:
@@ -436,7 +484,7 @@ class Run:
         """
         if self.point is None or self.state is not State.FINISHED or not self.kafka.ends_when_idle:
             return False
-        is_missing = any(difference.missing for difference in self.kafka.findings.differences)
+        is_missing = any(difference.missing for difference in self.kafka.output.findings.differences)
         return is_missing and len(self.instances[FIRST].starts_ns) == 1
 
     @property
@@ -452,11 +500,12 @@ class Run:
     def learned(self, known: Baseline) -> Baseline:
         """Return the known baseline, updated with what this clean run has shown."""
         observed = self._observed
-        kind = self.kafka.kind_by_input if self.plan.inputs or not self.zookeeper.is_used else None
+        # A client may skip a commit if it has nothing new, so the shortest interval is that of its timer.
+        commit_intervals_ns = [one for one in (known.commit_interval_ns, observed.commit_interval_ns) if one]
         return replace(
             known,
-            starts_at_end=known.starts_at_end or self.kafka.skips_input,
-            kind=Kind.BATCH_JOB if known.kind is Kind.BATCH_JOB or self.state is State.EXITED else kind,
+            starts_at_end=known.starts_at_end or self.kafka.input.is_skipped,
+            kind=self._learned_kind(known),
             writes_after_commit=known.writes_after_commit or observed.writes_after_commit,
             feed_needs_program=known.feed_needs_program or observed.feed_needs_program,
             input_topics=known.input_topics | observed.input_topics,
@@ -467,7 +516,14 @@ class Run:
             commits_everything=known.commits_everything and observed.commits_everything,
             startup_ns=max(known.startup_ns, observed.startup_ns),
             pause_ns=max(known.pause_ns, observed.pause_ns),
-            # A client may skip a commit if it has nothing new, so the shortest interval is that of its timer.
-            commit_interval_ns=min(filter(None, (known.commit_interval_ns, observed.commit_interval_ns)), default=0),
+            commit_interval_ns=min(commit_intervals_ns, default=0),
             late_write_ns=max(known.late_write_ns, observed.late_write_ns),
         )
+
+    def _learned_kind(self, known: Baseline) -> Kind | None:
+        """Return the kind of the program after this clean run. One exit is enough to show that it is a batch job."""
+        if known.kind is Kind.BATCH_JOB or self.state is State.EXITED:
+            return Kind.BATCH_JOB
+        if self.zookeeper.is_used and not self.plan.inputs:
+            return None  # it gets its work from ZooKeeper
+        return self.kafka.input.program_kind

@@ -21,8 +21,8 @@ from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.explore.capacity import cpu_seconds_of
 from brokerdemo.explore.execution import Execution, Subject
 from brokerdemo.explore.kafka_driver import kafka_driver, prepare_cluster, reset_cluster
-from brokerdemo.explore.kafka_observations import QUIET_NS
 from brokerdemo.explore.run import Run
+from brokerdemo.explore.time_limits import QUIET_NS
 from brokerdemo.explore.zookeeper.server import Server
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
@@ -69,13 +69,8 @@ class Turns:
         return self._active.keys()
 
     @asynccontextmanager
-    async def take(self, run: Run, *, alone: bool) -> AsyncIterator[None]:
-        if alone:
-            async with self.entrance:
-                for ended in list(self._active.values()):
-                    await ended.wait()
-                yield
-            return
+    async def together(self, run: Run) -> AsyncIterator[None]:
+        """Make a run active for the block, beside any others. Runs that overlap lose their `was_alone`."""
         async with self.entrance:
             self._active[run] = trio.Event()
         if len(self._active) > 1:
@@ -85,6 +80,14 @@ class Turns:
             yield
         finally:
             self._active.pop(run).set()
+
+    @asynccontextmanager
+    async def alone(self) -> AsyncIterator[None]:
+        """Wait until all active runs have ended, and keep further ones from beginning during the block."""
+        async with self.entrance:
+            for ended in list(self._active.values()):
+                await ended.wait()
+            yield
 
 
 class RunnerPool:
@@ -122,24 +125,29 @@ class RunnerPool:
     @property
     def is_waiting(self) -> bool:
         """True if each active run has worked with Kafka and is now idle, as it is before a periodic commit."""
-        now_ns, observations = time.monotonic_ns(), [run.kafka for run in self.turns.active]
-        return bool(observations) and all(
-            one.observed.startup_ns and one.idle_ns(now_ns) > QUIET_NS for one in observations
-        )
+        activities = [run.kafka.activity for run in self.turns.active]
+        if not activities:
+            return False
+        now_ns = time.monotonic_ns()
+        return all(activity.startup_ns and activity.idle_ns(now_ns) > QUIET_NS for activity in activities)
 
     async def add_runner(self) -> Runner:
+        """Add a runner, and start the cluster and the coordination server that the program needs on it."""
         self._servers.append(server := Server())
         async with trio.open_nursery() as nursery:
             if self.uses_zookeeper:
                 nursery.start_soon(server.address)  # its start must not count against the program's connection timeout
             if not self.uses_kafka:
                 cluster = self.runners[0].cluster
+            elif self.spare_clusters:
+                cluster = self.spare_clusters.pop()
             else:
-                cluster = self.spare_clusters.pop() if self.spare_clusters else await self._start_cluster()
+                cluster = await self._start_cluster()
         self.runners.append(runner := Runner(cluster, server))
         return runner
 
     async def grow_to(self, runners: int) -> None:
+        """Add runners, all at once, until there are this many."""
         async with trio.open_nursery() as nursery:
             for _ in range(runners - len(self.runners)):
                 nursery.start_soon(self.add_runner)
@@ -156,6 +164,7 @@ class RunnerPool:
         await trio.to_thread.run_sync(_close_all, [self._stack_of.pop(cluster) for cluster in surplus])
 
     async def _start_cluster(self) -> Cluster:
+        """Start a cluster that is ready for runs. `shrink_to` or `stop_clusters` stops it."""
         options = replace(self._options, name=f"explore-{os.getpid()}-{len(self._stacks)}")
         self._stacks.append(stack := ExitStack())
         name = await trio.to_thread.run_sync(stack.enter_context, fresh_cluster(options))
@@ -173,8 +182,10 @@ class RunnerPool:
         _close_all(self._stacks)
 
     async def execute(self, runner: Runner, run: Run, references: Sequence[Reference], *, alone: bool = False) -> None:
+        """Make a run on a runner when it is its turn. If it is to be `alone`, no other run is active meanwhile."""
         head_start, began_cpu_s = self.head_start, _cpu_seconds(runner.cluster)
-        async with self.turns.take(run, alone=alone), self.prepared(runner, run, references) as execution:
+        turn = self.turns.alone() if alone else self.turns.together(run)
+        async with turn, self.prepared(runner, run, references) as execution:
             if head_start:
                 head_start.set_up.release()
             await execution.execute(around_check=self._turn_to_check(head_start))
@@ -182,12 +193,14 @@ class RunnerPool:
 
     @asynccontextmanager
     async def _turn_to_check(self, head_start: HeadStart | None) -> AsyncIterator[None]:
+        """Wait until a run may be checked: the test of isolation has passed, and few other checks are running."""
         if head_start:
             await head_start.has_passed.wait()
         async with self._checks:
             yield
 
     async def check_without_program(self, runner: Runner, run: Run) -> None:
+        """Prepare a run and make its check, without ever starting the program."""
         async with self.prepared(runner, run, ()) as execution:
             await execution.check_without_program()
 
@@ -197,7 +210,9 @@ class RunnerPool:
         self.runs += 1
         run.directory = next(self._directories)
         (run.directory / "work").mkdir(parents=True)
-        cores = trio.CapacityLimiter(1) if self.head_start and run.point is None else self.cores
+        # The test of isolation gets a limiter of its own, because the runs that hold the cores are waiting for it.
+        is_test_of_isolation = self.head_start is not None and run.point is None
+        cores = trio.CapacityLimiter(1) if is_test_of_isolation else self.cores
         async with cores:
             began_s = trio.current_time()
             await runner.server.empty()
@@ -224,5 +239,6 @@ def _cpu_seconds(cluster: Cluster) -> float:
 
 
 def _close_all(stacks: Iterable[ExitStack]) -> None:
+    """Stop clusters in parallel. This blocks."""
     with ThreadPoolExecutor() as threads:
         list(threads.map(ExitStack.close, stacks))

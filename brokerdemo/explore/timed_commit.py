@@ -5,11 +5,11 @@ thread pool, a crash just after a commit loses the tasks that are still running.
 run, the 12 records are long finished by then, unless we predict the next commit and feed the records just before it.
 """
 
-from itertools import pairwise
 from typing import Final
 
-from brokerdemo.durations import NS_PER_MS
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.explore.plan import Baseline, Plan
+from brokerdemo.explore.run_context import RunContext
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.kafka.request_faults import KILL_CLIENT_AFTER_MS, Action, Point
 
@@ -28,9 +28,12 @@ def commit_interval_ns(history: ProgramHistory, pause_ns: int) -> int:
 
     A timer shows in that the program is idle for most of the interval; `pause_ns` is its longest idle time.
     """
-    commits_ns = [entry.arrived_ns for entry in history.sent("OffsetCommit")]
-    gaps_ns = [later - earlier for earlier, later in pairwise(commits_ns)]
-    return gaps_ns[-1] if gaps_ns and INTERVAL_NS_MIN <= gaps_ns[-1] < 2 * pause_ns else 0
+    commits = history.sent("OffsetCommit")
+    if len(commits) < 2:
+        return 0
+    interval_ns = commits[-1].arrived_ns - commits[-2].arrived_ns
+    was_mostly_idle = interval_ns < 2 * pause_ns
+    return interval_ns if was_mostly_idle and interval_ns >= INTERVAL_NS_MIN else 0
 
 
 def is_quick_kill_at_later_commit(point: Point | None) -> bool:
@@ -49,15 +52,30 @@ def leads_ns(plan: Plan, baseline: Baseline, point: Point | None) -> dict[int, i
     if not baseline.is_service_with_timed_commits or not is_quick_kill_at_later_commit(point):
         return {}
     sizes = range(plan.half + 1, len(plan.inputs))[-len(LEADS_NS) :]
-    return dict(zip(sizes, LEADS_NS[(len(LEADS_NS) - len(sizes)) // 2 :], strict=False))
+    unused_leads = len(LEADS_NS) - len(sizes)  # with fewer records, the middle leads are used
+    return dict(zip(sizes, LEADS_NS[unused_leads // 2 :], strict=False))
 
 
-def predicted_ns(history: ProgramHistory, baseline: Baseline, point: Point) -> int | None:
-    """Return when the commit of `point` is due, or None if it is not the program's next commit."""
-    commits = history.sent("OffsetCommit")
-    if history.strike or len(commits) != point.nth - 1:
+def is_aimed_at_commit(run: RunContext) -> bool:
+    """Return whether a run feeds records just before the periodic commit at which it kills the program."""
+    return bool(leads_ns(run.plan, run.baseline, run.point))
+
+
+def predicted_ns(run: RunContext) -> int | None:
+    """Return when the commit is due at which a run is aimed, or None unless that is the program's next commit."""
+    if run.point is None or not is_aimed_at_commit(run):
         return None
-    return commits[-1].arrived_ns + baseline.commit_interval_ns
+    assert run.point.nth > 1
+    commits = run.history.sent("OffsetCommit")
+    if run.history.strike or len(commits) != run.point.nth - 1:
+        return None
+    return commits[-1].arrived_ns + run.baseline.commit_interval_ns
+
+
+def is_commit_imminent(run: RunContext, now_ns: int) -> bool:
+    """Return whether the predicted commit is less than half a second away, so that the run must be polled quickly."""
+    commit_ns = predicted_ns(run)
+    return commit_ns is not None and abs(commit_ns - now_ns) < NS_PER_S // 2
 
 
 def records_fetched_before_commit(history: ProgramHistory) -> int:

@@ -33,7 +33,7 @@ class SimulatedPool:
         service.join()
         self._work(service)
         service.compare()
-        self.lingered.append(round(run.kafka.linger.always_ns / NS_PER_S))
+        self.lingered.append(round(run.kafka.lingering.linger.always_ns / NS_PER_S))
 
     async def check_without_program(self, runner, run):
         self.controls += 1
@@ -146,7 +146,7 @@ async def test_a_run_that_confirms_a_timeout_is_alone():
     ends = SimpleNamespace(**{name: trio.Event() for name in runs})
 
     async def take(name):
-        async with turns.take(runs[name], alone=name == "c"):
+        async with turns.alone() if name == "c" else turns.together(runs[name]):
             log.append(name)
             await getattr(ends, name).wait()
 

@@ -60,7 +60,7 @@ class ScriptedKafka(Clients):
             next(self._program, None)
 
     async def read_records(self):
-        self.run.kafka.logs = self.read_logs()
+        self.run.kafka.output.logs = self.read_logs()
 
     async def feed(self, indexes):
         self.write("orders", *(100_001 + index for index in indexes), client_id="prober")
@@ -152,7 +152,7 @@ IDLE = "sh -c 'echo $$ >> pids; exec sleep 600'"
 def bill(kafka, begin=0, until=12):
     """Process the input as it is fed."""
     while begin < until:
-        if (end := kafka.run.kafka.records_fed) > begin:
+        if (end := kafka.run.kafka.input.records_fed) > begin:
             kafka.read(begin, end, connection=f"process {len(kafka.run.instances[FIRST].starts_ns)}")
             kafka.write("invoices", *(f"invoice {100_001 + offset}" for offset in range(begin, end)), key=None)
             kafka.commit(begin := end)
@@ -222,7 +222,7 @@ async def test_what_a_program_does_at_the_signal_that_ends_its_run_is_no_failure
     async def read_records_after_flush(kafka):
         if "SIGTERM" in "".join(notes_of(kafka.run)):
             kafka.write("invoices", f"invoice {ORDERS[0].value.decode()}", key=None)
-        kafka.run.kafka.logs = kafka.read_logs()
+        kafka.run.kafka.output.logs = kafka.read_logs()
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ScriptedKafka, "read_records", read_records_after_flush)

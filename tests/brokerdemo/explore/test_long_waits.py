@@ -8,6 +8,7 @@ from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.explore import failure_details
 from brokerdemo.explore.execution import Subject
 from brokerdemo.explore.exploration import Exploration, _Explorer
+from brokerdemo.explore.finishing import needs_comparison
 from brokerdemo.explore.run_states import Step
 from brokerdemo.kafka.request_faults import Point
 from tests.brokerdemo.explore.test_run import Service, clean_runs
@@ -20,7 +21,7 @@ NEVER = 1000
 def idle_for(service, seconds):
     """Let the program be silent for this long. Return False if its run ends before that."""
     for _ in range(int(seconds * 10)):
-        if service.run.kafka.needs_comparison(service.now_ns) and service.now_ms % 1000 < 100:
+        if needs_comparison(service.run.kafka, service.now_ns) and service.now_ms % 1000 < 100:
             service.compare()
         if service.run.next_step(service.now_ns) is Step.END:
             return False
@@ -77,7 +78,7 @@ async def explored(tmp_path, program, delays_s, *, are_chosen=False):
         service.strike(str(POINT))
         program(service, next(delays_s))
         service.compare()
-        waits_s.append(round(run.kafka.final_idle_ns / 1e9))
+        waits_s.append(round(run.kafka.lingering.final_idle_ns / 1e9))
 
     explorer.pool.execute = execute
     return await explorer._try_point(None, POINT), waits_s

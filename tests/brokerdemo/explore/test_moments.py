@@ -25,7 +25,7 @@ def test_a_sink_with_its_own_offsets_is_not_awaited_to_commit_and_its_points_pre
     done_ns = service.now_ns
     assert (service.wait(), service.waited_s) == (Step.FEED, 6)
     service.feed_next()
-    assert service.run.kafka.first_part_done_ns == done_ns + 1
+    assert service.run.kafka.input.first_part_done_ns == done_ns + 1
 
 
 @pytest.mark.parametrize("late_ms", [300, 1])

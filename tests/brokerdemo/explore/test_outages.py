@@ -63,7 +63,7 @@ def test_input_arrives_during_an_outage_and_the_time_to_resume_begins_after_it(p
     assert service.fed == 11
     service.now_ms += 30_000
     assert service.run.next_step(service.now_ns) is Step.WAIT
-    service.run.kafka.failed_over_ns = service.now_ns
+    service.run.kafka.outage.ended_ns = service.now_ns
     service.run.next_step(service.now_ns)
     service.work()
     assert service.failures() == "passed"
@@ -74,8 +74,8 @@ def test_input_that_the_program_refuses_after_the_death_is_noticed(feed_needs_pr
     service = faulty(OUTAGE)
     kafka = service.run.kafka
     kafka.baseline = replace(kafka.baseline, feed_needs_program=feed_needs_program)
-    kafka.offers.refuse("it is still starting", kafka.history.strike.t_ns - 1)
-    kafka.offers.refuse("503", kafka.history.strike.t_ns + 1)
+    kafka.input.offers.refuse("it is still starting", kafka.history.strike.t_ns - 1)
+    kafka.input.offers.refuse("503", kafka.history.strike.t_ns + 1)
     assert [refusal.output for refusal in refusals_in_outage(service.run)] == refusals
 
 
@@ -84,7 +84,7 @@ def test_a_warning_is_in_the_verdicts_line_also_after_a_resumption():
     service.write("invoices", "invoice 100001", error=None)
     service.now_ms += 5000
     service.exit(1)
-    service.run.kafka.failed_over_ns = service.now_ns
+    service.run.kafka.outage.ended_ns = service.now_ns
     service.start()
     service.run.next_step(service.now_ns)
     service.work()

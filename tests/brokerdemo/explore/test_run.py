@@ -9,6 +9,7 @@ from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.evidence import evidence_of, may_depend_on_timing, surplus, twice
+from brokerdemo.explore.finishing import needs_comparison
 from brokerdemo.explore.plan import FIRST, Baseline, Kind, Linger, Plan, instalments
 from brokerdemo.explore.run_states import Step
 from brokerdemo.harness.zookeeper.points import parse_point
@@ -53,7 +54,7 @@ class Service(Clients):
     def wait(self):
         began_ms, is_compared = self.now_ms, False
         while True:
-            if not is_compared and (is_compared := self.run.kafka.needs_comparison(self.now_ns)):
+            if not is_compared and (is_compared := needs_comparison(self.run.kafka, self.now_ns)):
                 self.compare()
             if (step := self.run.next_step(self.now_ns)) is not Step.WAIT:
                 self.waited_ms = self.now_ms - began_ms
@@ -86,7 +87,7 @@ class Service(Clients):
             self.feed_next()
 
     def compare(self):
-        self.run.kafka.logs = self.read_logs()
+        self.run.kafka.output.logs = self.read_logs()
         self.run.compare(self.clean.references, self.now_ns)
 
     def failures(self):
@@ -205,7 +206,7 @@ def test_a_program_without_input_is_not_taken_for_a_batch_job():
 
 def test_a_clean_run_may_linger_to_see_whether_the_program_exits():
     service = Service(healthy(), sample=2)
-    service.run.kafka.linger = Linger(3 * NS_PER_S)
+    service.run.kafka.lingering.linger = Linger(3 * NS_PER_S)
     service.work()
     assert service.waited_ms == 3000
 
@@ -242,7 +243,7 @@ def test_a_dropped_batch_is_lost_once_a_later_commit_covers_it():
     assert service.wait() is Step.FEED
     service.feed_next()
     service.work(6)
-    assert (service.failures(), service.run.kafka.findings.gone) == (["lost"], [*ORDERS[:6]])
+    assert (service.failures(), service.run.kafka.output.findings.gone) == (["lost"], [*ORDERS[:6]])
 
 
 def test_uncommitted_input_is_not_lost():
@@ -466,7 +467,7 @@ def test_a_program_without_input_starts_from_scratch_and_must_write_everything(n
 
 def run_that_wrote(clean, outputs):
     run = clean.new_run(None, 0)
-    run.kafka.findings = Findings(outputs=outputs)
+    run.kafka.output.findings = Findings(outputs=outputs)
     return run
 
 
@@ -677,7 +678,7 @@ def test_a_restart_is_no_excuse_for_duplicates_if_the_program_has_input():
 
 def test_duplicates_are_listed_by_offset_whether_or_not_they_have_a_key():
     run, records = faulty(DROPPED, once=True).run, [ORDERS[1], ORDERS[0], ORDERS[0]._replace(key=None)]
-    run.kafka.findings.differences = [Difference("invoices", twice=records)]
+    run.kafka.output.findings.differences = [Difference("invoices", twice=records)]
     assert [record.offset for record in twice(run)] == [0, 0, 1]
 
 

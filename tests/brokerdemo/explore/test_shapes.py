@@ -101,9 +101,9 @@ class Api(Service):
 
     def accept(self, *, skip=()):
         kafka = self.run.kafka
-        while kafka.is_offering:
-            if len(kafka.offers.accepted) not in skip:
-                self.store(len(kafka.offers.accepted))
+        while kafka.input.is_offering:
+            if len(kafka.input.offers.accepted) not in skip:
+                self.store(len(kafka.input.offers.accepted))
             kafka.accepted(self.now_ns)
 
     def work(self, **how):
@@ -122,7 +122,7 @@ def test_an_accepted_record_must_not_be_lost():
     service.accept(skip=[5])
     crash(service)
     service.work()
-    assert (service.failures(), list(map(str, service.run.kafka.findings.gone))) == (["lost"], ["input 6"])
+    assert (service.failures(), list(map(str, service.run.kafka.output.findings.gone))) == (["lost"], ["input 6"])
 
 
 @pytest.mark.parametrize(("is_refused", "result"), [(True, "passed"), (False, ["twice"])])
@@ -131,7 +131,7 @@ def test_only_a_record_that_was_offered_again_may_appear_twice(is_refused, resul
     service.strike(DROPPED)
     service.store(0)
     if is_refused:
-        service.run.kafka.offers.refuse("503")
+        service.run.kafka.input.offers.refuse("503")
     service.work()
     assert service.failures() == result
 
@@ -147,13 +147,13 @@ def test_a_running_number_may_skip_one_for_an_offer_that_failed():
 def test_a_service_that_accepts_nothing_more_is_stuck_and_has_lost_nothing():
     service = api(DROPPED)
     service.strike(DROPPED)
-    service.run.kafka.offers.refuse("503")
+    service.run.kafka.input.offers.refuse("503")
     assert (service.wait(), service.run.state, service.failures()) == (Step.END, State.STUCK, ["stuck"])
 
 
 def test_a_feed_command_that_never_succeeds_is_reported_with_its_output():
     service = Api(CleanRuns(Plan(within_ns=NS_PER_S, inputs=OFFERED, has_feed_command=True)), sample=0)
-    service.run.kafka.offers.refuse("connection refused")
+    service.run.kafka.input.offers.refuse("connection refused")
     service.wait()
     problem = service.clean.problem(service.run)
     assert (problem.what.startswith("input 1 was not accepted"), "connection refused" in problem.why) == (True, True)
@@ -184,7 +184,7 @@ class FedThroughKafka(Api):
 
     def accept(self, *, skip=()):
         kafka, begin = self.run.kafka, self.fed
-        while kafka.is_offering:
+        while kafka.input.is_offering:
             self.feed(NUMBERS[self.fed])
             self.fed += 1
             kafka.accepted(self.now_ns)
@@ -199,7 +199,7 @@ def test_a_topic_is_the_input_if_the_feed_command_writes_it_and_the_program_read
     service.compare()
     service.clean.compare(service.run)
     assert (service.clean.baseline.input_topics, service.clean.doubt) == ({"orders"}, "")
-    assert list(map(str, service.run.kafka.findings.gone)) == ["orders/0 offset 7"]
+    assert list(map(str, service.run.kafka.output.findings.gone)) == ["orders/0 offset 7"]
 
 
 # --- a destination

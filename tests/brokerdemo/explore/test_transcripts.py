@@ -49,9 +49,9 @@ class Transcript:
             simulation, clean = PROGRAMS[words[0]]()
             self.program = simulation(clean, words[2])
             if verb == "control":
-                self.program.run.kafka.linger = control_linger(self.program.run)
+                self.program.run.kafka.lingering.linger = control_linger(self.program.run)
             self.began_ms = self.program.now_ms
-            yield self._line(f"starts {clean.baseline.kind}, with {self.program.run.kafka.records_fed} inputs")
+            yield self._line(f"starts {clean.baseline.kind}, with {self.program.run.kafka.input.records_fed} inputs")
             return
         program = self.program
         first, _, last = (words or ["0"])[0].partition("-")
@@ -94,11 +94,11 @@ class Transcript:
             case Step.END:
                 result = program.failures()
                 facts = [
-                    f"idle for {kafka.idle_ns(program.now_ns) / 1e9:.1f} s",
-                    *["input committed" if kafka.is_all_committed else "input not committed"]
-                    * bool(kafka.input_topics),
-                    f"{sum(len(one.missing) for one in kafka.findings.differences)} records missing",
-                    *["some came late"] * kafka.was_late,
+                    f"idle for {kafka.activity.idle_ns(program.now_ns) / 1e9:.1f} s",
+                    *["input committed" if kafka.input.is_all_committed else "input not committed"]
+                    * bool(kafka.input.topics),
+                    f"{sum(len(one.missing) for one in kafka.output.findings.differences)} records missing",
+                    *["some came late"] * kafka.lingering.was_late,
                 ]
                 yield self._line(f"ends as {program.run.state.name}: {', '.join(facts)}")
                 yield self._line(f"verdict: {result if isinstance(result, str) else ', '.join(result)}")

@@ -7,6 +7,7 @@ import pytest
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.explore import failure_details
 from brokerdemo.explore.clean_runs import CleanRuns
+from brokerdemo.explore.finishing import needs_comparison
 from brokerdemo.explore.plan import Baseline, Kind, Plan
 from brokerdemo.explore.run_states import Step
 from tests.brokerdemo.explore.test_run import DROPPED, KILLED, ORDERS, REJECTED, Service, faulty, with_baseline
@@ -212,18 +213,18 @@ def test_what_one_clean_run_has_shown_is_not_forgotten():
 )
 def test_the_logs_are_read_only_while_a_run_that_may_be_over_lacks_outputs(point, events, is_needed):
     service = after(events, point)
-    assert service.run.kafka.needs_comparison(service.now_ns) is is_needed
+    assert needs_comparison(service.run.kafka, service.now_ns) is is_needed
 
 
 def test_the_first_part_of_the_input_is_done_with_the_last_progress_before_the_second():
     service = after("write commit poll", DROPPED)
     committed_ns = service.history.advanced_ns
-    assert service.run.kafka.first_part_done_ns is None
+    assert service.run.kafka.input.first_part_done_ns is None
     for event in ("1s", "feed", "strike"):
         EVENTS[event](service)
     assert service.run.next_instalment == range(11, 12)
     service.feed_next()
-    assert committed_ns < service.run.kafka.first_part_done_ns < committed_ns + NS_PER_MS
+    assert committed_ns < service.run.kafka.input.first_part_done_ns < committed_ns + NS_PER_MS
 
 
 @pytest.mark.parametrize(("begin", "step"), [(None, Step.WAIT), (0, Step.WAIT), (1, Step.END)])
@@ -231,22 +232,22 @@ def test_a_single_input_record_may_be_unread_read_or_skipped(begin, step):
     service = Service(CleanRuns(Plan(inputs=ORDERS[:1], partitions=1, within_ns=NS_PER_S)), sample=0)
     if begin is not None:
         service.read(begin, 1)
-    assert (service.run.next_step(service.now_ns), service.run.kafka.has_read_everything) == (step, begin is not None)
+    assert (service.run.next_step(service.now_ns), service.run.kafka.input.is_read) == (step, begin is not None)
 
 
 def test_the_order_of_a_topic_that_has_no_records_yet_is_not_wrong():
     service = faulty(DROPPED, ordered=True)
     service.compare()
-    assert (service.run.kafka.reordered, service.run.kafka.compared_ns) == ([], service.now_ns)
+    assert (service.run.kafka.output.reordered, service.run.kafka.output.compared_ns) == ([], service.now_ns)
 
 
 def test_a_write_after_the_logs_were_read_is_not_lost_in_a_later_comparison():
     service = faulty(DROPPED)
     service.compare()
-    read_ns = service.run.kafka.compared_ns
+    read_ns = service.run.kafka.output.compared_ns
     service.now_ms += 100
     service.bill(0)
     service.run.compare(service.clean.references, service.now_ns)
-    assert service.run.kafka.findings.lost  # the logs are out of date
+    assert service.run.kafka.output.findings.lost  # the logs are out of date
     service.run.compare(service.clean.references, read_ns)
-    assert not service.run.kafka.findings.gone
+    assert not service.run.kafka.output.findings.gone
