@@ -77,6 +77,7 @@ SANS_IO = (
     "brokerdemo.observe.model",
     "brokerdemo.explore.activity",
     "brokerdemo.explore.broker_outage",
+    "brokerdemo.explore.clean_run_problems",
     "brokerdemo.explore.clean_runs",
     "brokerdemo.explore.confirmation",
     "brokerdemo.explore.description",

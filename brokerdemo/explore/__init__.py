@@ -35,10 +35,11 @@ These modules do no I/O:
     open_transactions.py   when to abort the transactions of a killed program
     evidence.py            what a finished run has shown, for the judge
     clean_runs.py          what the clean runs have shown: the baseline, and the expected records
+    clean_run_problems.py  why a clean run cannot serve as a sample, and what the user can do about it
     confirmation.py        when a point is run again, and when that run is a control with a long wait
     long_waits.py          how long such a control waits
     outcomes.py            the status of each point, and the verdict on all points
-    description.py         what is kept of a finished point, with `failure_details.py`
+    description.py         what is kept of a finished point, with `failure_details.py` and `failure_diagram.py`
     progress.py            the estimate of the time that is left
 
 These modules run the program:
@@ -54,7 +55,7 @@ These modules run the program:
     feed_command.py        delivers the input through the user's command, with `feed_proxy.py`
     destination_proxy.py   carries out the faults of a destination
     saved_progress.py      saves the finished points for `--resume`
-    report.py              formats the result as text, JSON, JUnit XML and HTML
+    report.py              formats the result as text, JSON, JUnit XML and HTML, with `not_tried.py`
 """
 
 from coordination.moved_modules import keep_importable

@@ -32,7 +32,8 @@ def cpu_seconds_of(pids: Iterable[int | None]) -> float:
     ticks = 0
     for pid in filter(None, pids):
         with suppress(OSError):
-            user, system = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[11:13]
+            after_name = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2]  # the name may contain spaces
+            user, system = after_name.split()[11:13]  # utime and stime
             ticks += int(user) + int(system)
     return ticks / os.sysconf("SC_CLK_TCK")
 
@@ -51,7 +52,8 @@ class Load:
     def sample(self) -> None:
         """Count the runnable threads other than the calling one (Linux only)."""
         with suppress(OSError):
-            self._samples.append(max(0, int(self._path.read_text().split()[3].partition("/")[0]) - 1))
+            runnable, _, _ = self._path.read_text().split()[3].partition("/")  # the 3 in `0.52 0.58 0.59 3/412 9876`
+            self._samples.append(max(0, int(runnable) - 1))
 
     @property
     def per_core(self) -> float:

@@ -15,6 +15,7 @@ from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import State
 from brokerdemo.explore.time_limits import QUIET_NS
 from brokerdemo.explore.zookeeper.clean_runs import ZooKeeperCleanRuns
+from brokerdemo.explore.zookeeper.tree import TreeReference
 from brokerdemo.judge.content import masked
 from brokerdemo.judge.expectations import Comparison, Expectation, compare_commits, outputs_in
 from brokerdemo.judge.matching import Match, Matching, TopicRecord, UnknownFieldError
@@ -32,10 +33,14 @@ CHECK_CANNOT_FAIL = (
 
 @dataclass(slots=True)
 class CleanRuns:
+    """The clean runs of one program so far. New runs are prepared here, so that they use what has been learned."""
+
     plan: Plan
     id_field: str | None = None
+    """The JSON field of `--id-field`, by which outputs are matched with their inputs."""
     baseline: Baseline = field(default_factory=Baseline)
     references: list[Reference] = field(default_factory=list)
+    """The expected records of each topic that a clean run has written to."""
     zookeeper: ZooKeeperCleanRuns = field(default_factory=ZooKeeperCleanRuns)
     runs_in_parallel: bool = True
     """False if the program crashed while two clean runs were active at once, for example because it uses a fixed port.
@@ -54,14 +59,15 @@ class CleanRuns:
     def new_run(self, point: Point | None, sample: int | None = None, linger_ns: int = 0) -> Run:
         """Prepare a run with a fault, or the clean run number `sample`. It lingers for at least `linger_ns`."""
         plan = self.plan.with_odd_input(point)
-        if point is None and self.output_delay_ns:
+        if point is None and self.output_delay_ns:  # a sample must include the late outputs
             linger_ns = max(linger_ns, QUIET_NS + with_margin(self.output_delay_ns))
         linger = self.linger._replace(always_ns=max(linger_ns, self.linger.always_ns))
         destination = DestinationObservations(point if isinstance(point, DestinationPoint) else None)
         if destination.point or sample == PROBE_SAMPLE:
             destination.probe = probe_index(plan, self.baseline)
         sizes = instalments(plan, self.baseline, sample, destination.probe)
-        sizes = sorted({*sizes, *timed_commit.leads_ns(plan, self.baseline, point)})
+        sizes_before_timed_commit = timed_commit.leads_ns(plan, self.baseline, point).keys()
+        sizes = sorted({*sizes, *sizes_before_timed_commit})
         kafka = KafkaObservations(plan, self.baseline, point, sizes, linger)
         return Run(kafka, self.zookeeper.new_run(plan, point, sample), destination)
 
@@ -75,9 +81,10 @@ class CleanRuns:
         if not self.zookeeper.learn(run.zookeeper, has_failed=has_failed, check_failed=bool(run.check_failure)):
             return False
         if has_failed:
-            return True
+            return True  # it teaches nothing, and `problem_of` reports it
         learned = run.learned(self.baseline)
         was_fed_too_early = learned.starts_at_end and not run.baseline.starts_at_end
+        # A batch job has exited before it got the rest of its input.
         was_fed_too_late = run.state is State.EXITED and run.baseline.kind is not Kind.BATCH_JOB
         if self.plan.inputs and (was_fed_too_early or was_fed_too_late):
             self.baseline = replace(
@@ -89,51 +96,12 @@ class CleanRuns:
         return True
 
     def forget_baseline(self) -> None:
+        """Drop all that has been learned, because the program is going to be run under other conditions."""
         self.baseline, self.zookeeper, self.runs_in_parallel = Baseline(), ZooKeeperCleanRuns(), True
 
     def forget_runs(self) -> None:
         """Drop the samples, because they were ended too early."""
         self._runs, self.references, self.zookeeper.runs = [], [], []
-
-    def problem(self, run: Run) -> ClusterError | None:
-        """Return the error that makes a run unusable as a reference, or None if it is usable."""
-        output = run.last_output or "it printed nothing"
-        waited = f" in {run.timeout.waited_ns // NS_PER_S} s" if run.timeout else ""
-        if run.crashes:
-            what = f"the program ended with exit code {run.crashes[0].code} without any fault"
-            do = "correct the error that its last lines show; output.txt has all of them"
-        elif run.kafka.input.is_offering:
-            what = f"input {len(run.kafka.input.offers.accepted) + 1} was not accepted without any fault,{waited}"
-            output = _with_program_output(run.kafka.input.offers.refusal or "the feed command had not ended", run)
-            do = "--feed-command gets a record on stdin and must exit with 0; let a service listen on $BROKERDEMO_PORT"
-        elif not run.kafka.history.requests and not run.zookeeper.is_used:
-            what = f"the program sent no request{waited}"
-            do = "give it the address with {bootstrap} or $KAFKA_BOOTSTRAP_SERVERS, {zookeeper} or $ZOOKEEPER_CONNECT"
-            if waited:
-                do += ", or allow more time with --within"
-        elif run.is_stuck and run.kafka.input.topics:
-            what = f"the program did not read all of {min(run.kafka.input.topics)} without any fault,{waited}"
-            do = "name its input in the first --topic, or allow more time with --within"
-        elif run.is_stuck:
-            what = f"the program did not end without any fault,{waited}"
-            do = (
-                "give a service input with --topic orders --feed 12, or allow more time with --within; "
-                "test an endless producer with brokerdemo certify"
-            )
-        elif self.plan.has_destination and not run.destination.requests:
-            what = "the program sent nothing to the proxy of --destination"
-            do = "let it connect to {destination} or $BROKERDEMO_DESTINATION, which is HOST:PORT"
-        elif run.check_failure:
-            what, output = "the check failed without any fault", _with_program_output(run.check_failure, run)
-            do = "the check has to exit with 0 if all is well"
-            if run.state is State.FINISHED and run.kafka.lingering.linger.always_ns:
-                idle_s = run.kafka.lingering.final_idle_ns // NS_PER_S
-                do += f"; the program had been idle for {idle_s} s, and --within allows more"
-        else:
-            return None
-        if run.missed_file:
-            do = hint_for_missed_file(run.missed_file)
-        return ClusterError(Code.SCENARIO_BROKEN, what, f"{output}\nsee {run.directory}", do)
 
     def add(self, *runs: Run) -> None:
         """Add clean runs to the samples, and choose again how each output topic is compared.
@@ -146,21 +114,27 @@ class CleanRuns:
         self.references = self.references_for(self.plan.inputs)
 
     def _why_it_runs_alone(self) -> str:
+        """Return why no fault may start a second instance of the program, or an empty string if one may."""
         if self.zookeeper.tree or self.plan.instances > 1:
             return "--instances sets the number of instances"
         if not self.runs_in_parallel:
             return "two instances cannot run at once"
-        if shared := set.intersection(*(set(run.kafka.history.exclusive_ids) for run in self._runs)):
-            return f"every instance uses {min(shared)}"
-        return "it exits when it has done its work" if self.baseline.kind is Kind.BATCH_JOB else ""
+        # With an id that is the same in all runs, such as `transactional.id=billing`, two instances fence each other.
+        if fixed_ids := set.intersection(*(set(run.kafka.history.exclusive_ids) for run in self._runs)):
+            return f"every instance uses {min(fixed_ids)}"
+        if self.baseline.kind is Kind.BATCH_JOB:
+            return "it exits when it has done its work"
+        return ""
 
     def references_for(self, inputs: Sequence[TopicRecord]) -> list[Reference]:
         """Return the expected records of each output topic, given the inputs at the offsets that they have in one run.
 
         The offsets differ between runs if a feed command writes the input, or if an odd record is inserted.
         """
-        samples, internal = [run.kafka.output.findings.outputs for run in self._runs], self._internal_topics
-        topics = {topic for sample in samples for topic in sample if sample[topic]} - {one.topic for one in inputs[:1]}
+        samples = [run.kafka.output.findings.outputs for run in self._runs]
+        written = {topic for sample in samples for topic in sample if sample[topic]}
+        topics = written - {record.topic for record in inputs[:1]}
+        internal = self._internal_topics
         references, errors = [], []
         # A record that is offered again takes another number from a counter or a database sequence.
         reference_of = partial(Reference, has_check=self.plan.has_check, may_renumber=self.plan.has_feed_command)
@@ -168,7 +142,7 @@ class CleanRuns:
             records = [sample.get(topic, []) for sample in samples]
             try:
                 references.append(reference_of(topic, inputs, records, self.id_field))
-            except UnknownFieldError as error:
+            except UnknownFieldError as error:  # it is enough if one topic has the field
                 errors.append(error)
                 references.append(reference_of(topic, inputs, records, None))
         if errors and len(errors) == len(topics):
@@ -176,6 +150,7 @@ class CleanRuns:
         return references
 
     def references_of(self, run: Run) -> list[Reference]:
+        """Return the references for a run, which are made anew if its inputs have other offsets than planned."""
         inputs = run.kafka.input.records
         return self.references if inputs is self.plan.inputs else self.references_for(inputs)
 
@@ -191,11 +166,13 @@ class CleanRuns:
         paired by order: the first commit of an input belongs to the first acknowledged output, and so on.
         """
         self.compare(run)
-        kafka, comparisons = run.kafka, list(run.kafka.output.findings.comparisons)
+        kafka = run.kafka
+        comparisons = list(kafka.output.findings.comparisons)
         compared = {comparison.expectation.outputs for comparison in comparisons}
         for topic in sorted({reference.topic for reference in self.outputs} - compared):
             outputs, inputs = outputs_in(topic, kafka.history, kafka.output.logs), list(kafka.input.records)
-            if 0 < len(outputs) == len(inputs) and inputs[0].topic in kafka.history.reads.committed_topics:
+            has_one_output_per_input = 0 < len(outputs) == len(inputs)
+            if has_one_output_per_input and inputs[0].topic in kafka.history.reads.committed_topics:
                 expectation = Expectation(topic, inputs[0].topic)
                 matching = Matching(BY_COUNTING, [Match(inputs, list(outputs))])
                 comparisons.append(
@@ -217,10 +194,7 @@ class CleanRuns:
     @property
     def consumed_topics(self) -> set[str]:
         """The topics that the program fetches from."""
-        consumed = set()
-        for run in self._runs:
-            consumed |= run.kafka.history.reads.topics | {topic for topic, _ in run.kafka.history.positions}
-        return consumed
+        return {topic for run in self._runs for topic in run.kafka.fetched_topics}
 
     @property
     def _internal_topics(self) -> set[str]:
@@ -252,6 +226,7 @@ class CleanRuns:
 
     @property
     def _declared_outputs(self) -> set[str]:
+        """The topics of `--topic` that are meant for the program's results."""
         return set(self.plan.topics) - self._own_topics
 
     # --- what the clean runs leave open
@@ -266,7 +241,7 @@ class CleanRuns:
     def inputs_with_output(self) -> int | None:
         """The number of inputs that have a record in an output topic, or None if the outputs do not tell."""
         tied = [reference.tied_inputs for reference in self.outputs]
-        if tied and not any(tied):
+        if tied and not any(tied):  # there are output topics, but none of their records names its input
             return None
         return len(set[TopicRecord]().union(*filter(None, tied)))
 
@@ -281,19 +256,26 @@ class CleanRuns:
         The signs are an input that has no record in one of the output topics, or a declared topic that is empty. The
         service may be a filter, but it may also write late, for example when a time window closes.
         """
-        if not self.plan.inputs or self.baseline.kind is Kind.BATCH_JOB or not self.references:
+        is_service = bool(self.plan.inputs) and self.baseline.kind is not Kind.BATCH_JOB
+        if not is_service or not self.references:
             return False
-        if not self.outputs or self._declared_outputs - self.methods.keys():
+        empty_declared_outputs = self._declared_outputs - self.methods.keys()
+        if not self.outputs or empty_declared_outputs:
             return True
         return any(reference.is_reduced for reference in self.outputs)
 
     @property
     def relies_on_check(self) -> bool:
         """True if only the check shows that the input was processed."""
-        if not self.plan.inputs and self.zookeeper.tree:
+        if self._works_only_in_zookeeper:
             return False
         is_compared = any(reference.method not in ("", BY_CHECK) for reference in self.outputs)
         return self.plan.has_check and not is_compared
+
+    @property
+    def _works_only_in_zookeeper(self) -> bool:
+        """True if the program uses ZooKeeper, and has no input in Kafka that it could lose."""
+        return self.zookeeper.tree is not None and not self.plan.inputs
 
     @property
     def uses_kafka(self) -> bool:
@@ -302,6 +284,7 @@ class CleanRuns:
 
     @property
     def uses_controller(self) -> bool:
+        """True if the program sends an admin request that goes to the controller, such as CreateTopics."""
         return any(entry.api in CONTROLLER_REQUESTS for run in self._runs for entry in run.kafka.history.requests)
 
     @property
@@ -321,32 +304,59 @@ class CleanRuns:
 
     @property
     def doubt(self) -> str:
-        """Why a missing record might not be noticed, or an empty string."""
+        """Why a missing record might not be noticed, or an empty string.
+
+        A loss must show in the check, in an output topic or in the tree of ZooKeeper, which are tried in this order.
+        """
         internal = self._internal_topics
         required = [reference for reference in self.references if reference.topic not in internal]
+
+        # Not even a check makes up for these two.
         if unjudged := [reference.topic for reference in required if not reference.method]:
             return f"the clean runs disagree on the records of {', '.join(unjudged)}"
         if self.plan.ordered and not any(reference.shows_order for reference in required):
             return "the order cannot be checked: no key has two outputs that can be told apart in one partition"
-        if self.plan.has_check and (self.baseline.can_check_fail or (self.zookeeper.tree and not self.plan.inputs)):
+
+        if self._is_check_evidence:
             return ""
         if self.relies_on_check or any(reference.method == BY_CHECK for reference in required):
             return CHECK_CANNOT_FAIL
-        declared = self._declared_outputs
-        if declared & self.plan.expected_outputs and declared.isdisjoint(self.methods):
-            return f"no clean run wrote to {', '.join(sorted(declared))}; name each output with --topic"
+
+        if self._are_declared_outputs_empty:
+            return f"no clean run wrote to {', '.join(sorted(self._declared_outputs))}; name each output with --topic"
         if self.outputs:
             return ""
-        if (tree := self.zookeeper.tree) and tree.unjudged:
-            return f"the clean runs disagree on the znodes {some(tree.unjudged, 3)}; judge them with --check"
-        if tree:
-            return "" if tree.size else "it left no znode and wrote no record; judge its effects with --check"
+
+        if self.zookeeper.tree:
+            return _doubt_about_tree(self.zookeeper.tree)
+
         if self.methods:
             return f"it wrote only to topics of its own: {', '.join(self.methods)}"
         return "it wrote no record"
 
     @property
+    def _is_check_evidence(self) -> bool:
+        """True if there is a check, and it counts when it passes.
+
+        Normally it must have failed in a run without the program. That is not required for a program that works only in
+        ZooKeeper, because a check such as "no two instances held the lock at once" rightly passes if none has run.
+        """
+        return self.plan.has_check and (self.baseline.can_check_fail or self._works_only_in_zookeeper)
+
+    @property
+    def _are_declared_outputs_empty(self) -> bool:
+        """True if the user has declared a topic for the results, and the program has written to no declared topic.
+
+        Example: with `--topic invoices`, the program writes only to `audit`. That topic is no substitute. An empty
+        `invoices.dlq` alone is no sign of trouble; see `Plan.expected_outputs`.
+        """
+        declared = self._declared_outputs
+        expects_records = bool(declared & self.plan.expected_outputs)
+        return expects_records and declared.isdisjoint(self.methods)
+
+    @property
     def notes(self) -> list[str]:
+        """What the user should know about the way in which the program is run and judged."""
         notes = []
         if self.baseline.kind is Kind.SOURCE:
             notes.append("the program has no input and does not exit, so a run ends when it is idle")
@@ -370,12 +380,13 @@ class CleanRuns:
         return notes + self.zookeeper.notes
 
 
-def _with_program_output(text: str, run: Run) -> str:
-    return f"{text}\nthe program printed:\n{run.last_output}" if run.last_output else text
-
-
-def hint_for_missed_file(name: str) -> str:
-    return f"{name} is in your project, but runs have an empty directory: name it by path, or begin with 'cd . && '"
+def _doubt_about_tree(tree: TreeReference) -> str:
+    """Return why the final tree of ZooKeeper cannot serve as the only evidence, or an empty string if it can."""
+    if tree.unjudged:
+        return f"the clean runs disagree on the znodes {some(tree.unjudged, 3)}; judge them with --check"
+    if not tree.size:
+        return "it left no znode and wrote no record; judge its effects with --check"
+    return ""
 
 
 def _status_topics(run: Run) -> set[str]:
@@ -385,13 +396,21 @@ def _status_topics(run: Run) -> set[str]:
     records that the program wrote to it before reading any input. For example, one heartbeat before the first input and
     50 identical ones later make a status topic. One "started" followed by 12 different invoices does not.
     """
-    history, early = run.kafka.history, Counter[str]()
-    reads_ns = (entry.t_ns for entry in history.requests if any(one.next_offset for one in entry.fetched))
-    first_read_ns = next(reads_ns, 0)
-    if run.kafka.input.offers.accepted and not run.kafka.input.topics:
-        first_read_ns = run.kafka.input.offers.accepted[0].offered_ns
-    for batch in history.writes.batches:
-        if batch.sent_ns[0] < first_read_ns:
-            early[batch.partition[0]] += batch.records
+    first_input_ns = _first_input_ns(run)
+    written_before_input = Counter[str]()
+    for batch in run.kafka.history.writes.batches:
+        if batch.sent_ns[0] < first_input_ns:
+            written_before_input[batch.partition[0]] += batch.records
     contents = {topic: set(map(masked, records)) for topic, records in run.kafka.output.findings.outputs.items()}
-    return {topic for topic in contents if 0 < len(contents[topic]) <= early[topic]}
+    return {topic for topic in contents if 0 < len(contents[topic]) <= written_before_input[topic]}
+
+
+def _first_input_ns(run: Run) -> int:
+    """Return when the program got its first input, from the feed command or from a topic, or 0 if it got none."""
+    accepted = run.kafka.input.offers.accepted
+    if accepted and not run.kafka.input.topics:
+        return accepted[0].offered_ns
+    for entry in run.kafka.history.requests:
+        if any(result.next_offset for result in entry.fetched):
+            return entry.t_ns
+    return 0

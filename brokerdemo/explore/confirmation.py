@@ -77,7 +77,9 @@ def runs_allowed(point: Point, evidence: Evidence, seconds: float, *, is_named: 
     if not is_named:
         return 1
     allowed = 1
-    if _races_with_program(point, seconds) or (point.nth > 1 and not evidence.is_triggered):
+    # A run with larger batches has fewer requests, so the next run may reach a `Produce#2` that this one has not.
+    may_be_reached_next_time = point.nth > 1 and not evidence.is_triggered
+    if _races_with_program(point, seconds) or may_be_reached_next_time:
         allowed = RACING_RUNS
     if evidence.verdict is Verdict.PASSED and spare_s:
         allowed = max(allowed, min(SPARE_RUNS, int(spare_s / seconds)))
@@ -91,16 +93,22 @@ def point_to_confirm(failed: Point, evidence: Evidence, repeats: Sequence[Point]
     to the first request of its type, for example from `Produce#2` to `Produce#1`, because that gives the shortest
     reproducer.
     """
-    if not repeats and not is_named and not _is_periodic(failed) and not is_quick_kill_at_later_commit(failed):
+    # The number of such a request selects a moment, as in `Fetch#5`, so the first request would be another fault.
+    does_number_matter = _is_periodic(failed) or is_quick_kill_at_later_commit(failed)
+    if not repeats and not is_named and not does_number_matter:
         return replace(failed, nth=1)
     has_stalled = "stuck" in evidence.failures  # it usually takes a race, such as between a commit and a rebalance
-    chances = RACING_RUNS if evidence.shows_loss or has_stalled else CHANCES
     if is_named and (evidence.lost or has_stalled):
         chances = SPARE_RUNS
+    elif evidence.shows_loss or has_stalled:
+        chances = RACING_RUNS
+    else:
+        chances = CHANCES
     return failed if repeats.count(failed) < chances else None
 
 
 def is_same_failure(first: Evidence, second: Evidence) -> bool:
+    """Return whether two failed runs have a symptom in common."""
     return not set(first.failures).isdisjoint(second.failures)
 
 
@@ -126,4 +134,5 @@ def _races_with_program(point: Point, seconds: float) -> bool:
 
 
 def _is_periodic(point: Point) -> bool:
+    """Return whether a client sends the request of a point all the time, whatever the program is doing."""
     return point.request in ("Fetch", "Heartbeat", "ConsumerGroupHeartbeat")

@@ -28,6 +28,7 @@ import trio
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.capacity import cpu_seconds
+from brokerdemo.explore.clean_run_problems import problem_of
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.confirmation import SHORT_FAILURES, VOID_RUNS_MAX
 from brokerdemo.explore.evidence import is_void, may_depend_on_timing
@@ -68,7 +69,8 @@ class Controls:
 
     async def establish_baseline(self) -> Run:
         """Make two clean runs and their controls, and return the first. Raises ClusterError if there is no verdict."""
-        clean, self._began_cpu_s = self._clean, cpu_seconds()
+        clean = self._clean
+        self._began_cpu_s = cpu_seconds()
         runs = await self._two_clean_runs()
         self._began_cpu_s = None
         if self._may_need_its_own_zookeeper(runs):
@@ -78,26 +80,36 @@ class Controls:
         self._add(runs)
         if clean.may_have_late_output and await self._has_late_output():
             clean.forget_runs()
-            self._add(runs := await self._two_clean_runs())
+            runs = await self._two_clean_runs()
+            self._add(runs)
         if clean.plan.has_check:
-            await self._pool.check_without_program(self._pool.runners[0], control := clean.new_run(None, 0))
+            control = clean.new_run(None, 0)
+            await self._pool.check_without_program(self._pool.runners[0], control)
             clean.baseline = replace(clean.baseline, can_check_fail=bool(control.check_failure))
-        if not any(clean.methods.values()) and not clean.plan.has_check and not clean.zookeeper.tree:
-            do = "judge its effects with --check COMMAND"
-            if not clean.plan.inputs:
-                do += ", or give it input with --topic orders --feed 12"
-            what = "a loss could not be noticed in this program's output"
-            why = "\n".join([clean.doubt, *clean.notes, *runs[0].last_output.splitlines()])
-            raise ClusterError(Code.SCENARIO_BROKEN, what, why, do)
+        self._require_something_to_judge(runs[0])
         return runs[0]
 
+    def _require_something_to_judge(self, run: Run) -> None:
+        """Raise ClusterError unless there is a topic that can be compared, a check, or a tree in ZooKeeper."""
+        clean = self._clean
+        if any(clean.methods.values()) or clean.plan.has_check or clean.zookeeper.tree:
+            return
+        what = "a loss could not be noticed in this program's output"
+        why = "\n".join([clean.doubt, *clean.notes, *run.last_output.splitlines()])
+        do = "judge its effects with --check COMMAND"
+        if not clean.plan.inputs:
+            do += ", or give it input with --topic orders --feed 12"
+        raise ClusterError(Code.SCENARIO_BROKEN, what, why, do)
+
     def _add(self, runs: Sequence[Run]) -> None:
+        """Make clean runs the samples. Raises ClusterError if one of them has failed."""
         if problem := self._problem(runs):
             raise problem
         self._clean.add(*runs)
 
     def _problem(self, runs: Sequence[Run]) -> ClusterError | None:
-        return next(filter(None, map(self._clean.problem, runs)), None)
+        """Return the error of the first clean run that has failed, or None."""
+        return next(filter(None, map(problem_of, runs)), None)
 
     async def _two_clean_runs(self) -> list[Run]:
         """Make two clean runs, in parallel if there are two runners.
@@ -116,13 +128,17 @@ class Controls:
                 nursery.start_soon(run_sample, 1)
         if any(run.crashes for run in parallel.values()):
             parallel.clear()
-            clean.zookeeper.needs_first_ahead = clean.runs_in_parallel = False
+            clean.runs_in_parallel = False
+            clean.zookeeper.needs_first_ahead = False  # the crash may have been blamed on the order of the instances
         runs: list[Run] = []
-        while len(runs) < 2 and not self._problem(runs):
-            run = parallel.get(len(runs))
+        for sample in range(2):
+            run = parallel.get(sample)
+            # A program that has not sent a single request lacks our address, and would only time out again.
             if run is None or (run.is_stuck and run.kafka.history.requests):
-                run = await self._clean_run(runners[0], len(runs))
+                run = await self._clean_run(runners[0], sample)
             runs.append(run)
+            if problem_of(run):
+                break
         return runs
 
     async def _clean_run(self, runner: Runner, sample: int) -> Run:
@@ -133,6 +149,7 @@ class Controls:
                 return run
 
     async def _valid_run(self, runner: Runner, sample: int, linger_ns: int = 0) -> Run:
+        """Make a clean run, and repeat it while it is void. During the first ones, measure the CPU time."""
         for _ in range(VOID_RUNS_MAX):
             run = self._clean.new_run(None, sample, linger_ns)
             await self._pool.execute(runner, run, self._clean.references)
@@ -152,13 +169,11 @@ class Controls:
         ordinary wait. Raises ClusterError if the run with the long wait fails too.
         """
         clean, runner = self._clean, self._pool.runners[0]
-        failed = next((run for run in runs if clean.problem(run)), None)
-        if failed is None or not failed.check_failure or failed.state is not State.FINISHED or failed.zookeeper.is_used:
+        failed = next((run for run in runs if problem_of(run)), None)
+        if failed is None or not _may_pass_check_after_long_wait(failed):
             return False
-        long_ns, sample = control_linger(failed).always_ns, runs.index(failed)
-        if failed.missed_file or failed.kafka.lingering.final_idle_ns >= long_ns:
-            return False
-        if problem := clean.problem(await self._valid_run(runner, sample, long_ns)):
+        sample = runs.index(failed)
+        if problem := problem_of(await self._valid_run(runner, sample, control_linger(failed).always_ns)):
             raise problem
         for _ in range(SHORT_FAILURES):
             if (await self._valid_run(runner, sample)).check_failure:
@@ -173,7 +188,7 @@ class Controls:
         existing ZooKeeper finds nothing there, and may work if that variable is not set.
         """
         if self._pool.subject.asks_for_zookeeper or os.environ.get(CONNECT_VARIABLE):
-            return False
+            return False  # the user has chosen the server
         if not any(run.zookeeper.is_used for run in runs):
             return False
         has_done_nothing = not any(run.zookeeper.tree or run.kafka.output.findings.outputs for run in runs)
@@ -245,13 +260,17 @@ class Controls:
 
     @property
     def _isolation_within_s(self) -> float:
-        """A setup may wait forever for a lock of another run, and a program for input that another one has taken."""
+        """The time limit for the test of isolation.
+
+        A setup may wait forever for a lock of another run, and a program for input that another one has taken.
+        """
         return 2 * self._run_seconds + self._clean.plan.within_ns / NS_PER_S
 
     async def _test_isolation(self, others: HeadStart, *, are_together: bool) -> str:
         """Return what shows that runs share state, or an empty string."""
-        runs, control = [self._clean.new_run(None, 0) for _ in range(2)], self._clean.new_run(None, 0)
-        reason = "two runs at once did not finish"
+        runs = [self._clean.new_run(None, 0) for _ in range(2)]
+        control = self._clean.new_run(None, 0)
+        reason = "two runs at once did not finish"  # unless they do before the timeout
         timeout, others_are_set_up = trio.move_on_after(self._isolation_within_s), trio.Event()
 
         async def restart_timeout_after_other_setups() -> None:
@@ -332,7 +351,7 @@ class Controls:
                 self._has_lingered = True
                 linger_ns = min(round(run.seconds * NS_PER_S), run.kafka.pause_ns_max)
                 self._clean.learn(await self._valid_run(runner, 0, linger_ns))
-                self._clean.add()
+                self._clean.add()  # no sample, but what follows from the kind of the program may have changed
         return self._clean.baseline.kind is Kind.BATCH_JOB
 
     async def compare_with_more_samples(self, runner: Runner, run: Run) -> None:
@@ -347,7 +366,18 @@ class Controls:
                 while may_depend_on_timing(run) and self._extra_clean_runs < EXTRA_CLEAN_RUNS_MAX:
                     self._extra_clean_runs += 1
                     sample = await self._clean_run(runner, next(self._samples))
-                    if not self._clean.problem(sample):
+                    if not problem_of(sample):
                         self._clean.add(sample)
                     self._clean.compare(run)
         self._clean.compare(run)  # another runner may have added a sample
+
+
+def _may_pass_check_after_long_wait(run: Run) -> bool:
+    """Return whether a clean run may have failed its check only because we ended it while the program was idle."""
+    if not run.check_failure or run.state is not State.FINISHED:
+        return False
+    if run.zookeeper.is_used:
+        return False  # `ZooKeeperCleanRuns.learn` has already tried a longer wait
+    if run.missed_file:
+        return False  # that explains the failure
+    return run.kafka.lingering.final_idle_ns < control_linger(run).always_ns

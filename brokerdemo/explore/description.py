@@ -8,10 +8,10 @@ from brokerdemo.explore.failure_details import (
     affected,
     committed_in_outage,
     details,
-    diagram,
     outage_warning,
     symptoms,
 )
+from brokerdemo.explore.failure_diagram import diagram
 from brokerdemo.explore.outcomes import Outcome
 from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.run import Run
@@ -25,6 +25,8 @@ VALUE_BYTES_IN_JSON = 1000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Description:
+    """What the reports show of one point. It is saved for `--resume`, so its fields are a stored format."""
+
     symptoms: str
     details: list[str]
     diagram: list[Message]
@@ -50,6 +52,7 @@ def described(outcome: Outcome[Run]) -> Outcome[Description]:
 
 
 def _point_json(outcome: Outcome[Run]) -> dict[str, Any]:
+    """Return the element of `points` in the JSON result."""
     evidence, failures = outcome.evidence, outcome.evidence.failures
     return {
         "at": str(outcome.point),
@@ -79,6 +82,7 @@ def _point_json(outcome: Outcome[Run]) -> dict[str, Any]:
 
 
 def _record_json(record: TopicRecord) -> dict[str, Any]:
+    """Return a record for the JSON result, with the beginning of its value as text."""
     if record.value is None:
         return record.as_json() | {"value": None}
     return record.as_json() | {"value": record.value[:VALUE_BYTES_IN_JSON].decode(errors="backslashreplace")}

@@ -102,12 +102,14 @@ class DestinationProxy:
                 self._nursery.start_soon(self._serve, await listener.accept())
 
     def _refuse(self) -> None:
+        """Stop listening and close all connections, as a server that is down does."""
         while self._listeners:
             self._listeners.pop().socket.close()
         for connection in self._connections:
             connection.scope.cancel()
 
     async def _serve(self, client: trio.SocketStream) -> None:
+        """Relay one connection of the program, until the destination closes it or the fault does."""
         async with client, await self._connect() as server, trio.open_nursery() as nursery:
             connection = _Connection(client, server, nursery.cancel_scope)
             self._connections.add(connection)
@@ -119,6 +121,7 @@ class DestinationProxy:
                 nursery.cancel_scope.cancel()
 
     async def _connect(self) -> trio.SocketStream:
+        """Connect to the destination. Raises ClusterError (environment) if that fails."""
         host, port = self._destination
         why = f"it did not accept a connection in {CONNECT_WITHIN_S} s"
         try:
@@ -130,8 +133,10 @@ class DestinationProxy:
         raise ClusterError(Code.ENVIRONMENT, f"the destination {host}:{port} cannot be reached", why, do)
 
     async def _forward_requests(self, connection: _Connection) -> None:
+        """Relay the program's data to the destination, and record where each request begins."""
         try:
             async for data in connection.client:
+                # A request ends with its reply or, if the server never replies, with the next instalment of input.
                 if connection.request is None or connection.request.instalment != self._observations.instalment:
                     connection.request = self._observations.requested(self._clock())
                 if self._observations.is_injecting:
@@ -150,6 +155,7 @@ class DestinationProxy:
         await trio.sleep_forever()
 
     async def _forward_replies(self, connection: _Connection) -> None:
+        """Relay the destination's data to the program. Return early if the fault drops a reply."""
         with suppress(*_CLOSED):
             async for data in connection.server:
                 request, connection.request = connection.request, None

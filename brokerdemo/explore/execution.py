@@ -17,7 +17,7 @@ from brokerdemo.client.connection import Address
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.explore.clean_runs import hint_for_missed_file
+from brokerdemo.explore.clean_run_problems import hint_for_missed_file
 from brokerdemo.explore.destination_proxy import DestinationProxy
 from brokerdemo.explore.evidence import has_wrong_records
 from brokerdemo.explore.feed_command import FeedCommand
@@ -141,6 +141,7 @@ class Execution:
         self._files = FileWatcher(run.directory / "work")
         self._has_core = False
         self._is_checked = False
+        """True if the last inspection has made the final check, while the service was still running."""
 
     async def set_up(self) -> None:
         """Run the `--setup` command. Its Kafka requests are no part of the run. Raises SetupError if it fails."""
@@ -169,6 +170,7 @@ class Execution:
         """
         run = self._run
         try:
+            # A program that skips existing records gets its first instalment only when it is fetching.
             await self._feed_before_start(range(0) if run.baseline.starts_at_end else run.next_instalment)
             async with self._kafka.armed():
                 while (step := run.next_step(time.monotonic_ns())) is not Step.END:
@@ -190,9 +192,16 @@ class Execution:
             if not self._is_checked and not has_failed_in_zookeeper:
                 run.check_failure = await self._check()
         if run.point is None:
-            output = run.kafka.input.offers.refusal if run.kafka.input.is_offering else run.check_failure
-            output = run.last_output if run.crashes or not output else output
-            run.missed_file = missed_file(output, self._subject.origin, run.directory / "work")
+            run.missed_file = missed_file(self._output_of_failure(), self._subject.origin, run.directory / "work")
+
+    def _output_of_failure(self) -> str:
+        """Return the output of the command that has failed a clean run: the program, the feed command or the check."""
+        run = self._run
+        if run.crashes:
+            return run.last_output
+        if run.kafka.input.is_offering:
+            return run.kafka.input.offers.refusal or run.last_output
+        return run.check_failure or run.last_output
 
     async def check_without_program(self) -> None:
         """Feed all input and run the check, without ever starting the program."""
@@ -207,6 +216,7 @@ class Execution:
     # --- the commands
 
     async def _copy_files(self, step: Callable[[], None]) -> None:
+        """Carry out a step of `RunFiles` in a thread. Raises ClusterError (environment) if it fails."""
         try:
             await trio.to_thread.run_sync(step)
         except OSError as error:
@@ -243,6 +253,16 @@ class Execution:
         variables: Mapping[str, str],
         rewrite: Callable[[str], str] = lambda command: command,
     ) -> Program:
+        """Return any command of the run as a `Program`, with its placeholders filled in.
+
+        Args:
+            command: The command line, as the user has given it.
+            output: The name of the file in the run's directory that gets its output.
+            kafka: The bootstrap address, and the environment variables for Kafka clients.
+            zookeeper: The connect string.
+            variables: Further environment variables.
+            rewrite: Applied to the command line at each start.
+        """
         origin, directory = self._subject.origin, self._run.directory
         bootstrap, environment = kafka
         environment |= {**variables, **environment_for(command, origin)}
@@ -262,11 +282,13 @@ class Execution:
         return failure
 
     def _note(self, text: str) -> None:
+        """Record an action of ours for the diagram."""
         self._run.note(text, time.monotonic_ns())
 
     # --- while the program is running
 
     async def _carry_out(self, step: Step) -> None:
+        """Carry out one step that the run has asked for."""
         match step:
             case Step.WAIT:
                 await trio.sleep(QUICK_POLL_S if is_commit_imminent(self._run.kafka, time.monotonic_ns()) else POLL_S)
@@ -306,11 +328,7 @@ class Execution:
             self._release_core()
         if needs_comparison(run.kafka, time.monotonic_ns()):
             await self._compare()
-        if self._second and run.fault.second_exit_code is None and (code := self._second.exit_code) is not None:
-            output = self._second.last_output()
-            run.fault.second_ended(code, output, lacks_port=bool(PORT_IN_USE.search(output)))
-            if run.fault.second_has_crashed:
-                run.last_output = self._second.excerpt()
+        self._observe_second()
         if run.zookeeper.is_used and self._files.is_due:
             await self._scan_files()
         await self._instances.expire_abandoned_sessions()
@@ -318,17 +336,35 @@ class Execution:
             if self._is_watched(name) and (code := program.exit_code) is not None:
                 await self._ended(name, code)
 
+    def _observe_second(self) -> None:
+        """Tell the run, once, if the second instance has exited by itself."""
+        second, fault = self._second, self._run.fault
+        if second is None or fault.second_exit_code is not None:
+            return
+        if (code := second.exit_code) is None:
+            return
+        output = second.last_output()
+        fault.second_ended(code, output, lacks_port=bool(PORT_IN_USE.search(output)))
+        if fault.second_has_crashed:
+            self._run.last_output = second.excerpt()
+
     def _is_watched(self, name: str) -> bool:
+        """Return whether to report an exit of an instance now. One during a ZooKeeper fault waits for its end."""
         run = self._run
         is_in_zookeeper_fault = name == FIRST and run.zookeeper.is_injecting
         return run.instances[name].is_running and not run.is_over and not is_in_zookeeper_fault
 
     async def _ended(self, name: str, code: int) -> None:
-        run, program, crashes = self._run, self._instances.programs[name], len(self._run.crashes)
+        """Report the exit of an instance, and clean up after it as timeouts would, so that it can be restarted."""
+        run, program = self._run, self._instances.programs[name]
+        earlier_crashes = len(run.crashes)
         self._kafka.read_requests()
         run.ended(name, code, time.monotonic_ns())
-        if len(run.crashes) > crashes and (run.gave_up or not run.zookeeper.is_used or not run.crashes[-1].is_allowed):
-            run.last_output = program.excerpt()
+        if len(run.crashes) > earlier_crashes:
+            # An exit after a session's expiry is a correct reaction, so its output explains no later failure.
+            is_correct_reaction = run.zookeeper.is_used and run.crashes[-1].is_allowed and not run.gave_up
+            if not is_correct_reaction:
+                run.last_output = program.excerpt()
         await program.kill()  # its children
         await self._instances.close_sessions(name)
         # End the outage, so that it does not also make the restarted process exit.
@@ -347,6 +383,7 @@ class Execution:
             await trio.sleep(POLL_S)
 
     async def _start(self) -> None:
+        """Start the instances that are due, once a core is free for them."""
         if not self._has_core:
             await self._cores.acquire()
             self._has_core = True
@@ -360,12 +397,13 @@ class Execution:
             self._has_core = False
 
     async def _feed_before_start(self, indexes: range) -> None:
+        """Feed the records that precede the program's start, and start the feed command if there is one."""
         subject = self._subject
         if indexes:
             await self._feed(indexes)
         if subject.feed_command:
             copies = self._copies
-            if not subject.setup:
+            if not subject.setup:  # otherwise `set_up` has made the copies
                 await self._copy_files(copies.create)
                 await self._copy_files(copies.share)
             access = self._kafka.access_without_faults(self._nursery)
@@ -383,6 +421,7 @@ class Execution:
         self._run.kafka.fed(indexes, time.monotonic_ns())
 
     async def _write(self, indexes: range) -> None:
+        """Write records to the input topic. During an outage, do not wait for that."""
         if self._run.kafka.outage.is_in_progress:
             self._nursery.start_soon(self._kafka.feed, indexes)  # we keep observing while it waits for a new leader
         else:
@@ -403,16 +442,23 @@ class Execution:
             # Disarm the fault, so that a persistent error does not also make the restarted process exit.
             self._kafka.disarm()
 
-    async def _remove_members(self, only: Collection[str] | None = None) -> None:
-        await self._kafka.remove_members(only)
+    async def _remove_members(self) -> None:
+        """Empty the program's consumer groups, and note that for each group that had a member."""
+        await self._kafka.remove_members(None)
         for group in self._run.kafka.history.reads.groups.values():
-            present = {member_id for member_id, member in group.members.items() if not member.has_left}
-            if only is None and present:
+            if any(not member.has_left for member in group.members.values()):
                 self._note(f"explore empties the group {group.name}, as the session timeout would")
-            elif present.intersection(only or ()):
+
+    async def _remove_members_of_second(self) -> None:
+        """Remove the second instance from the groups that it has not left by itself."""
+        member_ids = self._run.fault.second_members
+        await self._kafka.remove_members(member_ids)
+        for group in self._run.kafka.history.reads.groups.values():
+            if any(member_id in member_ids and not member.has_left for member_id, member in group.members.items()):
                 self._note(f"explore removes the second instance from the group {group.name}")
 
     async def _abort(self, transactional_ids: Collection[str]) -> None:
+        """Abort these transactions, and give the program time to react to that."""
         for transactional_id in sorted(transactional_ids):
             await self._kafka.abort(transactional_id)
             self._run.kafka.transactions.aborted.add(transactional_id)
@@ -429,11 +475,12 @@ class Execution:
             self._run.second_output = output
         self._second = None
         self._kafka.read_requests()
-        await self._remove_members(fault.second_members)
+        await self._remove_members_of_second()
         of_first = {entry.transactional_id for entry in history.requests if entry.t_ns < fault.second_started_ns}
         await self._abort(left_open(history, time.monotonic_ns()) - of_first)
 
     async def _scan_files(self) -> None:
+        """Count a change in the working directory as progress of a ZooKeeper program."""
         if await trio.to_thread.run_sync(self._files.has_changed):
             self._run.zookeeper.progressed("file", time.monotonic_ns())
 
@@ -469,7 +516,9 @@ class Execution:
         await self._compare()
         if any(program.runs() for program in self._instances.programs.values()):
             is_right = run.point is not None and kafka.output.is_all_found and not has_wrong_records(run)
-            await self._stop(is_graceful=run.plan.once or run.plan.has_check or not is_right)
+            # If nothing that the program does at SIGTERM can change the verdict, there is no need to wait for it.
+            may_shutdown_matter = run.plan.once or run.plan.has_check or not is_right
+            await self._stop(STOP_WITHIN_S if may_shutdown_matter and not run.gave_up else 0)
             self._kafka.read_requests()
             if not is_right:
                 await self._compare()
@@ -478,6 +527,7 @@ class Execution:
         await self._abort(kafka.transactions.ids)  # they would block a check that reads committed records
 
     async def _restart_for_missing_records(self) -> None:
+        """Start the program once more. If it then writes the missing records, it had stalled, and lost nothing."""
         run = self._run
         await self._evict()
         self._note("started again, to see whether the missing records are lost")
@@ -490,20 +540,23 @@ class Execution:
         await self._compare()
         run.needed_restart = not run.may_have_stalled
 
-    async def _stop(self, *, is_graceful: bool) -> None:
+    async def _stop(self, within_s: float) -> None:
+        """Send SIGTERM to the instances, and kill them after `within_s`."""
         run = self._run
         if run.point is None:
             run.outside_files = files_open_outside(self._first.pid, run.directory)
         self._note("the run is over, and its process group gets SIGTERM")
-        await self._instances.stop(STOP_WITHIN_S if is_graceful and not run.gave_up else 0)
+        await self._instances.stop(within_s)
         if run.instances[FIRST].is_running:
             run.instances[FIRST].exit_codes.append(self._first.exit_code or 0)
 
     async def _compare(self) -> None:
+        """Read the topics, and compare them with the clean runs."""
         now_ns = time.monotonic_ns()
         await self._kafka.read_records()
         self._run.compare(self._references, now_ns)
 
     async def _check(self) -> str:
+        """Run `--check`, if there is one. Return its output if it fails, and otherwise an empty string."""
         check = self._copies.for_program(self._subject.check)
         return await self._run_to_end(check, "check") if check else ""

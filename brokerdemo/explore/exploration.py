@@ -33,7 +33,7 @@ from brokerdemo.explore.evidence import (
 from brokerdemo.explore.execution import Subject
 from brokerdemo.explore.long_waits import control_linger, has_waited_long, longer_linger, may_have_ended_too_soon
 from brokerdemo.explore.outcomes import Outcome, Results, Status, ended_too_soon, is_control_due
-from brokerdemo.explore.plan import Kind
+from brokerdemo.explore.plan import Kind, Linger
 from brokerdemo.explore.points import (
     destination_points,
     early_commit_points,
@@ -46,6 +46,7 @@ from brokerdemo.explore.runner_pool import HeadStart, Runner, RunnerPool
 from brokerdemo.explore.zookeeper.causes import classic_cause, may_be_harmless
 from brokerdemo.explore.zookeeper.points import zookeeper_points
 from brokerdemo.judge.known_bugs import known_bug
+from brokerdemo.judge.verdict import Evidence
 from brokerdemo.kafka.request_faults import INPUT, ODD_INPUTS, Point
 
 IDLE_CORE_S = 0.25
@@ -111,6 +112,8 @@ def explore(exploration: Exploration, notify: Notify) -> None:
 
 
 class _Explorer:
+    """Carries out one exploration, and stores its results in `exploration`."""
+
     def __init__(self, exploration: Exploration, notify: Notify) -> None:
         self.pool = RunnerPool(exploration.subject, exploration.cluster, exploration.directory, exploration.cores)
         self._exploration = exploration
@@ -137,6 +140,7 @@ class _Explorer:
         self._needs_spare_clusters = not exploration.only_lists
 
     async def run(self) -> None:
+        """Explore, while clusters for the points are started in the background."""
         try:
             async with trio.open_nursery() as nursery:
                 for _ in range(min(self._exploration.cores, CLUSTER_STARTS_MAX)):
@@ -147,27 +151,34 @@ class _Explorer:
             await self.pool.stop_servers()
 
     async def _explore(self) -> None:
+        """Make the clean runs, derive the points, and try or list them."""
         exploration, pool = self._exploration, self.pool
         await pool.grow_to(1 if pool.subject.needs_isolation else min(2, exploration.jobs))
         clean_run = await self._controls.establish_baseline()
         self._needs_spare_clusters = False
-        pool.uses_kafka, pool.uses_zookeeper = self._clean.uses_kafka, self._clean.zookeeper.tree is not None
+        pool.uses_kafka = self._clean.uses_kafka
+        pool.uses_zookeeper = self._clean.zookeeper.tree is not None
         exploration.derived = self._points(clean_run)
         if exploration.only_lists:
             exploration.points = exploration.points or [one for one in exploration.derived if await self._applies(one)]
-            return
-        exploration.points = exploration.points or list(exploration.derived)
+        else:
+            exploration.points = exploration.points or list(exploration.derived)
+            await self._try_all_points()
+
+    async def _try_all_points(self) -> None:
+        """Choose how many runs are active at once, and try the points that have no outcome yet."""
+        pool = self.pool
         self._methods = self._clean.methods
-        jobs = self._usual_jobs = await self._choose_usual_jobs()
+        self._usual_jobs = await self._choose_usual_jobs()
         if not pool.subject.needs_isolation:
             jobs = self._most_jobs()
-        elif jobs > 1 and len(exploration.remaining) > 1:
-            if await self._try_points_with_head_start():
-                return
-            await pool.grow_to(ISOLATION_RUNNERS)
-            jobs = jobs if await self._controls.are_runs_isolated() else 1
+        elif self._usual_jobs == 1 or len(self._exploration.remaining) <= 1:
+            jobs = 1  # a test of isolation would gain nothing
+        elif await self._try_points_with_head_start():
+            return
         else:
-            jobs = 1
+            await pool.grow_to(ISOLATION_RUNNERS)
+            jobs = self._usual_jobs if await self._controls.are_runs_isolated() else 1
         await self._use_runners(jobs)
         async with trio.open_nursery() as nursery:
             await self._try_points(pool.runners, nursery)
@@ -181,6 +192,7 @@ class _Explorer:
             return 1
         affordable = capacity.affordable_jobs(self._controls.cores_per_run, exploration.cores, self._load.per_core)
         jobs = exploration.jobs if exploration.are_jobs_chosen else min(affordable, exploration.jobs)
+        # With `--check`, runs take turns by default, because the check may look at state that they share.
         isolated_jobs = min(affordable, exploration.zookeeper_jobs)
         may_be_more = isolated_jobs > exploration.jobs and not exploration.subject.needs_isolation
         if may_be_more and len(exploration.remaining) > 1:
@@ -199,7 +211,8 @@ class _Explorer:
         """
         exploration, controls = self._exploration, self._controls
         is_fixed = exploration.are_jobs_chosen or exploration.are_chosen or exploration.strict
-        if is_fixed or self._clean.zookeeper.tree or self._usual_jobs == 1 or not controls.cores_per_run:
+        is_measured = bool(controls.cores_per_run)  # once the first clean run has ended
+        if is_fixed or self._clean.zookeeper.tree or self._usual_jobs == 1 or not is_measured:
             return self._usual_jobs
         jobs = capacity.waiting_jobs(
             controls.cores_per_run + controls.cluster_cores_per_run, exploration.cores, self._load.per_core,
@@ -278,12 +291,9 @@ class _Explorer:
     # --- the points
 
     def _points(self, clean_run: Run) -> list[Point]:
+        """Derive the points from the clean runs, in the order in which they are tried."""
         baseline, kafka = self._clean.baseline, clean_run.kafka
-        for run in self._clean.runs:
-            crashes = early_commit_points(run.kafka.history, self._clean.commit_comparisons(run))
-            crashes += early_commit_points_at_destination(run.kafka.history, run.destination, baseline.pause_ns)
-            for point in crashes:
-                self._early_commits.setdefault(point, run.kafka.input.instalments)
+        self._find_early_commits()
         points: list[Point] = []
         if self._clean.plan.has_destination:
             points += destination_points(self._clean.probed_destination.probe_requests, baseline.pause_ns)
@@ -291,13 +301,25 @@ class _Explorer:
         points += zookeeper_points(self._clean.zookeeper.runs)
         points += self._early_commits
         points += points_of(
-            kafka.history, until_ns=kafka.input.first_part_done_ns, is_service=baseline.kind is not Kind.BATCH_JOB,
-            may_run_twice=not baseline.runs_alone, pause_ns=baseline.pause_ns,
+            kafka.history,
+            until_ns=kafka.input.first_part_done_ns,
+            is_service=baseline.kind is not Kind.BATCH_JOB,
+            may_run_twice=not baseline.runs_alone,
+            pause_ns=baseline.pause_ns,
             commits_on_timer=baseline.is_service_with_timed_commits,
-        )  # fmt: skip
+        )
         if self._exploration.odd_input:
             points += [Point(INPUT, action) for action in ODD_INPUTS]
         return list(dict.fromkeys(points))
+
+    def _find_early_commits(self) -> None:
+        """Fill `_early_commits` from all clean runs, because each splits the input differently."""
+        pause_ns = self._clean.baseline.pause_ns
+        for run in self._clean.runs:
+            crashes = early_commit_points(run.kafka.history, self._clean.commit_comparisons(run))
+            crashes += early_commit_points_at_destination(run.kafka.history, run.destination, pause_ns)
+            for point in crashes:
+                self._early_commits.setdefault(point, run.kafka.input.instalments)
 
     async def _applies(self, point: Point) -> bool:
         """Return whether `--list` should print a point, which it should not if this program can never reach it.
@@ -311,6 +333,7 @@ class _Explorer:
         return (await self._attempt(self.pool.runners[0], point)).evidence.is_triggered
 
     async def _work(self, runner: Runner, everything: trio.CancelScope) -> None:
+        """Try one remaining point after another on a runner. With `--first`, a failure cancels `everything`."""
         exploration = self._exploration
         while self._remaining:
             if self._confirming:
@@ -324,30 +347,39 @@ class _Explorer:
 
     async def _try_point(self, runner: Runner, point: Point) -> Outcome[Run]:
         """Run a fault point until its result is established."""
-        exploration, linger = self._exploration, self._clean.linger
+        exploration = self._exploration
+        linger_at_start = self._clean.linger
         first, was_crowded = await self._first_attempt(runner, point)
-        outcomes = [first]
-        is_confirming = exploration.first and outcomes[0].status is Status.FAILED
-        self._confirming += is_confirming
-        while (again := exploration.next_point(outcomes)) is not None:
-            is_control = is_control_due(outcomes)
-            if is_control and self._clean.linger != linger:
-                break  # another point has shown that runs were ending too soon
-            alone = not is_control and any(outcome.rests_on_timeout for outcome in outcomes)
-            if repeats := self._repeats_at_once(outcomes):
-                outcomes += await self._attempts(again, repeats)
-            else:
-                outcomes.append(await self._attempt(runner, again, alone=alone, is_control=is_control))
-        self._confirming -= is_confirming
+        holds_up_other_points = exploration.first and first.status is Status.FAILED
+        if holds_up_other_points:
+            self._confirming += 1
+        outcomes = await self._with_further_attempts(runner, first, linger_at_start)
+        if holds_up_other_points:
+            self._confirming -= 1
         result = exploration.result(outcomes)
         if ended_too_soon(outcomes):
             self._clean.linger = longer_linger(self._clean.linger, result.run)
-        if result.needs_control and self._clean.linger != linger:
-            return await self._try_point(runner, point)
+        if result.needs_control and self._clean.linger != linger_at_start:
+            return await self._try_point(runner, point)  # from the beginning, with the longer wait
         if was_crowded and result.status is Status.NOT_REPEATED:
             hint = f"more than {self._usual_jobs} runs were active; --jobs helps if a server limits its connections"
             return replace(result, cause=result.cause or hint)
         return result
+
+    async def _with_further_attempts(self, runner: Runner, first: Outcome[Run], linger: Linger) -> list[Outcome[Run]]:
+        """Return the `first` outcome of a point, whose run had this `linger`, and those of the runs that it needs."""
+        outcomes = [first]
+        while (point := self._exploration.next_point(outcomes)) is not None:
+            is_control = is_control_due(outcomes)
+            if is_control and self._clean.linger != linger:
+                break  # another point has shown that runs were ending too soon
+            if repeats := self._repeats_at_once(outcomes):
+                outcomes += await self._attempts(point, repeats)
+                continue
+            # The load of other runs may have caused a timeout.
+            alone = not is_control and any(outcome.rests_on_timeout for outcome in outcomes)
+            outcomes.append(await self._attempt(runner, point, alone=alone, is_control=is_control))
+        return outcomes
 
     def _repeats_at_once(self, outcomes: Sequence[Outcome[Run]]) -> int:
         """Return how many runs to make in parallel for a point that has survived so far, or 0 for a single run."""
@@ -383,11 +415,13 @@ class _Explorer:
 
         A crowded run that cannot be made, for example because its setup cannot connect, is repeated.
         """
-        exploration, limit, outcome = self._exploration, self._exploration.jobs, None
+        exploration = self._exploration
+        limit_at_start = exploration.jobs
 
         def is_crowded() -> bool:
-            return min(limit, len(self.pool.runners)) > self._usual_jobs
+            return min(limit_at_start, len(self.pool.runners)) > self._usual_jobs
 
+        outcome = None
         try:
             outcome = await self._attempt(runner, point)
         except* ClusterError:
@@ -395,14 +429,17 @@ class _Explorer:
                 raise
         if is_crowded() and (outcome is None or outcome.status is Status.FAILED):
             exploration.jobs = self._slots.total_tokens = self._usual_jobs
-        return (outcome, is_crowded()) if outcome else (await self._attempt(runner, point), False)
+        if outcome is None:
+            return await self._attempt(runner, point), False
+        return outcome, is_crowded()
 
     async def _attempt(
         self, runner: Runner, point: Point, *, alone: bool = False, is_control: bool = False
     ) -> Outcome[Run]:
         """Run a fault point once, and judge the run."""
         clean, run = self._clean, self._clean.new_run(point)
-        run.kafka.input.instalments = self._early_commits.get(point, run.kafka.input.instalments)
+        if point in self._early_commits:
+            run.kafka.input.instalments = self._early_commits[point]
         if is_control:
             run.kafka.lingering.linger = control_linger(run)
         async with self._slots:
@@ -412,10 +449,7 @@ class _Explorer:
             self._methods = clean.methods
             self._notify(None)
         evidence = evidence_of(run, is_compared=not clean.doubt)
-        is_invalid = is_void(run) or (evidence.has_crashed and await self._controls.is_batch_job(runner, run))
-        is_aimed = point in self._early_commits and point.request == "Produce" and not self._exploration.are_chosen
-        if is_aimed and not evidence.failures and not has_crashed_after_early_commit(run):
-            is_invalid = True  # the records came in another order, so the crash has hit another write
+        is_invalid = await self._is_void(runner, point, run, evidence)
         if not evidence.failures and not doubts(run):
             shutil.rmtree(run.directory, ignore_errors=True)
         bug = known_bug(run.kafka.history, evidence.failures, run.last_output)
@@ -433,8 +467,21 @@ class _Explorer:
             return outcome
         if may_be_harmless(point, run.zookeeper, evidence):
             return replace(outcome, status=Status.TREE_DIFFERS)
-        needs_control = may_have_ended_too_soon(run, evidence) and not is_control and not has_waited_long(run)
         return replace(
-            outcome, cause=classic_cause(run, evidence), rests_on_timeout=rests_on_timeout(run, evidence),
-            needs_control=needs_control,
-        )  # fmt: skip
+            outcome,
+            cause=classic_cause(run, evidence),
+            rests_on_timeout=rests_on_timeout(run, evidence),
+            needs_control=may_have_ended_too_soon(run, evidence) and not is_control and not has_waited_long(run),
+        )
+
+    async def _is_void(self, runner: Runner, point: Point, run: Run, evidence: Evidence) -> bool:
+        """Return whether a run shows nothing about its point, by itself or in the light of the clean runs."""
+        if is_void(run):
+            return True
+        if evidence.has_crashed and await self._controls.is_batch_job(runner, run):
+            return True  # its exit was no crash, and the next run treats it as a batch job
+        is_aimed_at_write = point in self._early_commits and point.request == "Produce"
+        if not is_aimed_at_write or self._exploration.are_chosen or evidence.failures:
+            return False
+        # If the records came in another order than in the clean run, the crash has hit another write.
+        return not has_crashed_after_early_commit(run)

@@ -1,20 +1,17 @@
-"""Describes one failed run: its symptoms, the evidence for each, its sequence diagram, and how to reproduce it."""
+"""Describes one failed run: its symptoms, the evidence for each, and how to reproduce it."""
 
 import shlex
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from itertools import takewhile
 from operator import eq
 
-from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore.evidence import doubts, refusals_in_outage, surplus, twice
 from brokerdemo.explore.long_waits import may_have_ended_too_soon
 from brokerdemo.explore.outcomes import Outcome, Status
-from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.run_states import State
 from brokerdemo.explore.timed_commit import is_aimed_at_commit, records_fetched_before_commit
-from brokerdemo.explore.zookeeper.tree import shortened
 from brokerdemo.judge.advice import Advice, advise_on_symptoms
 from brokerdemo.judge.content import FieldChange, changed_fields
 from brokerdemo.judge.findings import records_were
@@ -23,24 +20,20 @@ from brokerdemo.judge.outages import Outage, OutageWarning, Reaction, advise_on_
 from brokerdemo.judge.reference import Difference
 from brokerdemo.kafka.request_faults import INPUT, Action
 from brokerdemo.observe.events import some
-from brokerdemo.observe.request_diagram import PROGRAM, ROWS_AFTER, request_diagram, request_messages
-from brokerdemo.observe.sequence_diagram import Kind, Message
 from brokerdemo.observe.visible_text import visible_line
 from brokerdemo.observe.waterfall import cut
 from brokerdemo.plurals import plural
 
 RECORDS_NAMED = 3
 VALUE_WIDTH = 60
-ZOOKEEPER_STEPS_SHOWN = 22
-DESTINATION_ROWS_BEFORE = 6
-"""How many messages before a fault of the destination are shown: enough for a fetch, a commit and a request."""
-_OWN_COMMANDS = ("setup", "feed", "check")
+
 
 Lines = Iterator[tuple[str, str]]
 """Lines of text, each after its label."""
 
 
 def symptoms(outcome: Outcome[Run]) -> str:
+    """Return what went wrong in a few words, such as `6 records lost, the check failed`."""
     evidence = outcome.evidence
     if warning := outage_warning(outcome):
         # A run that has not finished does not show whether its missing records would still have come.
@@ -75,10 +68,11 @@ def details(outcome: Outcome[Run]) -> list[str]:
 
 
 def _on_records(outcome: Outcome[Run]) -> Lines:
+    """Yield the lines about the records and znodes that are lost, repeated, wrong or out of order."""
     run, failures, differences = outcome.run, outcome.evidence.failures, outcome.run.kafka.output.findings.differences
     for name, records in affected(outcome):
         yield name, _named(records)
-    if any(record.partition < 0 for record in run.kafka.output.findings.gone):
+    if any(record.partition < 0 for record in run.kafka.output.findings.gone):  # it was never in a topic
         yield "note", "these inputs had been accepted: the feed command exited with 0"
     for difference in differences:
         if "lost" in failures and difference.is_counted and difference.missing:
@@ -95,24 +89,33 @@ def _on_records(outcome: Outcome[Run]) -> Lines:
 
 def _on_wrong_content(difference: Difference) -> Lines:
     """Yield the fields in which the first wrong records of a topic differ, and what to do if that is harmless."""
-    names: dict[str, None] = {}
+    if not difference.changed:
+        return
+    field_names: list[str] = []
     for record, clean in difference.changed[:RECORDS_NAMED]:
         changes = changed_fields(record, clean, difference.compared)
-        names |= dict.fromkeys(map(_field_name, changes))
-        texts = [_contrast(_field_name(one), one.content, one.clean_content) for one in changes[:RECORDS_NAMED]]
-        if not texts:  # they differ in case or in spacing, which no field shows
-            parts = (("the key", record.key, clean.key), ("the value", record.value, clean.value))
-            texts = [_contrast(name, new, old) for name, new, old in parts if new != old]
-        yield "wrong", f"{record}: {'; '.join(texts)}"
-    if difference.changed:
+        field_names += map(_field_name, changes)
+        yield "wrong", f"{record}: {'; '.join(_contrasts(record, clean, changes))}"
+    is_json = any((record.value or b"").startswith(b"{") for record in difference.changed[0])
+    if difference.matches and is_json:
+        do = "compare only an identifier with --id-field NAME"
+    else:
         do = "give it a fixed value while you explore"
-        if difference.matches and any((one.value or b"").startswith(b"{") for one in difference.changed[0]):
-            do = "compare only an identifier with --id-field NAME"
-        agreed = some(names, RECORDS_NAMED) or "this content"
-        yield "note", f"the clean runs agree on {agreed}; if a fault may change it, as it does a lag, {do}"
+    agreed = some(dict.fromkeys(field_names), RECORDS_NAMED) or "this content"
+    yield "note", f"the clean runs agree on {agreed}; if a fault may change it, as it does a lag, {do}"
+
+
+def _contrasts(record: TopicRecord, clean: TopicRecord, changes: Sequence[FieldChange]) -> list[str]:
+    """Return a text for each of the first `changes` between a record and its counterpart in the clean runs."""
+    if changes:
+        return [_contrast(_field_name(one), one.content, one.clean_content) for one in changes[:RECORDS_NAMED]]
+    # They differ in case or in spacing, which no field shows: `paid` instead of `Paid`.
+    parts = (("the key", record.key, clean.key), ("the value", record.value, clean.value))
+    return [_contrast(name, new, old) for name, new, old in parts if new != old]
 
 
 def _on_process(outcome: Outcome[Run]) -> Lines:
+    """Yield the lines about a crash, a hang or a failed check, followed by the program's last output."""
     run, failures = outcome.run, outcome.evidence.failures
     if "crashed" in failures:
         yield "crashed", _crash(run)
@@ -130,7 +133,8 @@ def _on_process(outcome: Outcome[Run]) -> Lines:
             yield "check", line
     if may_have_ended_too_soon(run, outcome.evidence):
         idle_s = run.kafka.lingering.final_idle_ns / NS_PER_S
-        yield "waited", f"{idle_s:.{int(idle_s < 10)}f} s after the program's last progress; --within allows more time"
+        decimals = 1 if idle_s < 10 else 0
+        yield "waited", f"{idle_s:.{decimals}f} s after the program's last progress; --within allows more time"
     for line in run.last_output.splitlines():
         yield "output", line
     for line in run.second_output.splitlines():
@@ -150,6 +154,7 @@ def _on_timed_commit(outcome: Outcome[Run]) -> Lines:
 
 
 def _on_rejected_input(run: Run) -> Lines:
+    """Yield the lines about a service that has refused input from the feed command during an outage."""
     refusals, strike = refusals_in_outage(run), run.kafka.history.strike
     assert strike is not None
     first_s = (refusals[0].t_ns - strike.t_ns) / NS_PER_S
@@ -163,21 +168,28 @@ def outage_warning(outcome: Outcome[Run]) -> OutageWarning | None:
     """Return what the verdict's line says about a point, or None unless the point is only a warning about an outage."""
     if outcome.status is not Status.WARNING:
         return None
-    reaction = Reaction.STALLS if outcome.evidence.failures else Reaction.REJECTS_INPUT
     if outcome.evidence.has_crashed:
         reaction = Reaction.EXITS
+    elif outcome.evidence.failures:
+        reaction = Reaction.STALLS
+    else:
+        reaction = Reaction.REJECTS_INPUT
     setting = "" if outcome.known_bug else next((one.setting for one in advice(outcome)), "")
     return OutageWarning(reaction, outcome.point.outage_ms, setting)
 
 
 def _on_destination(run: Run) -> Lines:
-    point = run.destination.point
-    if point and (records := committed_in_outage(run)):
+    """Yield what a fault of the destination has shown: inputs confirmed before their write, or a batch cut short."""
+    destination, point = run.destination, run.destination.point
+    if point is None or destination.struck is None:
+        return
+    if records := committed_in_outage(run):
         done, do = ("committed", "commit") if run.kafka.input.topics else ("accepted", "accept")
         when = "connections were refused" if point.error else "their write was held"
         yield "early", f"{done} while {when}: {_named(records)}"
         yield "advice", f"{do} an input only after the destination has confirmed its write"
-    if point and point.after and (struck := run.destination.struck) and 0 < run.destination.probe < struck.instalment:
+    was_in_batch_after_probe = 0 < destination.probe < destination.struck.instalment
+    if point.after and was_in_batch_after_probe:
         yield "note", "several inputs were being written; after a reconnect, repeat the whole batch"
 
 
@@ -185,20 +197,23 @@ def committed_in_outage(run: Run) -> list[TopicRecord]:
     """Return the inputs that the program committed or accepted while their data could not reach the destination."""
     destination, kafka = run.destination, run.kafka
     if not destination.struck or not destination.point or destination.point.after:
-        return []
-    first, written_ns = destination.struck.instalment, destination.replied_before_fault_ns
+        return []  # a lost reply keeps no data from the destination
+    first = destination.struck.instalment
+    written_ns = destination.replied_before_fault_ns  # a confirmation until then may belong to an earlier write
     if len(commits_ns := kafka.history.commits_between(written_ns, destination.struck_ns)) > 1:
         written_ns = commits_ns[0]  # this commit belongs to the write that the destination had just confirmed
     records = []
     for index, record in enumerate(kafka.input.records[first:], first):
         # The fault is within the write of the probe. Any other input may have been written before the fault.
-        since_ns = 0 if 0 < index == destination.probe else written_ns
+        is_probe = destination.probe > 0 and index == destination.probe
+        since_ns = 0 if is_probe else written_ns
         if since_ns < kafka.input.confirmed_ns(index) <= destination.ended_ns:
             records.append(record)
     return records
 
 
 def _crash(run: Run) -> str:
+    """Describe the last exit that was not allowed, such as `with exit code 1, after its restart`."""
     crashes = [crash for crash in run.crashes if not crash.is_allowed]
     if not crashes:
         return f"the second instance, with exit code {run.fault.second_exit_code}"
@@ -218,6 +233,7 @@ def _crash(run: Run) -> str:
 
 
 def _hang(run: Run) -> str:
+    """Describe how a run that counts as stuck has ended."""
     if run.timeout:
         is_cut_short = run.timeout.waited_ns < run.plan.within_ns  # a known hang of the client library
         hint = "--strict waits longer" if is_cut_short else "--within allows more time"
@@ -230,6 +246,7 @@ def _hang(run: Run) -> str:
 
 
 def _on_cause(outcome: Outcome[Run]) -> Lines:
+    """Yield the known client bug or else the advice, and the classic cause of a ZooKeeper failure."""
     if outcome.known_bug:
         yield "cause", outcome.known_bug
     else:
@@ -243,6 +260,7 @@ def _on_cause(outcome: Outcome[Run]) -> Lines:
 
 
 def _on_reproduction(outcome: Outcome[Run]) -> Lines:
+    """Yield how to run a point again, and a warning if its failure is in doubt."""
     if outcome.status is Status.NOT_REPEATED:
         yield "warning", f"it could not be reproduced; the run that failed is in {outcome.run.directory}"
         yield "again", f"--at {shlex.quote(str(outcome.point))}"
@@ -256,6 +274,7 @@ def _on_reproduction(outcome: Outcome[Run]) -> Lines:
 
 
 def advice(outcome: Outcome[Run]) -> list[Advice]:
+    """Return the advice on a run's symptoms or, if there is none and it has failed in an outage, on its timeouts."""
     run, kafka, strike = outcome.run, outcome.run.kafka, outcome.run.kafka.history.strike
     on_symptoms = advise_on_symptoms(kafka.output.findings, kafka.history, outcome.evidence.failures)
     if on_symptoms or not outcome.evidence.failures or not kafka.outage.is_planned or strike is None:
@@ -268,11 +287,13 @@ def advice(outcome: Outcome[Run]) -> list[Advice]:
 
 
 def affected(outcome: Outcome[Run]) -> list[tuple[str, Sequence[TopicRecord]]]:
+    """Return the lost and the repeated records, each list after its label. Empty lists are left out."""
     named = (("lost", outcome.run.kafka.output.findings.gone), ("twice", twice(outcome.run)))
     return [(name, records) for name, records in named if records]
 
 
 def _field_name(change: FieldChange) -> str:
+    """Return a name such as `the field total`, `the key`, or `word 5 of the value` for text that is not JSON."""
     if change.part == "value":
         return f"word {int(change.name) + 1} of the value"
     return f"the {change.part} {change.name}".rstrip()
@@ -282,11 +303,15 @@ def _contrast(name: str, content: bytes | None, clean_content: bytes | None) -> 
     """Return a text such as `the field total is 7, not 5`. Long contents are shown from where they differ."""
     new, old, skipped = content or b"", clean_content or b"", 0
     if max(len(new), len(old)) > VALUE_WIDTH:
-        common = sum(takewhile(bool, map(eq, new, old)))
-        skipped = max(0, common - VALUE_WIDTH // 4)
+        equal_bytes = sum(takewhile(bool, map(eq, new, old)))  # the length of their common prefix
+        skipped = max(0, equal_bytes - VALUE_WIDTH // 4)
 
     def shown(data: bytes | None) -> str:
-        return "absent" if data is None else "..." * bool(skipped) + _text(data[skipped:]) or "empty"
+        if data is None:
+            return "absent"
+        if skipped:
+            return f"...{_text(data[skipped:])}"
+        return _text(data) or "empty"
 
     return f"{name} is {shown(content)}, not {shown(clean_content)}"
 
@@ -296,46 +321,6 @@ def _text(data: bytes, width: int = VALUE_WIDTH) -> str:
 
 
 def _named(records: Sequence[TopicRecord]) -> str:
+    """Name the first few records with their values, such as `orders/0 offset 3 key 'anna' (100004)`."""
     names = (f"{one} ({_text(one.value, VALUE_WIDTH // 2)})" if one.value else str(one) for one in records)
     return some(dict.fromkeys(names), RECORDS_NAMED)
-
-
-def diagram(outcome: Outcome[Run]) -> list[Message]:
-    """Return a sequence diagram of the requests around the fault, followed by the affected records."""
-    run = outcome.run
-    if run.zookeeper.point:
-        program, steps = FIRST, run.zookeeper.history.excerpt(ZOOKEEPER_STEPS_SHOWN, run.plan.names)
-        messages = [replace(step, text=shortened(step.text)) for step in steps if step.sender not in _OWN_COMMANDS]
-    elif run.destination.struck:
-        program, messages = PROGRAM, _diagram_of_destination(run)
-    else:
-        # In an outage, a client looks for its coordinator twice a second, which would fill the diagram.
-        hidden = "FindCoordinator" if run.kafka.outage.is_planned else ""
-        requests = (entry for entry in run.kafka.history.requests if entry.api != hidden or entry.struck)
-        program, messages = PROGRAM, request_diagram(requests, run.notes, one_program=True)
-    results = [f"{name}: {some(dict.fromkeys(records), RECORDS_NAMED)}" for name, records in affected(outcome)]
-    return messages + [Message(program, "", text, Kind.NOTE, marked=True) for text in results or [symptoms(outcome)]]
-
-
-def _diagram_of_destination(run: Run) -> list[Message]:
-    """Return the requests to the destination that lead to its fault, and the Kafka requests until the fault ends."""
-    destination, point = run.destination, run.destination.point
-    assert point is not None
-    messages = [Message(PROGRAM, "", text, Kind.NOTE, t_ns / NS_PER_MS) for t_ns, text in run.notes]
-    messages += request_messages(one for one in run.kafka.history.requests if one.t_ns <= destination.ended_ns)
-    for request in destination.requests:
-        if request.number and request.sent_ns <= destination.struck_ns:
-            kind = Kind.LOST if request is destination.struck and not point.after else Kind.REQUEST
-            text = f"request {request.number}"
-            messages.append(Message(PROGRAM, "destination", text, kind, request.sent_ns / NS_PER_MS))
-            if request.replied_ns:
-                messages.append(Message("destination", PROGRAM, "reply", Kind.RESPONSE, request.replied_ns / NS_PER_MS))
-    fault_ms = destination.struck_ns / NS_PER_MS
-    messages.append(fault := Message("destination", "", f"FAULT: {point.effect}", Kind.NOTE, fault_ms, marked=True))
-    messages.sort(key=lambda message: message.ms or 0)
-    at_fault = messages.index(fault)
-    shown = messages[max(0, at_fault - DESTINATION_ROWS_BEFORE) : at_fault + ROWS_AFTER]
-    shown += [message for message in messages[at_fault + ROWS_AFTER :] if message.kind is Kind.NOTE]
-    while shown[0].kind is Kind.RESPONSE:
-        del shown[0]  # start with a request, so that the program's column comes first
-    return [replace(message, ms=(message.ms or 0) - fault_ms) for message in shown]

@@ -75,6 +75,7 @@ class FeedCommand:
             await trio.sleep(POLL_S)
 
     async def _offer(self, index: int) -> bool:
+        """Call the feed command with one record, and return whether the record was accepted."""
         kafka, command = self._run.kafka, self._command
         record_file = self._run.directory / "record"
         record_file.write_bytes(self._stdin_of(index))

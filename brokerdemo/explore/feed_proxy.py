@@ -40,6 +40,7 @@ def _encodings(host: str, port: int) -> list[bytes]:
 
 
 async def _serve(broker: Address, replacements: dict[bytes, bytes], client: trio.SocketStream) -> None:
+    """Relay one connection of the feed command to its broker, until either side closes it."""
     try:
         server = await trio.open_tcp_stream(*broker)
     except OSError:  # a fault has killed the broker
@@ -52,6 +53,7 @@ async def _serve(broker: Address, replacements: dict[bytes, bytes], client: trio
 async def _forward(
     source: trio.SocketStream, target: trio.SocketStream, rewrite: Callable[[bytes], bytes], both: trio.CancelScope
 ) -> None:
+    """Pass each frame from `source` through `rewrite` to `target`. At the end, cancel `both` directions."""
     frames = FrameBuffer()
     with suppress(trio.BrokenResourceError, ProtocolError):
         async for data in source:
@@ -61,6 +63,7 @@ async def _forward(
 
 
 def _with_our_client_id(request: bytes) -> bytes:
+    """Replace the client id in the header of a request. The length of a null id is -1."""
     if len(request) < REQUEST_HEADER.size:
         return request  # the broker rejects it
     *header, length = REQUEST_HEADER.unpack_from(request)
@@ -69,6 +72,7 @@ def _with_our_client_id(request: bytes) -> bytes:
 
 
 def _with_our_addresses(replacements: dict[bytes, bytes], response: bytes) -> bytes:
+    """Replace the brokers' addresses wherever they occur in a response, which is not parsed for that."""
     for address, ours in replacements.items():
         response = response.replace(address, ours)
     return response

@@ -54,7 +54,8 @@ async def reset_cluster(cluster: Cluster, previous: Run | None, topics: Sequence
     """Remove the topics, groups and open transactions of the previous run, and create fresh topics."""
     if (await cluster.refresh()).not_steady():
         await cluster.heal()
-    history, within_ms = previous.kafka.history if previous else ProgramHistory(0), parse_ms(CLUSTER_WITHIN)
+    history = previous.kafka.history if previous else ProgramHistory(0)
+    within_ms = parse_ms(CLUSTER_WITHIN)
     async with connected(parse_bootstrap(cluster.bootstrap)) as admin, trio.open_nursery() as nursery:
         for transactional_id in {entry.transactional_id for entry in history.requests} - {""}:
             await admin.fence_producer(transactional_id)
@@ -83,6 +84,8 @@ async def kafka_driver(cluster: Cluster, run: Run, feed: Feed) -> AsyncIterator[
 
 @dataclass(slots=True)
 class KafkaDriver:
+    """Acts on the cluster for one run, and keeps the run's history and logs up to date."""
+
     _run: Run
     _feed: Feed
     _cluster: Cluster
@@ -114,17 +117,19 @@ class KafkaDriver:
         }
 
     def read_requests(self) -> None:
+        """Add the new entries of the brokers' request logs to the run's history."""
         self._logs.read()
 
     async def read_records(self) -> None:
+        """Read the topics that the program has used, for the next comparison."""
         self._run.kafka.output.logs = await self._logs.partition_logs()
 
     async def feed(self, indexes: range) -> None:
         """Write these records of the input, and the odd record of an `Input` point among the first ones."""
         plan, point, first = self._run.plan, self._run.point, indexes.start
         write = partial(self._feed.write, parse_bootstrap(self._cluster.bootstrap), plan.inputs[0].topic)
-        if point and point.request == INPUT and not first:
-            first = plan.half // 2
+        if point and point.request == INPUT and indexes.start == 0:
+            first = plan.half // 2  # the odd record comes before this one; see `Plan.with_odd_input`
             await write(records=first)
             _, unused_value = self._feed.record(len(plan.inputs))
             await write_odd_input(self._admin, point.action, plan.inputs[first], unused_value)
@@ -158,6 +163,7 @@ class KafkaDriver:
             self._tally.release()
 
     def disarm(self) -> None:
+        """Keep the fault from striking any further request."""
         if self._tally:
             self._tally.disarm()
 
@@ -167,6 +173,7 @@ class KafkaDriver:
             await self._admin.remove_members(group, only)
 
     async def abort(self, transactional_id: str) -> None:
+        """Abort the open transaction of a transactional id, by fencing its producer."""
         await self._admin.fence_producer(transactional_id)
 
     async def _follow_killed_broker(self, fault: RequestFault) -> None:

@@ -23,10 +23,12 @@ _VALUES: Final = {Action.NULL_VALUE: None, Action.EMPTY_VALUE: b"", Action.UNPAR
 
 async def write_odd_input(admin: AdminClient, action: Action, before: TopicRecord, aborted_value: bytes) -> None:
     """Write odd input to the partition of the input record `before`, which is fed next."""
-    key, now_ms = before.key and b"odd", time.time_ns() // 1_000_000
+    now_ms = time.time_ns() // 1_000_000
     if action in _VALUES:
+        key = b"odd" if before.key else before.key  # it has a key if the other records do, but not one of theirs
         await _produce(admin, before, record_batch.build([Record(_VALUES[action], key, now_ms)]), None)
         return
+    # The marker of an aborted transaction takes an offset, so even one without a record leaves a gap.
     coordinator = await admin.find_coordinator(TRANSACTIONAL_ID, TRANSACTION)
     producer_id, epoch = await admin.fence_producer(TRANSACTIONAL_ID)
     producer: dict[str, Any] = {"producer_id": producer_id, "producer_epoch": epoch}
@@ -41,6 +43,7 @@ async def write_odd_input(admin: AdminClient, action: Action, before: TopicRecor
 
 
 async def _produce(admin: AdminClient, place: TopicRecord, batch: bytes, transactional_id: str | None) -> None:
+    """Write a batch to the partition of the record `place`."""
     _, partitions = await admin.cluster()
     data = TopicProduceData(
         name=place.topic, partition_data=[PartitionProduceData(index=place.partition, records=memoryview(batch))]

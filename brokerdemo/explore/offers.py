@@ -17,6 +17,8 @@ def offered_records(contents: Iterable[tuple[bytes | None, bytes]]) -> list[Topi
 
 
 class Acceptance(NamedTuple):
+    """A call of the feed command that has exited with 0."""
+
     offered_ns: int
     accepted_ns: int
     ends: Mapping[PartitionKey, int]
@@ -24,6 +26,8 @@ class Acceptance(NamedTuple):
 
 
 class Refusal(NamedTuple):
+    """A call of the feed command that has failed."""
+
     t_ns: int
     output: str
 
@@ -40,8 +44,10 @@ class Offers:
     offered_ns: int = 0
     """When the latest offer began."""
     _ends: dict[PartitionKey, int] = field(default_factory=dict)
+    """The end offsets at the latest acceptance."""
 
     def refuse(self, output: str, now_ns: int = 0) -> None:
+        """Record that the command has failed for the next record, which is going to be offered again."""
         self.repeated.add(len(self.accepted))
         self.refusal = output
         self.refusals.append(Refusal(now_ns, output))

@@ -97,9 +97,11 @@ class Results(Generic[R]):
     must be reached, or there is no verdict.
     """
     needs_crash: bool = False
+    """True if the exploration passes only if the program was killed at one of its points."""
     needs_destination: bool = False
     """True if the exploration passes only if a fault of the destination was injected."""
     accept: Sequence[str] = ()
+    """The glob patterns of `--accept`: the points at which the user knows and tolerates a failure."""
     strict: bool = False
     """True if known client bugs, failures that cannot be reproduced and differing trees fail the exploration."""
     like_kafka: bool = False
@@ -109,38 +111,50 @@ class Results(Generic[R]):
 
     def outcome(self, point: Point, evidence: Evidence, run: A, known_bug: str) -> Outcome[A]:
         """Classify a single run. `known_bug` is the client bug whose signature it shows, if any."""
-        if evidence.verdict is Verdict.PASSED:
-            status = Status.SURVIVED
-        elif not evidence.failures and not evidence.is_triggered:
-            status = Status.NOT_REACHED
-        elif not evidence.failures:
-            status = Status.NOT_JUDGED
-        elif any(_is_accepted(point, pattern) for pattern in self.accept):
-            status = Status.ACCEPTED
-        elif point.outage_ms and evidence.is_only_unavailable and not self.like_kafka:
-            status = Status.WARNING
-        else:
-            status = Status.KNOWN_BUG if known_bug else Status.FAILED
+        status = self._status(point, evidence, known_bug)
         is_excused = status in (Status.KNOWN_BUG, Status.WARNING)
         return Outcome(point, point, status, evidence, run, known_bug if is_excused else "")
+
+    def _status(self, point: Point, evidence: Evidence, known_bug: str) -> Status:
+        """Return the status of a single run. A failure has three possible excuses, which are tried in order."""
+        if evidence.verdict is Verdict.PASSED:
+            return Status.SURVIVED
+        if not evidence.failures:
+            return Status.NOT_JUDGED if evidence.is_triggered else Status.NOT_REACHED
+        if any(_is_accepted(point, pattern) for pattern in self.accept):
+            return Status.ACCEPTED
+        if point.outage_ms and evidence.is_only_unavailable and not self.like_kafka:
+            return Status.WARNING
+        if known_bug:
+            return Status.KNOWN_BUG
+        return Status.FAILED
 
     def next_point(self, outcomes: Sequence[Outcome[A]]) -> Point | None:
         """Return the point to run next, or None if the runs so far establish a result. See `confirmation.py`."""
         last = outcomes[-1]
-        if last.is_void and sum(one.is_void for one in outcomes) < VOID_RUNS_MAX:
+        void_runs = sum(outcome.is_void for outcome in outcomes)
+        if last.is_void and void_runs < VOID_RUNS_MAX:
             return last.point
-        if failure := _since_failure(outcomes):
-            return None if self._counts_at_once(failure[0]) or ended_too_soon(outcomes) else self.to_repeat(failure)
+        if since_failure := _since_failure(outcomes):
+            if self._counts_at_once(since_failure[0]) or ended_too_soon(outcomes):
+                return None
+            return self.to_repeat(since_failure)
+        # No run has failed.
         if last.is_void or last.status is Status.WARNING:
             return None
-        return last.point if self.needs_another_run(last.point, last.evidence, len(outcomes), last.seconds) else None
+        if self.needs_another_run(last.point, last.evidence, len(outcomes), last.seconds):
+            return last.point
+        return None
 
     def result(self, outcomes: Sequence[Outcome[A]]) -> Outcome[A]:
         """Return the outcome of a point for which `next_point` asks for no more runs."""
-        failure = _since_failure(outcomes)
-        decisive = outcomes[-1]
-        if failure:
-            decisive = failure[0] if self._counts_at_once(failure[0]) else self.confirmed(failure)
+        since_failure = _since_failure(outcomes)
+        if not since_failure:
+            decisive = outcomes[-1]
+        elif self._counts_at_once(since_failure[0]):
+            decisive = since_failure[0]
+        else:
+            decisive = self.confirmed(since_failure)
         return replace(decisive, runs=len(outcomes))
 
     def _counts_at_once(self, failure: Outcome[A]) -> bool:
@@ -149,7 +163,8 @@ class Results(Generic[R]):
         That is the case if the user has named its point with `--at`, unless the run may have ended too soon, or has
         timed out while other runs were competing for the CPU.
         """
-        return self.are_chosen and not failure.needs_control and (failure.was_alone or not failure.rests_on_timeout)
+        may_be_due_to_load = failure.rests_on_timeout and not failure.was_alone
+        return self.are_chosen and not failure.needs_control and not may_be_due_to_load
 
     def needs_another_run(self, point: Point, evidence: Evidence, runs: int, seconds: float) -> bool:
         """Return whether a point is run again although none of its `runs` has failed. The last took `seconds`."""
@@ -164,7 +179,7 @@ class Results(Generic[R]):
             return None
         if _alternates(first):
             if not is_control_due(outcomes):
-                return first.point
+                return first.point  # the ordinary run between two controls
             repeats = repeats[::2]  # the controls
         return point_to_confirm(first.point, first.evidence, [one.point for one in repeats], is_named=self.are_chosen)
 
@@ -177,15 +192,18 @@ class Results(Generic[R]):
         first, last = outcomes[0], outcomes[-1]
         if first.status is not Status.FAILED:
             return first
-        if earlier := next((one for one in self.failures if first.cause and one.cause == first.cause), None):
-            return replace(first, repeats=earlier.point)
+        with_same_cause = [failure for failure in self.failures if failure.cause == first.cause]
+        if first.cause and with_same_cause:
+            return replace(first, repeats=with_same_cause[0].point)
         failed = [one for one in outcomes if one.status is Status.FAILED]
         if last.status is Status.FAILED and any(_confirms(last, earlier) for earlier in failed[:-1]):
             return replace(last, point=first.point)
+        # If any run has lost records, report that one, because an unconfirmed loss keeps the exploration from passing.
         worst = next((one for one in failed if one.evidence.shows_loss), first)
         return replace(worst, point=first.point, status=Status.NOT_REPEATED)
 
     def is_failure(self, outcome: Outcome[R]) -> bool:
+        """Return whether an outcome fails the exploration."""
         return outcome.status is Status.FAILED or (self.strict and outcome.status in WARNINGS)
 
     @property
@@ -204,23 +222,48 @@ class Results(Generic[R]):
     @property
     def doubt(self) -> str:
         """Why the exploration cannot pass even without a failure, or an empty string."""
-        reached = [outcome.point for outcome in self.outcomes if outcome.evidence.is_triggered]
         if len(self.outcomes) < len(self.points):
             return "not all points were tried"
-        required = [point for point in self.points if self.are_chosen and not self._is_derived(point)]
-        if not reached or any(point not in reached for point in required):
+        if not self._reached or self._has_missed_named_point:
             return "the program never sent a request to which the fault applies"
         if unjudged := self.with_status(Status.NOT_JUDGED):
             return f"a loss could have gone unnoticed at {plural(len(unjudged), 'point')}"
-        unconfirmed = (one for one in self.outcomes if one.status is Status.NOT_REPEATED)
-        if once := [one for one in unconfirmed if one.evidence.shows_loss or (self.are_chosen and one.needs_control)]:
-            what = "records were lost" if once[0].evidence.lost else "a run failed"
-            return f"{what} at {once[0].point}, but not reproducibly"
-        if self.needs_destination and all(point.request != DESTINATION for point in reached):
+        for outcome in self.outcomes:
+            if self._is_unconfirmed_loss(outcome):
+                what = "records were lost" if outcome.evidence.lost else "a run failed"
+                return f"{what} at {outcome.point}, but not reproducibly"
+        if self.needs_destination and not any(point.request == DESTINATION for point in self._reached):
             return "no fault of the destination was injected"
-        if self.needs_crash and all(point.action is not Action.KILL_CLIENT for point in reached):
+        if self.needs_crash and not any(point.action is Action.KILL_CLIENT for point in self._reached):
             return "no crash was among the points that were reached"
         return ""
+
+    @property
+    def _reached(self) -> list[Point]:
+        """The points whose fault has taken effect."""
+        return [outcome.point for outcome in self.outcomes if outcome.evidence.is_triggered]
+
+    @property
+    def _has_missed_named_point(self) -> bool:
+        """True if a point of `--at` was not reached, unless `--list` could have printed it.
+
+        Example: `--at EndTxn:after:drop` for a program without transactions tests nothing. But a CI job may be given
+        any of the listed points, and some of those are not reached in every exploration.
+        """
+        if not self.are_chosen:
+            return False
+        reached = self._reached
+        return any(point not in reached and not self._is_derived(point) for point in self.points)
+
+    def _is_unconfirmed_loss(self, outcome: Outcome[R]) -> bool:
+        """Return whether a point has failed once in a way that further runs cannot refute.
+
+        Example: one run loses a record, and the next six do not. The record was lost all the same, while a single run
+        that was stuck may have been starved of CPU time. At a point of `--at`, any missing output counts as a loss.
+        """
+        if outcome.status is not Status.NOT_REPEATED:
+            return False
+        return outcome.evidence.shows_loss or (self.are_chosen and outcome.needs_control)
 
     def _is_derived(self, point: Point) -> bool:
         """Return whether `--list` could have printed a point. Its numbers vary a little with the clean runs' timing."""
@@ -241,21 +284,31 @@ class Results(Generic[R]):
 
 def is_control_due(outcomes: Sequence[Outcome[R]]) -> bool:
     """Return whether the next run of a point with these outcomes is a control, which has a long wait."""
-    failure = _since_failure(outcomes)
-    return bool(failure) and failure[0].needs_control and not (_alternates(failure[0]) and len(failure) % 2 == 0)
+    since_failure = _since_failure(outcomes)
+    if not since_failure or not since_failure[0].needs_control:
+        return False
+    if _alternates(since_failure[0]):
+        return len(since_failure) % 2 == 1  # the runs go: the failure, a control, an ordinary run, a control, ...
+    return True
 
 
 def ended_too_soon(outcomes: Sequence[Outcome[R]]) -> bool:
     """Return whether the runs of a point show that it fails only because an ordinary run does not wait long enough."""
-    failure = _since_failure(outcomes)
-    if not failure or not failure[0].needs_control or failure[-1].status is not Status.SURVIVED:
+    since_failure = _since_failure(outcomes)
+    if not since_failure:
         return False
-    if not _alternates(failure[0]):
-        return failure[-1].was_late
-    ordinary, controls = failure[::2], failure[1::2]
-    failures = sum(one.needs_control for one in ordinary)
-    passes = sum(one.point == failure[0].point and one.status is Status.SURVIVED for one in controls)
-    return min(failures, passes) >= SHORT_FAILURES and not any(one.evidence.failures for one in controls)
+    first, last = since_failure[0], since_failure[-1]
+    if not first.needs_control or last.status is not Status.SURVIVED:
+        return False
+    if not _alternates(first):
+        return last.was_late  # the control has seen the missing records arrive
+    ordinary_runs, controls = since_failure[::2], since_failure[1::2]
+    if any(control.evidence.failures for control in controls):
+        return False
+    failures = sum(run.needs_control for run in ordinary_runs)
+    # The first control may have been made at an earlier request, and then shows nothing about this point.
+    passes = sum(control.point == first.point and control.status is Status.SURVIVED for control in controls)
+    return failures >= SHORT_FAILURES and passes >= SHORT_FAILURES
 
 
 def _confirms(later: Outcome[R], earlier: Outcome[R]) -> bool:

@@ -53,8 +53,11 @@ class Plan:
     topics: Sequence[str] = ()
     """The topics that the user has declared, other than the input."""
     within_ns: int
+    """`--within`: how long the program may make no progress, beyond its usual pauses."""
     once: bool = False
+    """True if the program promises to write each record exactly once."""
     ordered: bool = False
+    """True if the program promises to keep the order of the records of each key."""
     has_check: bool = False
     has_setup: bool = False
     has_feed_command: bool = False
@@ -86,9 +89,10 @@ class Plan:
         If possible, the input is split so that some key occurs in both parts. A program that keeps state for each key,
         such as a running total, then writes a wrong value if it loses that state at the fault.
         """
-        keys, middle = [record.key for record in self.inputs], len(self.inputs) // 2
-        sizes = sorted(range(1, len(keys)), key=lambda size: abs(size - middle))[:SPLITS_TRIED]
-        for size in sizes:
+        keys = [record.key for record in self.inputs]
+        middle = len(keys) // 2
+        nearest_first = sorted(range(1, len(keys)), key=lambda size: abs(size - middle))
+        for size in nearest_first[:SPLITS_TRIED]:
             if not set(keys[:size]).isdisjoint(keys[size:]):
                 return size
         return middle
@@ -132,8 +136,11 @@ class Baseline:
     writes_after_commit: bool = False
     """True if the program still sends requests to its destination after it has committed its input."""
     commits: bool = True
+    """True if the program commits offsets to Kafka at all."""
     commits_each_instalment: bool = True
+    """True if it commits the input that it has without waiting for more."""
     commits_everything: bool = True
+    """True if it has committed all of its input by the end of a run."""
     startup_ns: int = 0
     """The time from the start of the process to its first progress."""
     pause_ns: int = 0

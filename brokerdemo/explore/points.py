@@ -4,7 +4,7 @@ import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
-from itertools import islice, pairwise
+from itertools import pairwise
 from typing import Final
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
@@ -62,7 +62,8 @@ def destination_points(requests: Sequence[Request], pause_ns: int) -> list[Point
         requests: The requests with which a clean run wrote one record. Any of them may make the write take effect.
         pause_ns: The longest time for which the program made no progress, such as its commit interval.
     """
-    requests, hold_ms = requests[:DESTINATION_REQUESTS_MAX], _ms_until_idle(pause_ns)
+    requests = requests[:DESTINATION_REQUESTS_MAX]
+    hold_ms = _ms_until_idle(pause_ns)
     numbers = [request.number for request in requests] or [1]
     points: list[Point] = [DestinationPoint(DESTINATION, Action.KILL_CLIENT, nth=nth, ms=hold_ms) for nth in numbers]
     points += [
@@ -82,9 +83,11 @@ def mid_batch_points(destination: DestinationObservations) -> list[Point]:
     first record alone, and the others as a second batch.
     """
     per_record = len(destination.probe_requests)
-    later = [one for one in destination.requests if one.instalment > destination.probe and one.replied_ns]
-    requests = later[per_record - 1 :: per_record][:2] if destination.probe and per_record else []
-    return [DestinationPoint(DESTINATION, Action.DROP, after=True, nth=one.number) for one in requests]
+    if not destination.probe or not per_record:
+        return []
+    of_batch = [one for one in destination.requests if one.instalment > destination.probe and one.replied_ns]
+    targets = [of_batch[nth - 1] for nth in (per_record, 2 * per_record) if nth <= len(of_batch)]
+    return [DestinationPoint(DESTINATION, Action.DROP, after=True, nth=request.number) for request in targets]
 
 
 def _ms_until_idle(pause_ns: int) -> int:
@@ -128,18 +131,25 @@ def early_commit_points(history: ProgramHistory, comparisons: Sequence[Compariso
     commit. If only some writes are affected, for example those of large orders, each of them gets a point, up to
     `EARLY_COMMITS_MAX`. The writes that came longest after their commits are tried first.
     """
-    points, has_several_topics = [], len({topic for topic, _ in history.writes.partitions}) > 1
+    has_several_topics = len({topic for topic, _ in history.writes.partitions}) > 1
+    points = []
     for comparison in comparisons:
-        topic, delays_ns = comparison.expectation.outputs, {}
-        writes = [one for one in history.sent("Produce") if any(batch.topic == topic for batch in one.batches)]
-        for violation in comparison.at_risk:
-            if violation.output and (batch := violation.output.batch):
-                nth = sum(write.t_ns <= batch.sent_ns[0] for write in writes)
-                delays_ns[nth] = batch.sent_ns[0] - violation.committed_ns
-        latest_first = sorted(delays_ns, key=delays_ns.__getitem__, reverse=True)
-        crash = Point("Produce", Action.KILL_CLIENT, topic=topic if has_several_topics else "")
-        points += [replace(crash, nth=nth) for nth in latest_first[: EARLY_COMMITS_MAX if comparison.safe else 1]]
+        crash = Point("Produce", Action.KILL_CLIENT, topic=comparison.expectation.outputs if has_several_topics else "")
+        points_max = EARLY_COMMITS_MAX if comparison.safe else 1
+        points += [replace(crash, nth=nth) for nth in _writes_after_their_commit(history, comparison)[:points_max]]
     return points
+
+
+def _writes_after_their_commit(history: ProgramHistory, comparison: Comparison) -> list[int]:
+    """Return the numbers of the Produce requests to a topic that followed the commit of their input, latest first."""
+    topic = comparison.expectation.outputs
+    writes = [entry for entry in history.sent("Produce") if any(batch.topic == topic for batch in entry.batches)]
+    delays_ns = {}
+    for violation in comparison.at_risk:
+        if violation.output and (batch := violation.output.batch):
+            nth = sum(write.t_ns <= batch.sent_ns[0] for write in writes)
+            delays_ns[nth] = batch.sent_ns[0] - violation.committed_ns
+    return sorted(delays_ns, key=lambda nth: delays_ns[nth], reverse=True)
 
 
 def early_commit_points_at_destination(
@@ -151,9 +161,11 @@ def early_commit_points_at_destination(
     commit may cover the input of the write that follows it, and a crash at that write would lose the record. Only
     requests from the probe on get points, because earlier ones have no number that is stable between runs.
     """
+    if not destination.probe:
+        return []
     numbers = []
     for previous, request in pairwise(destination.requests):
-        if destination.probe and request.number and len(history.commits_between(previous.sent_ns, request.sent_ns)) > 1:
+        if request.number and len(history.commits_between(previous.sent_ns, request.sent_ns)) > 1:
             numbers.append(request.number)
     crash = DestinationPoint(DESTINATION, Action.KILL_CLIENT, ms=_ms_until_idle(pause_ns))
     return [replace(crash, nth=nth) for nth in numbers[:EARLY_COMMITS_MAX]]
@@ -161,6 +173,8 @@ def early_commit_points_at_destination(
 
 @dataclass
 class _Points:
+    """The candidates of `points_of`, whose arguments are the fields. `all` yields them, also impossible ones."""
+
     _history: ProgramHistory
     _until_ns: int | None
     _by_topic: bool
@@ -173,23 +187,37 @@ class _Points:
         self._sent = cache(self._history.sent)
         topics = sorted({topic for topic, _ in self._history.writes.partitions})
         self._topics = topics if self._by_topic and len(topics) > 1 else [""]
+        """The topics that get their own Produce points. An empty name stands for any topic."""
         self._heartbeat = "Heartbeat" if self._sent("JoinGroup") else "ConsumerGroupHeartbeat"
 
     def is_possible(self, point: Point) -> bool:
+        """Return whether a fault suits this program, and Kafka could produce it at one of the program's requests."""
+        if not self._suits_program(point):
+            return False
+        # A short clean run may have no Heartbeat, but every member that has joined a group will send one.
         requests = self._sent("JoinGroup" if point.request == "Heartbeat" else point.request)
         facts = (
             RequestFacts(one.api, "", acks=one.acks, transactional=bool(one.transactional_id), version=one.version)
             for one in requests
         )
+        return any(not unmet_condition(point, one) for one in facts)
+
+    def _suits_program(self, point: Point) -> bool:
+        """Return whether the program has what a fault needs: a consumer group, or a life beyond its input."""
         if point.action in (Action.PAUSE_CLIENT, Action.SECOND_INSTANCE):
-            is_allowed = self._may_run_twice and any(group.members for group in self._history.reads.groups.values())
-        elif point.action in (Action.STOP_CLIENT, Action.DISCONNECT) or point.request == "Heartbeat":
-            is_allowed = self._is_service
-        else:
+            has_group = any(group.members for group in self._history.reads.groups.values())
+            return self._may_run_twice and has_group
+        if point.action in (Action.STOP_CLIENT, Action.DISCONNECT) or point.request == "Heartbeat":
+            return self._is_service
+        if point.error not in REBALANCE_ERRORS:
+            return True
+        # An error such as ILLEGAL_GENERATION is only for a member of a classic group.
+        if not self._sent("JoinGroup"):
+            return False
+        if point.request == "TxnOffsetCommit":
             # A transactional producer that knows only the group id is not checked against the generation.
-            is_member = point.request != "TxnOffsetCommit" or any(one.member for one in requests)
-            is_allowed = point.error not in REBALANCE_ERRORS or (is_member and bool(self._sent("JoinGroup")))
-        return is_allowed and any(not unmet_condition(point, one) for one in facts)
+            return any(entry.member for entry in self._sent("TxnOffsetCommit"))
+        return True
 
     def all(self) -> Iterator[Point]:
         yield from self._productive()
@@ -237,7 +265,7 @@ class _Points:
         if self._time_to_commit_ms() < LONG_HOLD_MS:
             yield from self._at("Produce", Action.KILL_CLIENT, ms=LONG_HOLD_MS)
         # This crash comes between two instalments of the input, when all work on the first is done.
-        yield from self._after_input(Action.KILL_CLIENT, _ms_until_idle(self._pause_ns), all_of_it=True)
+        yield from self._after_first_instalment(Action.KILL_CLIENT, _ms_until_idle(self._pause_ns))
         for request in WRITES:
             yield from self._at(request, Action.DELAY, after=True, ms=DELAY_MS)
         for request in WRITES[:2]:
@@ -250,20 +278,17 @@ class _Points:
         """
         yield from self._at("Produce", Action.KILL_BROKER, ms=KAFKA_OUTAGE_MS)
         yield from self._after_input(Action.KILL_BROKER, KAFKA_OUTAGE_MS)
-        of_group = (one for one in ("OffsetCommit", "TxnOffsetCommit", self._heartbeat) if self._sent(one))
-        for request in (*islice(of_group, 1), "EndTxn"):
+        # These all go to the group's coordinator, so the first that the program sends is enough.
+        of_group = [request for request in ("OffsetCommit", "TxnOffsetCommit", self._heartbeat) if self._sent(request)]
+        for request in (*of_group[:1], "EndTxn"):
             yield from self._at(request, Action.KILL_BROKER, ms=KAFKA_OUTAGE_MS)
 
     def _transient(self) -> Iterator[Point]:
+        """Yield the remaining points. Most are faults that a client library should overcome with a retry."""
         for request in WRITES:
             yield from self._at(request, Action.KILL_BROKER, after=True)
             yield from self._at(request, Action.DROP, after=True)
-            for after, errors in ((True, LEGAL_ERRORS[request].after), (False, LEGAL_ERRORS[request].before)):
-                for error in errors:
-                    # A commit meets an unknown topic only if that was deleted, which is no transient fault.
-                    is_deleted = error == "UNKNOWN_TOPIC_OR_PARTITION" and request != "Produce"
-                    if not is_deleted and error != STALE_EPOCH:  # the latter is tried only with --at
-                        yield from self._at(request, Action.ERROR, after=after, error=error)
+            yield from self._errors_at_write(request)
             yield from self._at(request, Action.DROP)
         yield from self._at("Produce", Action.KILL_LEADER_AHEAD, after=True)
         for request in WRITES[:2]:
@@ -272,24 +297,46 @@ class _Points:
         for request, after in (("Produce", False), ("OffsetCommit", True)):
             yield from (replace(one, nth=1) for one in self._at(request, Action.KILL_CLIENT, after=after))
         for request in OTHERS:
-            for point in self._at(request, Action.DROP, after=True):
-                # The first JoinGroup may only obtain a member id.
-                is_second = request == "JoinGroup" and len(self._sent(request)) > 1
-                yield replace(point, nth=2) if is_second else point
-            for error in LEGAL_ERRORS[request].before:
-                if error in COMMON_ERRORS:
-                    yield from self._at(request, Action.ERROR, error=error)
+            yield from self._common_faults_at(request)
 
-    def _after_input(self, action: Action, ms: int = 0, *, all_of_it: bool = False) -> Iterator[Point]:
-        """Yield a point at the first Fetch request that the program sent after it had received records.
+    def _errors_at_write(self, request: str) -> Iterator[Point]:
+        """Yield a point for each error that Kafka can return for a write, after or before the write takes effect."""
+        for after, errors in ((True, LEGAL_ERRORS[request].after), (False, LEGAL_ERRORS[request].before)):
+            for error in errors:
+                if error == STALE_EPOCH:
+                    continue  # it is tried only with --at
+                if error == "UNKNOWN_TOPIC_OR_PARTITION" and request != "Produce":
+                    continue  # a commit meets an unknown topic only if that was deleted, which is no transient fault
+                yield from self._at(request, Action.ERROR, after=after, error=error)
 
-        With `all_of_it`, yield one at the first Fetch request after it had received the whole first instalment.
-        """
-        fetches = self._sent("Fetch")
-        with_records = [one.t_ns for one in fetches if any(result.next_offset for result in one.fetched)]
-        if early := [t_ns for t_ns in with_records if t_ns < (self._until_ns or math.inf)]:
-            delivered_ns = max(early) if all_of_it else min(early)
-            yield Point("Fetch", action, nth=sum(one.arrived_ns < delivered_ns for one in fetches) + 1, ms=ms)
+    def _common_faults_at(self, request: str) -> Iterator[Point]:
+        """Yield a lost response, and those of the `COMMON_ERRORS` that Kafka can return for a request type."""
+        # The first JoinGroup may only obtain a member id.
+        needs_second_request = request == "JoinGroup" and len(self._sent(request)) > 1
+        for point in self._at(request, Action.DROP, after=True):
+            yield replace(point, nth=2) if needs_second_request else point
+        for error in LEGAL_ERRORS[request].before:
+            if error in COMMON_ERRORS:
+                yield from self._at(request, Action.ERROR, error=error)
+
+    def _after_input(self, action: Action, ms: int = 0) -> Iterator[Point]:
+        """Yield a point at the first Fetch request that the program sent after it had received records."""
+        if deliveries_ns := self._deliveries_ns():
+            yield Point("Fetch", action, nth=self._next_fetch(min(deliveries_ns)), ms=ms)
+
+    def _after_first_instalment(self, action: Action, ms: int) -> Iterator[Point]:
+        """Yield a point at the first Fetch request after the program had received the whole first instalment."""
+        if deliveries_ns := self._deliveries_ns():
+            yield Point("Fetch", action, nth=self._next_fetch(max(deliveries_ns)), ms=ms)
+
+    def _deliveries_ns(self) -> list[int]:
+        """Return the times at which a Fetch request returned records of the first instalment."""
+        with_records = (entry for entry in self._sent("Fetch") if any(result.next_offset for result in entry.fetched))
+        return [entry.t_ns for entry in with_records if self._until_ns is None or entry.t_ns < self._until_ns]
+
+    def _next_fetch(self, t_ns: int) -> int:
+        """Return the number of the first Fetch request that arrived at this time or later."""
+        return sum(entry.arrived_ns < t_ns for entry in self._sent("Fetch")) + 1
 
     def _in_first_instalment(self, requests: list[LogEntry]) -> list[LogEntry]:
         """Return the requests that the clean run sent while it was processing the first instalment of its input.
@@ -314,6 +361,7 @@ class _Points:
                 yield Point(request, action, after, nth, error, ms, topic)
 
     def _sent_to(self, request: str, topic: str) -> list[LogEntry]:
+        """Return the requests of a type that write to a topic, or all of that type if `topic` is empty."""
         return [one for one in self._sent(request) if not topic or any(batch.topic == topic for batch in one.batches)]
 
     def _time_to_commit_ms(self) -> int:
@@ -323,10 +371,12 @@ class _Points:
         `KILL_CLIENT_AFTER_MS_MAX`. A program that commits on a timer, as with `enable.auto.commit=true`, then commits
         the input while its output is still held.
         """
-        commits = [entry.t_ns for entry in self._sent("OffsetCommit")]
-        writes = (entry.t_ns for entry in self._sent("Produce"))
-        gaps_ns = [min((commit for commit in commits if commit > t_ns), default=t_ns) - t_ns for t_ns in writes]
-        gap_ms = max(gaps_ns, default=0) / NS_PER_MS
+        commits_ns = [entry.t_ns for entry in self._sent("OffsetCommit")]
+        gap_ms = 0.0
+        for write in self._sent("Produce"):
+            if later_ns := [commit_ns for commit_ns in commits_ns if commit_ns > write.t_ns]:
+                gap_ms = max(gap_ms, (min(later_ns) - write.t_ns) / NS_PER_MS)
         if gap_ms < KILL_CLIENT_AFTER_MS / 2:
             return 0
+        # Add a fifth and 500 ms, and round up to a multiple of 500 ms, so that the point rarely varies between runs.
         return min(KILL_CLIENT_AFTER_MS_MAX, 500 * math.ceil(1.2 * gap_ms / 500 + 1))

@@ -36,8 +36,9 @@ def is_held(point: Point, *, ordered: bool) -> bool:
     Some bugs show only in a busy program. A rebalance must come while the program has unprocessed records in its
     buffers. And with `--ordered`, a rejected batch can be reordered only if a later batch is already on its way.
     """
+    starts_rebalance = point.request == "Heartbeat" and point.error in REBALANCE_ERRORS
     is_rejected_once = point.request == "Produce" and bool(point.error) and not point.after and not point.is_lasting
-    return (point.request == "Heartbeat" and point.error in REBALANCE_ERRORS) or (ordered and is_rejected_once)
+    return starts_rebalance or (ordered and is_rejected_once)
 
 
 @dataclass(slots=True, eq=False)
@@ -48,13 +49,17 @@ class ProcessFault:
     skipped: str = ""
     """Why the fault could not be carried out, although its request arrived."""
     is_in_steps: bool = False
+    """True from the first step of the fault to its last."""
     second_started_ns: int = 0
+    """When the second instance was started, or 0."""
     second_exit_code: int | None = None
     """Set if the second instance has exited without being told to."""
     second_has_crashed: bool = False
     _second_stopped_ns: int = 0
+    """When a second instance that had joined the group was stopped, or 0."""
     _steps: Steps | None = None
     _now_ns: int = 0
+    """The time of the latest poll. It advances at each `yield` of the generators."""
 
     def next_step(self, now_ns: int, struck_ns: int) -> Step | None:
         """Return the next step of the fault that was triggered at `struck_ns`, or None if it has no more."""
@@ -74,8 +79,10 @@ class ProcessFault:
     def second_ended(self, code: int, output: str, *, lacks_port: bool) -> None:
         """Record that the second instance has exited by itself."""
         self.second_exit_code = code
-        if lacks_port or not any(member.assigned_ns for member in self.second_members.values()):
-            self.skipped = f"a second instance ended with exit code {code}: {''.join(output.splitlines()[-1:])}"
+        has_got_partitions = any(member.assigned_ns for member in self.second_members.values())
+        if lacks_port or not has_got_partitions:  # it could not work beside the first, which is no bug
+            last_line = "".join(output.splitlines()[-1:])
+            self.skipped = f"a second instance ended with exit code {code}: {last_line}"
         # An exit during a pause is not a crash, because the paused instance may hold a lock on a file.
         elif self._point.action is Action.SECOND_INSTANCE:
             self.second_has_crashed = True
@@ -95,20 +102,27 @@ class ProcessFault:
         broker may have responded to its last fetch after it had exited.
         """
         kafka, stopped_ns = self._kafka, self._second_stopped_ns
-        if not stopped_ns or now_ns > stopped_ns + kafka.pause_ns_max or kafka.input.is_committed:
+        if not stopped_ns or kafka.input.is_committed:
             return False
+        if now_ns > stopped_ns + kafka.pause_ns_max:
+            return False  # it has had its time
         members = kafka.history.members_since(0).values()
-        return not any(member.last_ns > stopped_ns and not member.has_left for member in members)
+        has_heard_from_coordinator = any(member.last_ns > stopped_ns and not member.has_left for member in members)
+        return not has_heard_from_coordinator
 
     @property
     def next_instalment(self) -> range:
         """The indexes of the records that the next `FEED` step writes. The last record is left for after the fault."""
         plan, fed = self._kafka.plan, self._kafka.input.records_fed
-        # A second instance needs two instalments: one is in flight when it joins, and it processes the next itself.
-        shares = 4 if self._point.action is Action.SECOND_INSTANCE else 2
+        second_half = len(plan.inputs) - plan.half
         if self._kafka.outage.is_planned:
-            shares = 1  # as many records as possible wait for the new leader
-        end = min(fed + ceil((len(plan.inputs) - plan.half) / shares), len(plan.inputs) - 1)
+            size = second_half  # as many records as possible wait for the new leader
+        elif self._point.action is Action.SECOND_INSTANCE:
+            # A second instance needs two instalments: one is in flight when it joins, and it processes the next itself.
+            size = ceil(second_half / 4)
+        else:
+            size = ceil(second_half / 2)
+        end = min(fed + size, len(plan.inputs) - 1)
         return range(fed, max(fed, end))
 
     @property
@@ -117,6 +131,7 @@ class ProcessFault:
         return self._kafka.point
 
     def _all_steps(self, struck_ns: int) -> Steps:
+        """Yield the steps of this run's fault. Most faults, such as a lost response, have none."""
         kafka, point = self._kafka, self._point
         if point.action in _NEED_A_SECOND_INSTANCE:
             self.skipped = kafka.baseline.runs_alone
@@ -126,11 +141,7 @@ class ProcessFault:
         elif kafka.outage.is_planned:
             yield from self._outage_of_broker()
         elif point.action is Action.KILL_CLIENT:
-            yield from self._wait(point.duration_ms * NS_PER_MS, since_ns=struck_ns)
-            yield Step.KILL
-            if kafka.plan.instances > 1:  # no exit has followed, because the request was another instance's
-                self.skipped = "instance 1 had finished before the request"
-                yield Step.RELEASE
+            yield from self._kill(struck_ns)
         elif point.action is Action.STOP_CLIENT:
             yield from self._stop()
         elif is_rejected_for_good and kafka.baseline.pause_ns > RARE_COMMIT_NS:
@@ -158,7 +169,16 @@ class ProcessFault:
         while self._kafka.outage.is_in_progress:
             yield Step.WAIT
 
+    def _kill(self, struck_ns: int) -> Steps:
+        """Kill the program when its request has been held for the time of the point. Its exit abandons the steps."""
+        yield from self._wait(self._point.duration_ms * NS_PER_MS, since_ns=struck_ns)
+        yield Step.KILL
+        if self._kafka.plan.instances > 1:  # no exit has followed, because the request was another instance's
+            self.skipped = "instance 1 had finished before the request"
+            yield Step.RELEASE
+
     def _stop(self) -> Steps:
+        """Send SIGTERM while the request is held, release it a little later, and kill a program that does not exit."""
         yield Step.TERMINATE
         yield from self._wait(self._point.duration_ms * NS_PER_MS)
         yield Step.RELEASE
@@ -166,12 +186,14 @@ class ProcessFault:
         yield Step.KILL
 
     def _release_with_input_in_flight(self) -> Steps:
+        """Feed more input, and release the held request once the program has those records in its buffers."""
         yield Step.FEED
         yield from self._wait(FETCHED_WITHIN_NS, lambda: self._kafka.input.is_read)
         yield from self._wait(HAND_OVER_NS)
         yield Step.RELEASE
 
     def _scale_out_and_in(self) -> Steps:
+        """Let a second instance join while the first is busy, work on its share of the input, and leave again."""
         reads, within_ns = self._kafka.history.reads, self._kafka.pause_ns_max
         yield from self._start_second()
         yield from self._release_with_input_in_flight()
@@ -183,6 +205,7 @@ class ProcessFault:
         yield from self._stop_second()
 
     def _pause(self) -> Steps:
+        """Pause the program until a second instance has taken over its work, and then let it resume as a zombie."""
         paused_ns = self._now_ns
         yield Step.PAUSE
         yield from self._start_second()
@@ -201,6 +224,7 @@ class ProcessFault:
         yield from self._stop_second()
 
     def _start_second(self) -> Steps:
+        """Start a second instance, and wait until it has joined the group. If it does not, the fault is skipped."""
         self.second_started_ns = self._now_ns
         yield Step.START_SECOND
         yield from self._wait(STARTUP_NS, self._has_second_joined)
@@ -213,6 +237,7 @@ class ProcessFault:
             self._second_stopped_ns = self._now_ns
 
     def _has_second_joined(self) -> bool:
+        """Return whether the second instance is a member of the group, is waiting to become one, or has exited."""
         history = self._kafka.history
         if self.second_exit_code is not None or self.second_members:
             return True

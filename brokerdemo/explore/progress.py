@@ -27,6 +27,7 @@ class Progress:
         self._done_before = len(self.results.outcomes)
 
     def opening(self) -> str:
+        """Return the line that precedes the first point, such as `63 points to try`."""
         points = plural(len(self.results.points), "point")
         if self._done_before:
             return f"{points}, of which {len(self.results.remaining)} are left to try"
@@ -40,7 +41,8 @@ class Progress:
         if done == self._done_before or not left:
             return text
         # When the first of several parallel points ends, the others are nearly done too.
-        left_s = (now_s - self.began_s) * left / max(done - self._done_before, min(self.jobs, left))
+        done_or_nearly = max(done - self._done_before, min(self.jobs, left))
+        left_s = (now_s - self.began_s) * left / done_or_nearly
         estimate = f"{ceil(left_s)} s" if left_s <= SECONDS_SHOWN_MAX else f"{round(left_s / 60)} min"
         return f"{text}, about {estimate} left"
 

@@ -16,6 +16,10 @@ _NOT_FOUND = re.compile(
 )
 
 
+Locate = Callable[[str, str], str]
+"""Returns the replacement for a relative path, given the path and the text of the command before it."""
+
+
 def with_absolute_paths(command: str, origin: Path) -> str:
     """Return the command with each relative path made absolute, if it exists in the directory `origin`."""
     return with_paths(command, lambda path, _before: absolute_path(path, origin))
@@ -26,46 +30,59 @@ def absolute_path(path: str, origin: Path) -> str:
     return f"{origin}/{path}" if _exists(path, origin) else path
 
 
-def with_paths(command: str, locate: Callable[[str, str], str]) -> str:
+def with_paths(command: str, locate: Locate) -> str:
     """Replace each relative path in a command with the result of `locate`.
 
-    `locate` gets the path, and the text of the command before it. A word counts as a path if it contains a slash or a
-    dot, or follows `cd` or a class path option. So `python` is left unchanged even if a directory has that name.
-    Everything after the argument of `cd` is also left unchanged.
+    A word counts as a path if it contains a slash or a dot, or follows `cd` or a class path option. So `python` is left
+    unchanged even if a directory has that name. Everything after the argument of `cd` is also left unchanged.
     """
-    previous, has_changed_directory = "", False
+    pieces, copied_until, previous_word = [], 0, ""
+    for match in _WORD.finditer(command):
+        word, before = match[0], command[: match.start()]
+        pieces.append(command[copied_until : match.start()])
+        pieces.append(_with_paths_in_word(word, before, locate, expects_path=previous_word in _FOLLOWED_BY_A_PATH))
+        copied_until = match.end()
+        if previous_word == "cd":
+            break  # later paths are relative to that directory
+        previous_word = word
+    return "".join(pieces) + command[copied_until:]
 
-    def rewrite(match: re.Match[str]) -> str:
-        nonlocal previous, has_changed_directory
-        word, expects_path, is_final = match[0], previous in _FOLLOWED_BY_A_PATH, has_changed_directory
-        previous, has_changed_directory = word, has_changed_directory or previous == "cd"
-        if is_final or re.search(r"[$`\\]", word):
-            return word
-        (text,) = shlex.split(word)
-        parts = re.split("([=:])", text)  # as in --config=app.toml, and in class paths
-        for index, part in enumerate(parts):
-            if (expects_path or re.search("[./]", part)) and part and not os.path.isabs(part):
-                parts[index] = locate(part, command[: match.start()] + "".join(parts[:index]))
-                if text == word and parts[index] != part:  # the shell must still expand a wildcard in the last name
-                    directory, name = os.path.split(parts[index])
-                    parts[index] = f"{shlex.quote(directory)}/{name}"
-        if "".join(parts) == text:
-            return word
-        return "".join(parts) if text == word else shlex.quote("".join(parts))
 
-    return _WORD.sub(rewrite, command)
+def _with_paths_in_word(word: str, before: str, locate: Locate, *, expects_path: bool) -> str:
+    """Replace the relative paths in one word of a shell command, such as `--config=app.cfg` or `'lib/*:classes'`."""
+    if re.search(r"[$`\\]", word):
+        return word  # only the shell knows its value
+    (text,) = shlex.split(word)
+    is_quoted = text != word
+    result = ""
+    for part in re.split("([=:])", text):
+        looks_like_path = expects_path or bool(re.search("[./]", part))
+        is_relative_path = looks_like_path and part != "" and not os.path.isabs(part)
+        located = locate(part, before + result) if is_relative_path else part
+        if located != part and not is_quoted:  # the shell must still expand a wildcard in the last name
+            directory, name = os.path.split(located)
+            located = f"{shlex.quote(directory)}/{name}"
+        result += located
+    if result == text:
+        return word
+    return shlex.quote(result) if is_quoted else result
 
 
 def _exists(path: str, origin: Path) -> bool:
+    """Return whether a relative path exists in `origin`. For `data/*`, it is enough that `data` does."""
     return bool(path) and not os.path.isabs(path) and os.path.exists(origin / path.removesuffix("*"))
 
 
 def missed_file(output: str, origin: Path, working_directory: Path) -> str:
     """Return a file or a Python module that a command's output reports as missing although it is in `origin`, or ""."""
     for line in filter(_NOT_FOUND.search, output.splitlines()):
-        for word in reversed(re.findall(r"[\w./-]*\w", line.replace(f"{working_directory}/", ""))):
-            is_name = re.search("[./]", word) or re.search(f"{word}['\":]", line)  # not a word of the message itself
-            for name in (word, f"{word}.py") if is_name else ():
+        words = re.findall(r"[\w./-]*\w", line.replace(f"{working_directory}/", ""))
+        for word in reversed(words):  # most messages end with the name
+            # `data` is a name in "open data: no such file", but not in "the data was not found".
+            is_name = re.search("[./]", word) or re.search(f"{word}['\":]", line)
+            if not is_name:
+                continue
+            for name in (word, f"{word}.py"):
                 if _exists(name, origin) and not _exists(name, working_directory):
                     return name
     return ""

@@ -8,17 +8,15 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from brokerdemo.durations import NS_PER_S, format_ms
+from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore.clean_runs import CHECK_CANNOT_FAIL
 from brokerdemo.explore.description import Description
 from brokerdemo.explore.exploration import Exploration
 from brokerdemo.explore.failure_details import RECORDS_NAMED
+from brokerdemo.explore.not_tried import not_tried
 from brokerdemo.explore.outcomes import WARNINGS, Outcome, Status
-from brokerdemo.explore.plan import Kind
-from brokerdemo.explore.points import OUTAGE_MS
 from brokerdemo.judge.outages import headline
 from brokerdemo.judge.verdict import Verdict
-from brokerdemo.kafka.request_faults import EXPIRED_ID, INPUT
 from brokerdemo.observe import sequence_diagram
 from brokerdemo.observe.events import some
 from brokerdemo.observe.junit import Case, junit_xml
@@ -49,6 +47,7 @@ def introduction(exploration: Exploration) -> list[str]:
 
 
 def _tree_comparison(exploration: Exploration) -> list[str]:
+    """Return the lines on how the tree of ZooKeeper is compared. With `--check`, it is not."""
     if not (tree := exploration.clean.zookeeper.tree) or exploration.subject.check:
         return []
     lines = ["the final tree of ZooKeeper, where the clean runs agree"]
@@ -80,6 +79,7 @@ def row(exploration: Exploration, outcome: Outcome[Description], paint: Paint = 
 
 
 def summary(exploration: Exploration) -> str:
+    """Return the number of points with each status, such as `63 points: 61 survived, 2 failed (67 runs in 90 s)`."""
     counts = Counter(outcome.status for outcome in exploration.outcomes)
     names = {Status.WARNING: "with a warning"}
     parts = [f"{counts[status]} {names.get(status, status)}" for status in Status if counts[status]]
@@ -91,10 +91,25 @@ def summary(exploration: Exploration) -> str:
 
 def conclusion(exploration: Exploration, paint: Paint = _plain) -> list[str]:
     """Return the report's closing lines: the comparison that was used, what was not tried, and the verdict."""
+    return [
+        *_on_causes(exploration),
+        *_on_comparison(exploration),
+        f"not tried  {', '.join(not_tried(exploration))}",
+        _verdict_line(exploration, paint),
+    ]
+
+
+def _on_causes(exploration: Exploration) -> list[str]:
+    """Return how many points have failed for each classic cause. A single failure needs no such summary."""
+    causes = Counter(failure.cause for failure in exploration.failures if failure.cause)
+    if causes.total() <= 1:
+        return []
+    return [f"cause      {plural(count, 'point')}: {visible_line(cause)}" for cause, count in causes.items()]
+
+
+def _on_comparison(exploration: Exploration) -> list[str]:
+    """Return what the runs were compared with, and how long they waited if that was longer than usual."""
     lines = []
-    causes = Counter(one.cause for one in exploration.failures if one.cause)
-    if causes.total() > 1:
-        lines += [f"cause      {plural(count, 'point')}: {visible_line(cause)}" for cause, count in causes.items()]
     if counts := _counts(exploration):
         lines.append(f"clean run  {counts}")
     compared = [f"{topic}: {method or 'not judged'}" for topic, method in exploration.clean.methods.items()]
@@ -108,95 +123,36 @@ def conclusion(exploration: Exploration, paint: Paint = _plain) -> list[str]:
         lines.append(f"waited     {linger.always_ns / NS_PER_S:.0f} s before the check, as it failed after less")
     if not exploration.clean.baseline.can_check_fail:
         lines.append(f"warning    {CHECK_CANNOT_FAIL}")
-    lines.append(f"not tried  {', '.join(_not_tried(exploration))}")
+    return lines
+
+
+def _verdict_line(exploration: Exploration, paint: Paint) -> str:
+    """Return the verdict, with the reason if there is none, or with the number of warnings if it is a pass."""
     label = "FAILED" if exploration.failures else exploration.verdict.value
     verdict = f"verdict    {paint(label, _ROLES.get(label, 'warn'))}"
     warnings = sum(one.status in (*WARNINGS, Status.WARNING) for one in exploration.outcomes)
-    warnings += not exploration.clean.baseline.can_check_fail
+    if not exploration.clean.baseline.can_check_fail:
+        warnings += 1
     if doubt := _doubt(exploration):
         verdict += f": {doubt}"
     elif exploration.verdict is Verdict.PASSED and warnings:
         verdict += f", with {plural(warnings, 'warning')}"
         if on_outages := _on_outages(exploration):
             verdict += f": {on_outages}"
-    return [*lines, verdict]
+    return verdict
 
 
 def _on_outages(exploration: Exploration) -> str:
+    """Return one sentence on how the program reacts to outages, or an empty string if it survives them."""
     warnings = [outcome.run.warning for outcome in exploration.outcomes if outcome.run.warning]
     return headline(warnings) if warnings else ""
 
 
 def _doubt(exploration: Exploration) -> str:
+    """Return why there is no verdict, or an empty string if there is one."""
     if exploration.verdict is not Verdict.NOT_JUDGED:
         return ""
     return exploration.clean.doubt or exploration.doubt
-
-
-def _not_tried(exploration: Exploration) -> list[str]:
-    plan, clean = exploration.subject.plan, exploration.clean
-    items = ["the points that --at does not name"] if exploration.are_chosen else []
-    items += [f"{point} (not reached)" for point in exploration.with_status(Status.NOT_REACHED)]
-    items += [f"{topic} (no clean run wrote to it)" for topic in clean.unused_topics]
-    items += _options_not_applied(exploration)
-    if not clean.baseline.can_check_fail:
-        items.append("effects outside Kafka (the check showed nothing)")
-    if plan.has_destination:
-        items += ["error replies of the destination", f"outages of the destination beyond {format_ms(OUTAGE_MS)}"]
-    elif clean.relies_on_check:
-        items.append("a slow or failing destination (--destination)")
-    if _tree_comparison(exploration):
-        items.append("effects outside ZooKeeper and Kafka (--check)")
-        if clean.zookeeper.baseline.has_ephemerals:
-            items.append("whether two holders of a lock, or two leaders, work at the same time (--check)")
-    if clean.baseline.runs_alone and plan.instances == 1 and not exploration.are_chosen:
-        items.append(f"a second instance ({clean.baseline.runs_alone})")
-    if clean.would_use_transactions_v2 and exploration.cluster.kafka_version < 4:
-        items.append("Kafka 4's transaction protocol (--kafka-version 4)")
-    if clean.uses_kafka and not exploration.like_kafka:
-        items.append("the other defaults of Apache Kafka (--like-kafka)")
-    return [*items, *_faults_without_points(exploration), "pairs of faults"]
-
-
-def _faults_without_points(exploration: Exploration) -> Iterator[str]:
-    """Yield the faults that could strike this program, but for which `explore` derives no point."""
-    clean, errors = exploration.clean, {point.error for point in exploration.points}
-    if clean.uses_transactions and EXPIRED_ID not in errors:
-        yield "an expired transactional id (transactional.id.expiration.ms)"
-    if clean.uses_kafka and exploration.cluster.sasl and "SASL_AUTHENTICATION_FAILED" not in errors:
-        yield "a failed authentication (SASL_AUTHENTICATION_FAILED)"
-    if clean.uses_controller and "NOT_CONTROLLER" not in errors:
-        yield "a change of the controller at an admin request (NOT_CONTROLLER)"
-    if clean.uses_kafka:
-        yield "the closing of all idle connections (connections.max.idle.ms)"
-    if clean.references:
-        yield "enough load to fill a producer's buffer during an outage (certify)"
-
-
-def _options_not_applied(exploration: Exploration) -> Iterator[str]:
-    """Yield the checks that the user has not asked for, and those that could not be applied to this program."""
-    plan, clean = exploration.subject.plan, exploration.clean
-    if plan.once:
-        if uncounted := [reference.topic for reference in clean.outputs if not reference.shows_duplicates]:
-            yield f"--once for {', '.join(uncounted)} (its duplicates cannot be recognised)"
-        if not clean.outputs:
-            yield "--once (there is no output topic)"
-        elif not plan.inputs and clean.baseline.kind is not Kind.SOURCE:
-            yield "--once after a restart (a program without input starts from scratch)"
-    elif clean.uses_kafka:
-        yield "duplicates (--once)"
-    if plan.ordered:
-        if unordered := [reference.topic for reference in clean.outputs if not reference.shows_order]:
-            yield f"--ordered for {', '.join(unordered)} (its order cannot be checked)"
-    elif clean.uses_kafka:
-        yield "the order of records (--ordered)"
-    if clean.id_field and not (clean.references and plan.inputs):
-        yield "--id-field (there are no inputs and outputs to match)"
-    if not any(point.request == INPUT for point in exploration.points):
-        if exploration.odd_input:
-            yield "--odd-input (--at names none of its points)"
-        elif plan.inputs and not plan.has_feed_command and not exploration.are_chosen:
-            yield "odd input (--odd-input)"
 
 
 def as_json(exploration: Exploration) -> dict[str, Any]:
@@ -207,7 +163,7 @@ def as_json(exploration: Exploration) -> dict[str, Any]:
         "verdict": exploration.verdict.value,
         "not_judged": _doubt(exploration) or None,
         "outage_warning": _on_outages(exploration) or None,
-        "not_tried": _not_tried(exploration),
+        "not_tried": not_tried(exploration),
         "runs": exploration.runs,
         "seconds": round(exploration.seconds, 1),
         "directory": str(exploration.directory),
@@ -240,7 +196,7 @@ def page(exploration: Exploration) -> str:
     """Return an HTML page with the diagram and the program's output of each failed run, and the table of all points."""
     failed = [one for one in exploration.outcomes if one.evidence.failures and one.run.details and not one.repeats]
     sections = []
-    for outcome in sorted(failed, key=lambda one: not exploration.is_failure(one)):
+    for outcome in sorted(failed, key=lambda one: not exploration.is_failure(one)):  # warnings come last
         heading = f"{outcome.smallest}: {outcome.run.symptoms}"
         sections.append(Section(heading, "\n".join(outcome.run.details), outcome.run.diagram))
         sections += _output_sections(exploration.directory / outcome.run.folder)
@@ -254,6 +210,7 @@ def _output_sections(directory: Path) -> Iterator[Section]:
     """Yield the end of what each instance and the check have printed."""
     for path in (*sorted(directory.glob("output*.txt"), key=lambda path: path.stem), directory / "check.txt"):
         with suppress(OSError), path.open("rb") as file:
-            start = file.seek(max(0, file.seek(0, os.SEEK_END) - OUTPUT_BYTES_IN_PAGE))
+            size = file.seek(0, os.SEEK_END)
+            start = file.seek(max(0, size - OUTPUT_BYTES_IN_PAGE))
             text = visible_lines(file.read().decode(errors="replace").rstrip()) or "(empty)"
             yield Section(f"{directory.name}/{path.name}", f"...{text}" if start else text)

@@ -42,7 +42,19 @@ class _Mention(NamedTuple):
 
     path: Path
     is_code: bool
+    """True if the file is only executed, as in `python tools/seed.py`."""
     is_output: bool
+    """True if the command writes there without reading, as in `> shop.db`."""
+
+
+class _Size(NamedTuple):
+    files: int
+    bytes: int
+
+    @property
+    def share_of_limits(self) -> float:
+        """How much of the tighter limit for neighbours this size takes. Above 1, it exceeds that limit."""
+        return max(self.files / NEIGHBOUR_FILES_MAX, self.bytes / NEIGHBOUR_BYTES_MAX)
 
 
 class RunFiles:
@@ -65,51 +77,70 @@ class RunFiles:
         """
         self._origin, self._working_directory, self._root = origin, working_directory, root
         self._versions: dict[str, tuple[int, int]] = {}
+        """The modification time and the size of each copy when it was made."""
         self._written_by_setup: set[Path] = set()
+        """The originals that the program names, and in whose place the setup has written to the working directory."""
+        self._in_project = [command for command in (*helpers, *programs) if _runs_in_project(command)]
+        self._of_helpers = [mention for mention in self._mentions(helpers) if not mention.is_code]
+        self._of_programs = [mention for mention in self._mentions(programs) if os.path.exists(mention.path)]
         self.left_out: list[Path] = []
-        self._in_project = [command for command in (*helpers, *programs) if _BEGINS_WITH_CD.match(command)]
-        helpers = [command for command in helpers if not _BEGINS_WITH_CD.match(command)]
-        self._of_helpers = named = [one for one in self._mentions(helpers) if not one.is_code]
-        programs = [command for command in programs if not _BEGINS_WITH_CD.match(command)]
-        self._of_programs = [one for one in self._mentions(programs) if os.path.exists(one.path)]
-        self.shared = {
-            one.path
-            for one in self._of_programs
-            if not one.is_code and any(_overlap(one.path, other.path) for other in named)
-        }
-        wanted = self.shared | {one.path for one in named if not one.is_output}
-        wanted |= {Path(f"{path}{suffix}") for path in wanted for suffix in _SQLITE_SUFFIXES}
-        self.originals = {path for path in wanted if os.path.exists(path)}
-        if any(_LEAVES_ITS_DIRECTORY.search(command) for command in helpers):
+        self.shared = self._named_by_both()
+        self.originals = self._files_to_copy()
+        if any(_needs_whole_project(command) for command in helpers):
             self.originals.add(origin)
 
+    def _named_by_both(self) -> set[Path]:
+        """Return the data files that the program or the check names, and that a helper names too.
+
+        Example: the feed command appends to `data/notes.txt`, and the program reads that file or lists `./data`.
+        """
+        data_files = (mention.path for mention in self._of_programs if not mention.is_code)
+        return {path for path in data_files if any(_overlap(path, other.path) for other in self._of_helpers)}
+
+    def _files_to_copy(self) -> set[Path]:
+        """Return the existing files that are shared, or that a helper may read."""
+        paths = self.shared | {mention.path for mention in self._of_helpers if not mention.is_output}
+        # The latest rows of an open `shop.db` are in `shop.db-wal`.
+        paths |= {Path(f"{path}{suffix}") for path in paths for suffix in _SQLITE_SUFFIXES}
+        return {path for path in paths if os.path.exists(path)}
+
     def _mentions(self, commands: Iterable[str]) -> list[_Mention]:
+        """Return the paths that the commands name in existing directories, unless a command runs in the project."""
         mentions: list[_Mention] = []
 
-        def note(path: str, before: str) -> str:
-            stem = path.removesuffix("*")
-            if not self._is_whole_project(stem):
-                matches = glob.glob(glob.escape(stem) + path[len(stem) :], root_dir=self._origin)
-                is_output = bool(_BEFORE_OUTPUT.search(before))
-                originals = map(self._original, matches or [stem])
-                mentions.extend(_Mention(one, self._is_code(one, before), is_output) for one in originals)
+        def collect(path: str, before: str) -> str:
+            mentions.extend(self._mentions_of_path(path, before))
             return path
 
         for command in commands:
-            with_paths(command, note)
+            if _runs_in_project(command):
+                continue
+            with_paths(command, collect)
             directories = map(self._original, _DIRECTORY_BEFORE_VARIABLE.findall(command))
             mentions.extend(_Mention(directory, is_code=False, is_output=True) for directory in directories)
-        return [
-            one for one in mentions if os.path.exists(one.path.parent) and not self._origin.is_relative_to(one.path)
-        ]
+        in_existing_directories = (mention for mention in mentions if os.path.exists(mention.path.parent))
+        return [mention for mention in in_existing_directories if not self._origin.is_relative_to(mention.path)]
+
+    def _mentions_of_path(self, path: str, before: str) -> list[_Mention]:
+        """Return a mention of a path, or of each file that matches it if it ends in a wildcard, as `shop.db*` does."""
+        stem = path.removesuffix("*")
+        if self._is_whole_project(stem):
+            return []
+        wildcard = path[len(stem) :]
+        matches = glob.glob(glob.escape(stem) + wildcard, root_dir=self._origin)
+        originals = map(self._original, matches or [stem])
+        is_output = bool(_BEFORE_OUTPUT.search(before))
+        return [_Mention(original, self._is_code(original, before), is_output) for original in originals]
 
     def _original(self, path: str) -> Path:
+        """Return the absolute path in the project for a path of a command, without a final wildcard."""
         return Path(os.path.normpath(self._origin / path.removesuffix("*")))
 
     def _copy_of(self, original: Path) -> Path:
         return self._root / original.relative_to("/")
 
     def _in_working_directory(self, original: Path) -> Path | None:
+        """Return the path with the same relative name in the working directory, or None for one outside the project."""
         is_inside = original.is_relative_to(self._origin)
         return self._working_directory / original.relative_to(self._origin) if is_inside else None
 
@@ -118,8 +149,11 @@ class RunFiles:
         return self._origin.is_relative_to(self._original(path))
 
     def _is_code(self, original: Path, before: str) -> bool:
-        is_wrapped = _BEFORE_WRAPPED_PROGRAM.search(before) and self._is_installed_program(original)
-        return bool(is_wrapped or _BEFORE_CODE.search(before))
+        """Return whether a file is only executed, judging by the text of the command `before` its path."""
+        if _BEFORE_CODE.search(before):
+            return True
+        # After a wrapper, a path may be a program, as in `env ./python`, or data, as in `env -C ./tools`.
+        return bool(_BEFORE_WRAPPED_PROGRAM.search(before)) and self._is_installed_program(original)
 
     def _is_installed_program(self, original: Path) -> bool:
         """Return True for a link such as .venv/bin/python, which leads to a program outside the project."""
@@ -131,25 +165,30 @@ class RunFiles:
 
     def for_helper(self, command: str) -> str:
         """Return the setup or the feed command, with its paths rewritten to name the run's files."""
-        if _BEGINS_WITH_CD.match(command):
+        if _runs_in_project(command):
             return with_absolute_paths(command, self._origin)
+        return with_paths(command, self._path_for_helper)
 
-        def locate(path: str, before: str) -> str:
-            original = self._original(path)
-            if own := self._own_path(path):
-                return own
-            if self._is_code(original, before):
-                return absolute_path(path, self._origin)
-            is_of_the_run = _BEFORE_OUTPUT.search(before) or os.path.lexists(self._working_directory / path)
-            if (self._is_whole_project(path) or is_of_the_run) and before.split()[-1:] != ["cd"]:
-                return path
-            return self._path_of_copy(path) if os.path.exists(original) else path
-
-        return with_paths(command, locate)
+    def _path_for_helper(self, path: str, before: str) -> str:
+        """Return what a helper gets for a path. A path that stays relative names a file in the working directory."""
+        original = self._original(path)
+        if own := self._own_path(path):
+            return own
+        if self._is_code(original, before):
+            return absolute_path(path, self._origin)
+        if not os.path.exists(original):
+            return path
+        if before.split()[-1:] == ["cd"]:
+            return self._path_of_copy(path)  # as in `mkdir out && cd tools && sh reset.sh`
+        is_output = bool(_BEFORE_OUTPUT.search(before))  # as in `echo new > shop.db`
+        is_in_working_directory = os.path.lexists(self._working_directory / path)  # an earlier command has written it
+        if is_output or is_in_working_directory or self._is_whole_project(path):
+            return path
+        return self._path_of_copy(path)
 
     def for_program(self, command: str) -> str:
         """Return the program or the check, with its paths rewritten to name the originals or the shared files."""
-        if _BEGINS_WITH_CD.match(command):
+        if _runs_in_project(command):
             return with_absolute_paths(command, self._origin)
 
         def locate(path: str, _before: str) -> str:
@@ -171,6 +210,7 @@ class RunFiles:
         return path if _is_within(original, self._written_by_setup) else ""
 
     def _path_of_copy(self, path: str) -> str:
+        """Return the absolute path of the copy for a path of a command."""
         directory, name = os.path.split(path)  # the last name stays as it is written, such as `*` or `.`
         return f"{self._copy_of(self._original(directory))}/{name}"
 
@@ -183,11 +223,11 @@ class RunFiles:
         """
         for original in sorted(self.originals):
             self._copy(original)
-        files = size = 0
         sizes = {neighbour: _size(neighbour) for neighbour in self._neighbours()}
-        for neighbour in sorted(sizes, key=lambda path: (_share_of_limits(*sizes[path]), path)):
-            files, size = files + sizes[neighbour][0], size + sizes[neighbour][1]
-            if _share_of_limits(files, size) > 1:
+        total = _Size(0, 0)
+        for neighbour in sorted(sizes, key=lambda path: (sizes[path].share_of_limits, path)):
+            total = _Size(total.files + sizes[neighbour].files, total.bytes + sizes[neighbour].bytes)
+            if total.share_of_limits > 1:
                 self.left_out.append(neighbour)
             else:
                 with suppress(FileNotFoundError):  # it has just been deleted, and the command may not need it
@@ -195,6 +235,7 @@ class RunFiles:
         self._versions = self._current_versions()
 
     def _neighbours(self) -> Iterator[Path]:
+        """Yield the uncopied files and directories beside each original, and beside its parents in the project."""
         directories = {original.parent for original in self.originals if original != self._origin}
         directories |= {parent for one in directories for parent in one.parents if parent.is_relative_to(self._origin)}
         for directory in directories:
@@ -224,6 +265,7 @@ class RunFiles:
             copy.symlink_to(target)  # a socket or an installed program works only in its place
 
     def _current_versions(self) -> dict[str, tuple[int, int]]:
+        """Return the modification time and the size of each copy of a file in the project, by its path."""
         return file_versions(self._copy_of(self._origin)) if self.originals else {}
 
     def share(self) -> None:
@@ -232,25 +274,22 @@ class RunFiles:
         A symbolic link in the working directory leads to each shared copy, for commands that open it by a relative
         path of their own.
         """
-        now = self._current_versions()
-        changed = [Path(name) for name in now.keys() | self._versions if now.get(name) != self._versions.get(name)]
-        changed = [path for path in changed if path.name != "__pycache__" and path.parent.name != "__pycache__"]
-        for original in {one.path for one in self._of_programs}:
+        changed_copies = self._changed_copies()
+        for original in {mention.path for mention in self._of_programs}:
             own = self._in_working_directory(original)
-            if any(path.is_relative_to(self._copy_of(original)) and not path.is_dir() for path in changed):
-                self.shared.add(original)
+            if any(copy.is_relative_to(self._copy_of(original)) for copy in changed_copies):
+                self.shared.add(original)  # for example, a copied script has emptied the `app.cfg` beside it
             elif own and os.path.lexists(own) and not _is_within(original, self.shared):
-                self._written_by_setup.add(original)
+                self._written_by_setup.add(original)  # for example, with `> $name.cfg`
         for copy, own in self._links():
-            if own.is_dir():
-                shutil.copytree(own, copy, symlinks=True, dirs_exist_ok=True)
-                shutil.rmtree(own)
-            elif os.path.lexists(own):
-                own.replace(copy)
-            if copy.exists():
-                own.parent.mkdir(parents=True, exist_ok=True)
-                own.symlink_to(copy)
+            _replace_with_link(own, copy)
         self.move_changes()
+
+    def _changed_copies(self) -> list[Path]:
+        """Return the files among the copies that have been created, written or deleted, except Python's caches."""
+        before, now = self._versions, self._current_versions()
+        changed = (Path(name) for name in before.keys() | now.keys() if before.get(name) != now.get(name))
+        return [path for path in changed if "__pycache__" not in (path.name, path.parent.name) and not path.is_dir()]
 
     def _links(self) -> Iterator[tuple[Path, Path]]:
         """Yield each shared copy that is not part of another one, with its path in the working directory."""
@@ -264,17 +303,21 @@ class RunFiles:
         A symbolic link replaces each moved file, so that the next call of a feed command writes to the same file.
         """
         for name, version in self._current_versions().items():
-            copy, relative = Path(name), Path(name).relative_to(self._copy_of(self._origin))
+            copy = Path(name)
+            relative = copy.relative_to(self._copy_of(self._origin))
             original = self._origin / relative
-            is_shared = _is_within(Path(re.sub(f"({'|'.join(_SQLITE_SUFFIXES)})$", "", str(original))), self.shared)
-            if is_shared or not _is_within(original, self.originals):
-                continue
-            if version == self._versions.get(name) or copy.is_symlink():
+            is_shared = _is_within(_without_sqlite_suffix(original), self.shared)
+            is_only_a_neighbour = not _is_within(original, self.originals)
+            is_unchanged = version == self._versions.get(name)
+            if is_shared or is_only_a_neighbour or is_unchanged or copy.is_symlink():
                 continue
             moved = self._working_directory / relative
-            (moved if copy.is_dir() else moved.parent).mkdir(parents=True, exist_ok=True)
-            if not copy.is_dir():
-                copy.symlink_to(copy.replace(moved))
+            if copy.is_dir():
+                moved.mkdir(parents=True, exist_ok=True)
+            else:
+                moved.parent.mkdir(parents=True, exist_ok=True)
+                copy.replace(moved)
+                copy.symlink_to(moved)
 
     def remove(self) -> None:
         """Delete the copies. The shared ones are results of the run, so they move to the working directory."""
@@ -285,30 +328,56 @@ class RunFiles:
         shutil.rmtree(self._root, ignore_errors=True)
 
 
+def _runs_in_project(command: str) -> bool:
+    """Return whether a command begins with `cd`, as in `cd . && make reset`. It then works on the project's files."""
+    return bool(_BEGINS_WITH_CD.match(command))
+
+
+def _needs_whole_project(helper: str) -> bool:
+    """Return whether a helper may reach any file after a later `cd`, as in `true; cd data && : >../shop.db`."""
+    return not _runs_in_project(helper) and bool(_LEAVES_ITS_DIRECTORY.search(helper))
+
+
+def _replace_with_link(own: Path, copy: Path) -> None:
+    """Move what the setup has written at `own` in the working directory into a shared copy, and link to the copy."""
+    if own.is_dir():
+        shutil.copytree(own, copy, symlinks=True, dirs_exist_ok=True)
+        shutil.rmtree(own)
+    elif os.path.lexists(own):
+        own.replace(copy)
+    if copy.exists():  # the setup may have deleted it
+        own.parent.mkdir(parents=True, exist_ok=True)
+        own.symlink_to(copy)
+
+
+def _without_sqlite_suffix(path: Path) -> Path:
+    """Return `shop.db` for `shop.db-wal`, which must stay beside its database, and any other path unchanged."""
+    return Path(re.sub(f"({'|'.join(_SQLITE_SUFFIXES)})$", "", str(path)))
+
+
 def _is_within(path: Path, places: Iterable[Path]) -> bool:
     return any(path.is_relative_to(place) for place in places)
 
 
 def _overlap(one: Path, other: Path) -> bool:
+    """Return whether two paths are equal, or one contains the other."""
     return one.is_relative_to(other) or other.is_relative_to(one)
 
 
 def _is_cycle(path: Path) -> bool:
+    """Return whether a path is a symbolic link to a directory that contains it."""
     return path.is_symlink() and any(Path(os.path.realpath(path)) == parent.resolve() for parent in path.parents)
 
 
-def _share_of_limits(files: int, size: int) -> float:
-    return max(files / NEIGHBOUR_FILES_MAX, size / NEIGHBOUR_BYTES_MAX)
-
-
-def _size(path: Path) -> tuple[int, int]:
-    """Return the numbers of files and of bytes in a tree. The count stops as soon as it exceeds the limits."""
-    files, size, remaining = 0, 0, [path]
-    while remaining and _share_of_limits(files + len(remaining), size) <= 1:
-        path, files = remaining.pop(), files + 1
+def _size(tree: Path) -> _Size:
+    """Return the size of a file or a directory. The count stops as soon as it exceeds the limits."""
+    files, size, remaining = 0, 0, [tree]
+    while remaining and _Size(files + len(remaining), size).share_of_limits <= 1:
+        path = remaining.pop()
+        files += 1
         with suppress(OSError):
             if path.is_file():
                 size += path.stat().st_size
             elif not _is_cycle(path):
                 remaining += path.glob("*")
-    return files + len(remaining), size
+    return _Size(files + len(remaining), size)

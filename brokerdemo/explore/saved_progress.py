@@ -67,6 +67,7 @@ def load(directory: Path) -> SavedProgress:
 
 
 def _outcome_json(outcome: Outcome[Description]) -> dict[str, Any]:
+    """Return an outcome as JSON, with its points in the notation of `--at`."""
     # `asdict` is slow, and the diagrams of all outcomes are saved again after each point.
     fields = asdict(replace(outcome, run=replace(outcome.run, diagram=[])))
     fields |= {"point": str(outcome.point), "smallest": str(outcome.smallest)}
@@ -79,6 +80,7 @@ def _outcome_json(outcome: Outcome[Description]) -> dict[str, Any]:
 
 
 def _outcome(fields: dict[str, Any]) -> Outcome[Description]:
+    """Return the outcome that `_outcome_json` has saved. Earlier releases saved no `warning`."""
     run = fields["run"]
     run["diagram"] = [Message(**message | {"kind": Kind[message["kind"]]}) for message in run["diagram"]]
     if warning := run.get("warning"):

@@ -10,6 +10,7 @@ from pathlib import Path
 IDLE_PER_SCAN = 10
 """After a scan of the working directory, we wait this many times as long, so that scans take a tenth of a core."""
 _NOT_STATE = re.compile(r"^/(dev|proc|sys)/|/hsperfdata_|\.log$| \(deleted\)$")
+"""Matches the files that a later run does not read: devices, a JVM's counters, logs, and deleted temporary files."""
 
 
 def file_versions(directory: Path) -> dict[str, tuple[int, int]]:
@@ -51,7 +52,8 @@ def files_open_outside(process_group: int, directory: Path) -> list[str]:
             if os.getpgid(int(process.name)) != process_group:
                 continue
             for descriptor in (process / "fd").iterdir():
-                if descriptor.lstat().st_mode & stat.S_IWUSR and descriptor.is_file():
+                is_open_for_writing = descriptor.lstat().st_mode & stat.S_IWUSR  # the link has the mode of the open
+                if is_open_for_writing and descriptor.is_file():
                     files.add(os.readlink(descriptor))
     return sorted(
         one for one in files if not Path(one).is_relative_to(directory.resolve()) and not _NOT_STATE.search(one)

@@ -30,6 +30,9 @@ WITHIN_NS = 15 * NS_PER_S
 """The default of `brokerdemo explore --within`, for which the marker has no argument."""
 _ENDS_SERVICE = (Action.KILL_CLIENT, Action.STOP_CLIENT)
 
+_Fault = RequestFault | ProxiedDestination
+"""An armed fault. Both kinds tell whether they have `struck`, and can `release` what they hold."""
+
 
 def default_points(
     history: ProgramHistory, destination: ProxiedDestination | None = None, *, has_service: bool
@@ -38,23 +41,33 @@ def default_points(
 
     A test's own timeouts may be too short for an outage. With `like_kafka`, every death of a broker causes one.
     """
-    points = [one for one in points_of(history, by_topic=False) if one.action not in _ENDS_SERVICE]
-    # The test's own clients write too, so end the service at each topic. A generated name differs between runs.
-    ends = (one for one in points_of(history, is_service=True) if one.action in _ENDS_SERVICE and has_service)
-    points[:0] = [replace(one, topic=re.sub(r"-[0-9a-f]{8}$", "-*", one.topic)) for one in ends]
-    points = [point for point in dict.fromkeys(points) if not point.is_lasting and not point.outage_ms]
-    if destination and has_service:
-        until_commit_ns = max(0, history.reads.committed_ns - history.progress_ns)
-        points[:0] = destination_points(destination.observations.probe_requests, until_commit_ns)
-    return points
+    at_kafka = _points_that_end_service(history) if has_service else []
+    at_kafka += [point for point in points_of(history, by_topic=False) if point.action not in _ENDS_SERVICE]
+    at_kafka = [point for point in dict.fromkeys(at_kafka) if not point.is_lasting and not point.outage_ms]
+    if not destination or not has_service:
+        return at_kafka
+    until_commit_ns = max(0, history.reads.committed_ns - history.progress_ns)
+    return destination_points(destination.observations.probe_requests, until_commit_ns) + at_kafka
+
+
+def _points_that_end_service(history: ProgramHistory) -> list[Point]:
+    """Return the kills and stops of a test's service. The test's own clients write too, so each topic gets its own.
+
+    The random suffix of a generated topic name differs between runs, so it becomes `-*`.
+    """
+    points = (point for point in points_of(history, is_service=True) if point.action in _ENDS_SERVICE)
+    return [replace(point, topic=re.sub(r"-[0-9a-f]{8}$", "-*", point.topic)) for point in points]
 
 
 def why_impossible(point: Point, *, has_service: bool, has_destination: bool = False) -> str:
+    """Return why the marker cannot try a point in a test, or an empty string if it can."""
     if point.request == DESTINATION and not has_destination:
         return f"{point} needs the argument destination='HOST:PORT'"
     if point.action in _ENDS_SERVICE:
         return "" if has_service else f"{point.action} needs a process: start it with brokers.service(...)"
-    return f"only `brokerdemo explore` can try {point}" if point.action in HOLDS or point.request == INPUT else ""
+    if point.action in HOLDS or point.request == INPUT:  # they need control of the input, or a second instance
+        return f"only `brokerdemo explore` can try {point}"
+    return ""
 
 
 @contextmanager
@@ -66,88 +79,136 @@ def explored_run(
     destination: ProxiedDestination | None = None,
 ) -> Iterator[None]:
     """Arm a fault for the block, and add the requests of `client`, or of all clients, to `history`."""
-    tail, has_ended = RequestLogTail(state_dir.layout(brokers.name)), threading.Event()
-
-    def record_requests() -> None:
-        for entry in tail.read():
-            if client in ("", entry.client_id):
-                history.add(entry)
-        history.observed_until_ns = time.monotonic_ns()
-
-    def forget_dead_clients_of(is_selected: Callable[[LogEntry], bool]) -> None:
-        selection = ProgramHistory(0)
-        selection.requests.extend(filter(is_selected, history.requests))
-        run_in_real_time(forget_dead_clients, parse_bootstrap(brokers.aio.bootstrap), selection)
-
-    def wait_until(condition: Callable[[], object]) -> bool:
-        """Wait until the condition holds. Return False if the body of the test ends first."""
-        while not condition():
-            if has_ended.wait(POLL_S):
-                return False
-        return True
-
-    def running_services() -> list[Service]:
-        return [service for service in brokers.services if service.exit_code is None]
-
-    def end_services(point: Point, fault: RequestFault | ProxiedDestination) -> None:
-        if not wait_until(lambda: fault.struck):
-            return
-        services = running_services()
-        if point.action is Action.KILL_CLIENT:
-            has_ended.wait(point.duration_ms / 1000)
-        release = threading.Timer(point.duration_ms / 1000, fault.release)
-        if point.action is Action.STOP_CLIENT:
-            release.start()
-        for service in services:
-            if point.action is Action.KILL_CLIENT:
-                service.kill()
+    run = _Run(brokers, client, history)
+    with ExitStack() as stack:
+        stack.callback(run.record_requests)
+        if destination:
+            destination.arm()
+        if point is not None:
+            fault: _Fault
+            if destination and point.request == DESTINATION:
+                fault = destination
+                stack.callback(destination.release)
             else:
-                service.stop()
-        release.cancel()
-        restart(services, fault)
+                fault = _request_fault(brokers, point, client)
+                stack.enter_context(fault)
+            if steps := run.steps_of(point):
+                thread = stack.enter_context(ThreadPoolExecutor(1))
+                stack.callback(thread.submit(steps, point, fault).result)  # wait for them, and raise their exception
+        stack.callback(run.has_ended.set)  # this comes first on the way out, and ends the waits of the steps
+        yield
 
-    def restart_services_that_exit(point: Point, fault: ProxiedDestination) -> None:
-        """End a fault of the destination when its time is up, and restart once the services that exit because of it."""
-        if not wait_until(lambda: fault.struck):
+
+def _request_fault(brokers: Brokers, point: Point, client: str) -> RequestFault:
+    """Return the part of a fault that the brokers carry out."""
+    if point.action in _ENDS_SERVICE:
+        # The request may be the test's own, so hold it instead of discarding it. It is lost if its sender dies.
+        point = replace(point, action=Action.HOLD, ms=0)
+    return RequestFault(Rule(point, client=client), None, brokers.aio, brokers._run, must_strike=False)
+
+
+class _Run:
+    """One run of a test: its requests, and the steps of its fault, which a thread takes while the body is running."""
+
+    def __init__(self, brokers: Brokers, client: str, history: ProgramHistory) -> None:
+        self.has_ended = threading.Event()
+        """Set when the body of the test has ended."""
+        self._brokers = brokers
+        self._client = client
+        self._history = history
+        self._tail = RequestLogTail(state_dir.layout(brokers.name))
+
+    def record_requests(self) -> None:
+        """Add the new entries of the brokers' request logs to the history."""
+        for entry in self._tail.read():
+            if self._client in ("", entry.client_id):
+                self._history.add(entry)
+        self._history.observed_until_ns = time.monotonic_ns()
+
+    def steps_of(self, point: Point) -> Callable[[Point, _Fault], None] | None:
+        """Return the method that carries out a fault, or None if the brokers do it all, as for a lost response."""
+        if point.action is Action.KILL_CLIENT:
+            return self._kill_services
+        if point.action is Action.STOP_CLIENT:
+            return self._stop_services
+        if point.request == DESTINATION:
+            return self._restart_services_that_exit
+        return None
+
+    def _kill_services(self, point: Point, fault: _Fault) -> None:
+        """Kill the services when the request of a point has been held for its duration, and restart them."""
+        if not self._wait_until(lambda: fault.struck):
             return
+        services = self._running_services()
+        self.has_ended.wait(point.duration_ms / 1000)
+        for service in services:
+            service.kill()
+        self._restart(services, fault)
 
-        def exited() -> list[Service]:
-            return [service for service in brokers.services if service.exit_code not in (None, *STOPPED)]
+    def _stop_services(self, point: Point, fault: _Fault) -> None:
+        """Send SIGTERM to the services while the request of a point is held, and restart them.
 
+        A service may wait for the response as it shuts down, so the request is released after the point's duration.
+        """
+        if not self._wait_until(lambda: fault.struck):
+            return
+        services = self._running_services()
+        release = threading.Timer(point.duration_ms / 1000, fault.release)
+        release.start()
+        for service in services:
+            service.stop()
+        release.cancel()
+        self._restart(services, fault)
+
+    def _restart_services_that_exit(self, point: Point, fault: _Fault) -> None:
+        """End a fault of the destination when its time is up, and restart once the services that exit because of it."""
+        if not self._wait_until(lambda: fault.struck):
+            return
         end_ns = time.monotonic_ns() + point.ms * NS_PER_MS
-        wait_until(lambda: exited() or time.monotonic_ns() > end_ns)
+        self._wait_until(lambda: self._exited_services() or time.monotonic_ns() > end_ns)
         fault.release()
-        if wait_until(exited):
-            restart(exited(), fault)
+        if self._wait_until(self._exited_services):
+            self._restart(self._exited_services(), fault)
 
-    def restart(services: list[Service], fault: RequestFault | ProxiedDestination) -> None:
-        record_requests()
+    def _restart(self, services: list[Service], fault: _Fault) -> None:
+        """Start services again, and spare them the timeouts of their dead processes' group members and transactions."""
+        self.record_requests()
         killed_ns = time.monotonic_ns()
-        forget_dead_clients_of(lambda entry: not entry.transactional_id)
+        self._forget_dead_clients(lambda entry: not entry.transactional_id)
         fault.release()
         for service in services:
             service.start()
-        while (open_ids := left_open(history, killed_ns)) and not has_ended.wait(POLL_S):
-            now_ns = time.monotonic_ns()
-            if is_time_to_abort(history, killed_ns, now_ns, now_ns - max(killed_ns, history.advanced_ns), WITHIN_NS):
-                break
-            record_requests()
-        forget_dead_clients_of(lambda entry: entry.transactional_id in open_ids and not entry.member)
+        open_ids = self._wait_for_transactions(killed_ns)
+        # A request that names a group member is left out, so that this only aborts the transactions.
+        self._forget_dead_clients(lambda entry: entry.transactional_id in open_ids and not entry.member)
 
-    with ExitStack() as stack:
-        stack.callback(record_requests)
-        if destination:
-            destination.arm()
-        if point is not None and destination and point.request == DESTINATION:
-            stack.callback(destination.release)
-            carry_out = end_services if point.action is Action.KILL_CLIENT else restart_services_that_exit
-            stack.callback(stack.enter_context(ThreadPoolExecutor(1)).submit(carry_out, point, destination).result)
-        elif point is not None:
-            # The request may be the test's own, so hold it instead of discarding it. It is lost if its sender dies.
-            armed = replace(point, action=Action.HOLD, ms=0) if point.action in _ENDS_SERVICE else point
-            fault = RequestFault(Rule(armed, client=client), None, brokers.aio, brokers._run, must_strike=False)
-            stack.enter_context(fault)
-            if point.action in _ENDS_SERVICE:
-                stack.callback(stack.enter_context(ThreadPoolExecutor(1)).submit(end_services, point, fault).result)
-        stack.callback(has_ended.set)
-        yield
+    def _wait_for_transactions(self, killed_ns: int) -> set[str]:
+        """Let restarted services finish the transactions that were open at their death. Return the ids of the rest."""
+        history = self._history
+        while (open_ids := left_open(history, killed_ns)) and not self.has_ended.wait(POLL_S):
+            now_ns = time.monotonic_ns()
+            idle_ns = now_ns - max(killed_ns, history.advanced_ns)
+            if is_time_to_abort(history, killed_ns, now_ns, idle_ns, WITHIN_NS):
+                break
+            self.record_requests()
+        return open_ids
+
+    def _forget_dead_clients(self, is_selected: Callable[[LogEntry], bool]) -> None:
+        """Remove the group members, and abort the transactions, that the selected requests name."""
+        selection = ProgramHistory(0)
+        selection.requests.extend(filter(is_selected, self._history.requests))
+        run_in_real_time(forget_dead_clients, parse_bootstrap(self._brokers.aio.bootstrap), selection)
+
+    def _wait_until(self, condition: Callable[[], object]) -> bool:
+        """Wait until the condition holds. Return False if the body of the test ends first."""
+        while not condition():
+            if self.has_ended.wait(POLL_S):
+                return False
+        return True
+
+    def _running_services(self) -> list[Service]:
+        return [service for service in self._brokers.services if service.exit_code is None]
+
+    def _exited_services(self) -> list[Service]:
+        """Return the services that have exited by themselves, and not because the test has stopped them."""
+        return [service for service in self._brokers.services if service.exit_code not in (None, *STOPPED)]

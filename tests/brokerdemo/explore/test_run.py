@@ -7,6 +7,7 @@ import pytest
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.explore.clean_run_problems import problem_of
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.evidence import evidence_of, may_depend_on_timing, surplus, twice
 from brokerdemo.explore.finishing import needs_comparison
@@ -592,13 +593,13 @@ def test_a_clean_run_that_fails_is_an_error_that_says_what_to_do(inputs, events,
         if event == "misses":
             service.run.missed_file = "app.py"
         elif event == "check":
-            assert clean.problem(service.run) is None
+            assert problem_of(service.run) is None
             service.run.check_failure = "one is missing"
         else:
             getattr(service, event)(*[3] * (event == "exit"))
     assert clean.learn(service.run)
     assert clean.baseline.commits is ("work" in events), "nothing is learned from a crash or a hang"
-    error = clean.problem(service.run)
+    error = problem_of(service.run)
     assert (error.code, error.what.startswith(what), advice in error.do) == (Code.SCENARIO_BROKEN, True, True)
     assert error.why.startswith(service.run.check_failure or service.run.last_output or "it printed nothing")
 

@@ -4,9 +4,11 @@ import pytest
 
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore import failure_details
+from brokerdemo.explore.clean_run_problems import problem_of
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.destination import parse_point
 from brokerdemo.explore.evidence import evidence_of
+from brokerdemo.explore.failure_diagram import diagram
 from brokerdemo.explore.offers import offered_records
 from brokerdemo.explore.outcomes import Results
 from brokerdemo.explore.plan import Kind, Plan
@@ -49,7 +51,7 @@ def ship(service, numbers=NUMBERS):
 @pytest.mark.parametrize(("has_setup", "first_wait_s"), [(False, 60), (True, 15)])
 def test_a_source_has_finished_when_it_is_idle_and_only_its_first_run_waits_long(has_setup, first_wait_s):
     clean, services = learned(Service, ship, has_setup=has_setup)
-    assert [clean.problem(service.run) for service in services] == [None, None]
+    assert [problem_of(service.run) for service in services] == [None, None]
     assert ([service.waited_s for service in services], clean.baseline.kind) == ([first_wait_s, 2], Kind.SOURCE)
 
 
@@ -68,7 +70,7 @@ def test_a_consumer_that_was_given_no_input_is_no_source_although_it_has_written
     service = Service(CleanRuns(Plan(within_ns=15 * NS_PER_S)), sample=0)
     service.read(0, 0)
     ship(service, ["started"])
-    assert "did not end" in service.clean.problem(service.run).what
+    assert "did not end" in problem_of(service.run).what
 
 
 @pytest.mark.parametrize(
@@ -155,7 +157,7 @@ def test_a_feed_command_that_never_succeeds_is_reported_with_its_output():
     service = Api(CleanRuns(Plan(within_ns=NS_PER_S, inputs=OFFERED, has_feed_command=True)), sample=0)
     service.run.kafka.input.offers.refuse("connection refused")
     service.wait()
-    problem = service.clean.problem(service.run)
+    problem = problem_of(service.run)
     assert (problem.what.startswith("input 1 was not accepted"), "connection refused" in problem.why) == (True, True)
 
 
@@ -274,7 +276,7 @@ def test_a_failure_names_the_inputs_that_were_committed_while_their_write_was_he
     outcome = failed_at_held_write(commits_first=commits_first)
     assert [record.offset for record in failure_details.committed_in_outage(outcome.run)] == offsets
     assert any("while their write was held" in line for line in failure_details.details(outcome)) is commits_first
-    assert [one.sender for one in failure_details.diagram(outcome) if "FAULT" in one.text] == ["destination"]
+    assert [one.sender for one in diagram(outcome) if "FAULT" in one.text] == ["destination"]
 
 
 def test_a_program_may_exit_once_at_a_fault_of_its_destination():
@@ -333,4 +335,4 @@ def test_a_program_that_bypasses_the_proxy_is_not_judged():
     service = Service(clean, sample=0)
     service.join()
     service.work()
-    assert "sent nothing to the proxy" in clean.problem(service.run).what
+    assert "sent nothing to the proxy" in problem_of(service.run).what

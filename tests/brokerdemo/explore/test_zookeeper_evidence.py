@@ -5,6 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from brokerdemo.durations import NS_PER_S
+from brokerdemo.explore.clean_run_problems import problem_of
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.evidence import evidence_of, may_depend_on_timing
 from brokerdemo.explore.plan import FIRST, Plan
@@ -144,7 +145,7 @@ def test_two_instances_get_no_third_and_the_crash_of_either_spoils_a_clean_run()
     clean = clean_runs(instances=2)
     service = Service(clean, sample=0)
     service.exit(7, "instance 2")
-    assert ("--instances" in clean.baseline.runs_alone, "exit code 7" in clean.problem(service.run).what) == (
+    assert ("--instances" in clean.baseline.runs_alone, "exit code 7" in problem_of(service.run).what) == (
         True,
         True,
     )
