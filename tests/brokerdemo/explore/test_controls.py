@@ -81,7 +81,8 @@ def delaying(seconds, *, heartbeat=False):
 )
 async def test_a_clean_run_waits_for_inputs_without_an_output_and_later_ones_use_the_delay(work, lingered, counts):
     exploration, pool = await calibrated(work)
-    assert (pool.lingered, f"clean run  {counts}" in report.conclusion(exploration)) == (lingered, True)
+    assert pool.lingered == lingered
+    assert f"clean run  {counts}" in report.conclusion(exploration)
 
 
 def sink(service):
@@ -93,8 +94,10 @@ def sink(service):
 async def test_a_check_is_evidence_only_if_it_fails_without_the_program(work, control_fails):
     exploration, pool = await calibrated(work, control_fails=control_fails, has_check=True)
     conclusion = "\n".join(report.conclusion(exploration))
-    assert (pool.controls, exploration.clean.doubt) == (1, CHECK_CANNOT_FAIL * (work is sink and not control_fails))
-    assert ("--check verifies" in conclusion, "showed nothing" in conclusion) == (control_fails, not control_fails)
+    assert pool.controls == 1
+    assert exploration.clean.doubt == CHECK_CANNOT_FAIL * (work is sink and not control_fails)
+    assert ("--check verifies" in conclusion) == control_fails
+    assert ("showed nothing" in conclusion) == (not control_fails)
 
 
 def stores_after(seconds):
@@ -136,7 +139,8 @@ def needs_its_own_zookeeper(service):
 async def test_a_program_that_fails_with_our_empty_tree_runs_without_the_variable(monkeypatch):
     monkeypatch.delenv("ZOOKEEPER_CONNECT", raising=False)
     exploration, pool = await calibrated(needs_its_own_zookeeper)
-    assert (pool.subject.gets_zookeeper_variable, "$ZOOKEEPER_CONNECT" in exploration.notes[0]) == (False, True)
+    assert pool.subject.gets_zookeeper_variable is False
+    assert "$ZOOKEEPER_CONNECT" in exploration.notes[0]
     with pytest.raises(ClusterError, match="exit code 1"):
         await calibrated(needs_its_own_zookeeper, command="app {zookeeper}")
 

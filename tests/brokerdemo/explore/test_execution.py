@@ -123,7 +123,9 @@ def log_of(run):
 async def test_only_an_expiry_ends_the_session_and_the_check_decides(execute, zookeeper_program, point, log, failures):
     clean, command = zookeeper_program
     run, _ = await execute(clean, point, command, check="grep 'with znode' log || { echo it is gone; exit 1; }")
-    assert (run.state, log_of(run), evidence_of(run, is_compared=True).failures) == (State.EXITED, log, failures)
+    assert run.state is State.EXITED
+    assert log_of(run) == log
+    assert evidence_of(run, is_compared=True).failures == failures
     assert run.check_failure == "it is gone" * len(failures)
 
 
@@ -141,7 +143,8 @@ async def test_the_check_of_a_running_service_decides(execute, zookeeper_program
     clean.plan = Plan(within_ns=NS_PER_S * 3 // 2, has_check=True)
     clean.baseline, clean.zookeeper.baseline = Baseline(), ZooKeeperBaseline(is_known=True, startup_ns=20 * NS_PER_S)
     run, _ = await execute(clean, "exists:before:drop", f"{command}; sleep 600", check="echo wrong; exit 1")
-    assert (run.state, run.check_failure) == (State.FINISHED, "wrong")
+    assert run.state is State.FINISHED
+    assert run.check_failure == "wrong"
 
 
 # --- Kafka
@@ -185,7 +188,8 @@ async def test_a_program_is_stopped_and_out_of_its_group_while_the_second_instan
         yield from bill(kafka)
 
     run, kafka = await execute(healthy(), "Produce:before:pause_client", IDLE, program)
-    assert (run.state, kafka.actions[:3]) == (State.FINISHED, ["remove members", "state T", "release"])
+    assert run.state is State.FINISHED
+    assert kafka.actions[:3] == ["remove members", "state T", "release"]
     assert "explore empties the group billing, as the session timeout would" in notes_of(run)
 
 
@@ -209,7 +213,8 @@ async def test_an_open_transaction_is_aborted_only_if_the_restarted_program_leav
 
     run, kafka = await execute(healthy(), "EndTxn:before:kill_client=1ms", IDLE, program)
     aborts = [] if is_resumed else ["abort old"]
-    assert (run.state, kafka.actions) == (State.FINISHED, ["remove members", "restarted", *aborts])
+    assert run.state is State.FINISHED
+    assert kafka.actions == ["remove members", "restarted", *aborts]
     assert sum("aborts the open transaction of old" in note for note in notes_of(run)) == len(aborts)
 
 
@@ -227,7 +232,5 @@ async def test_what_a_program_does_at_the_signal_that_ends_its_run_is_no_failure
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ScriptedKafka, "read_records", read_records_after_flush)
         run, _ = await execute(healthy(once=True), "Produce:after:drop", IDLE, program)
-    assert (evidence_of(run, is_compared=True).failures, notes_of(run)) == (
-        [],
-        ["the run is over, and its process group gets SIGTERM"],
-    )
+    assert evidence_of(run, is_compared=True).failures == []
+    assert notes_of(run) == ["the run is over, and its process group gets SIGTERM"]

@@ -92,7 +92,8 @@ async def test_a_loss_is_confirmed_by_a_long_wait_that_the_failure_names(
     tmp_path, program, delay_s, waits_s, are_chosen
 ):
     outcome, waited_s = await explored(tmp_path, program, [delay_s], are_chosen=are_chosen)
-    assert (outcome.status, waited_s) == ("failed", waits_s)
+    assert outcome.status == "failed"
+    assert waited_s == waits_s
     assert f"waited:    {waits_s[-1]} s after the program's last progress; --within allows more time" in (
         failure_details.details(outcome)
     )
@@ -115,4 +116,5 @@ async def test_the_wait_for_a_check_grows_no_more_than_necessary(tmp_path):
 )
 async def test_a_control_that_passes_without_needing_its_wait_excuses_no_loss(tmp_path, program, delays_s, are_chosen):
     outcome, _ = await explored(tmp_path, program, delays_s, are_chosen=are_chosen)
-    assert (outcome.status, outcome.evidence.shows_loss) == ("not repeated", True)
+    assert outcome.status == "not repeated"
+    assert outcome.evidence.shows_loss is True

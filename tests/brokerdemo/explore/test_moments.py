@@ -15,7 +15,8 @@ def test_a_run_lasts_until_its_late_request_has_taken_effect():
     assert service.wait() is Step.FEED
     service.feed_next()
     service.bill(6)
-    assert (service.wait(), service.waited_s) == (Step.END, 3)
+    assert service.wait() is Step.END
+    assert service.waited_s == 3
 
 
 def test_a_sink_with_its_own_offsets_is_not_awaited_to_commit_and_its_points_precede_the_wait():
@@ -23,7 +24,8 @@ def test_a_sink_with_its_own_offsets_is_not_awaited_to_commit_and_its_points_pre
     service.step("join")
     service.bill(0, commits=False)
     done_ns = service.now_ns
-    assert (service.wait(), service.waited_s) == (Step.FEED, 6)
+    assert service.wait() is Step.FEED
+    assert service.waited_s == 6
     service.feed_next()
     assert service.run.kafka.input.first_part_done_ns == done_ns + 1
 

@@ -30,5 +30,6 @@ async def test_authentication_the_controller_and_idle_connections_are_listed(app
     exploration, _ = await calibrated(work)
     exploration.cluster = replace(exploration.cluster, sasl="alice:secret" * applies)
     not_tried = " ".join(report.as_json(exploration)["not_tried"])
-    assert ("NOT_CONTROLLER" in not_tried, "SASL_AUTHENTICATION_FAILED" in not_tried) == (applies, applies)
+    assert ("NOT_CONTROLLER" in not_tried) == applies
+    assert ("SASL_AUTHENTICATION_FAILED" in not_tried) == applies
     assert "connections.max.idle.ms" in not_tried

@@ -51,7 +51,9 @@ def test_a_failure_is_confirmed_at_the_earliest_request_that_repeats_it(runs, tr
     while point := results.to_repeat(outcomes):
         outcomes.append(outcome(results, point, repeats.pop(0)))
     confirmed = results.confirmed(outcomes)
-    assert ([one.point.nth for one in outcomes[1:]], confirmed.status, confirmed.point) == (tried, status, CRASH)
+    assert [one.point.nth for one in outcomes[1:]] == tried
+    assert confirmed.status == status
+    assert confirmed.point == CRASH
     assert confirmed.smallest.nth == (tried[-1] if tried and status != "not repeated" else 2)
 
 
@@ -77,7 +79,8 @@ def test_a_chosen_point_that_races_with_the_program_gets_several_runs(point, are
     results, point = Results(are_chosen=are_chosen), Point.parse(f"{point}:before:kill_client")
     evidence = [outcome(results, point, run).evidence for run in runs.split()]
     *earlier, last = (results.needs_another_run(point, one, count, 10) for count, one in enumerate(evidence, 1))
-    assert (all(earlier), last) == (True, False)
+    assert all(earlier)
+    assert last is False
 
 
 @pytest.mark.parametrize(
@@ -143,7 +146,8 @@ def test_a_failure_with_the_cause_of_a_confirmed_one_needs_no_repetition(cause, 
     results = Results()
     results.outcomes = [replace(outcome(results, DROP, "lost"), cause=one) for one in ("", "an orphan")]
     confirmed = results.confirmed([replace(outcome(results, CRASH, "lost"), cause=cause)])
-    assert (confirmed.status, confirmed.repeats) == ("failed" if repeats else "not repeated", repeats)
+    assert confirmed.status == ("failed" if repeats else "not repeated")
+    assert confirmed.repeats == repeats
 
 
 @pytest.mark.parametrize(("run", "verdict"), [("lost", "not judged"), ("check", "not judged"), ("stuck", "passed")])
@@ -164,8 +168,11 @@ def test_the_rows_are_aligned_and_a_failure_stands_out():
     failed, accepted = outcome(results, CRASH, "bug"), outcome(results, DROP, "bug")
     assert results.row(failed) == ("Produce#2:before:kill_client=6s", "FAILED")
     assert results.row(accepted) == ("Produce#1:after:drop           ", "accepted")
-    assert (failed.run, failed.known_bug, accepted.known_bug) == ("bug", "a bug of the library", "")
-    assert (failed.cause, Results().verdict) == ("", "not judged")
+    assert failed.run == "bug"
+    assert failed.known_bug == "a bug of the library"
+    assert accepted.known_bug == ""
+    assert failed.cause == ""
+    assert Results().verdict == "not judged"
 
 
 def test_the_doubt_counts_the_points_that_were_not_judged():
@@ -220,4 +227,5 @@ def test_a_point_is_run_until_its_result_is_established(are_chosen, runs, status
         }
         outcomes.append(replace(outcome(results, point, run), seconds=10, **facts))
         point = results.next_point(outcomes)
-    assert (point, results.result(outcomes).status) == (None, status)
+    assert point is None
+    assert results.result(outcomes).status == status

@@ -115,7 +115,8 @@ def test_the_faults_that_a_service_meets_at_each_request(clients, program, reque
     until_ns = service(clients, **program)
     found = points(clients, until_ns=until_ns, is_service=True, may_run_twice=True, pause_ns=5 * NS_PER_S)
     faults = {point.removeprefix(f"{request_name}:") for point in found}
-    assert (set(tried.split()) - faults, set(left_out.split()) & faults) == (set(), set())
+    assert set(tried.split()) - faults == set()
+    assert set(left_out.split()) & faults == set()
 
 
 @pytest.mark.parametrize(

@@ -79,14 +79,13 @@ def test_the_delay_of_a_kill_counts_from_its_request():
 
 def test_a_held_request_is_released_once_new_input_was_fetched_and_more_input_follows():
     service = faulty("Produce:before:hold")
-    assert (service.wait(), service.run.next_instalment, service.run.fault.second_members) == (
-        Step.FEED,
-        range(6, 9),
-        {},
-    )
+    assert service.wait() is Step.FEED
+    assert service.run.next_instalment == range(6, 9)
+    assert service.run.fault.second_members == {}
     service.feed_next()
     service.read(0, 9)
-    assert (steps(service, 2), service.fed) == ("RELEASE 0.1, FEED 0.5", 12)
+    assert steps(service, 2) == "RELEASE 0.1, FEED 0.5"
+    assert service.fed == 12
 
 
 @pytest.mark.parametrize("code", [0, 1, -9, -15])
@@ -101,7 +100,8 @@ def test_any_exit_after_sigterm_is_allowed_but_a_dropped_buffer_is_not(skip, ver
     assert service.run.next_instalment == range(6, 12)
     service.feed_next()
     service.work(6)
-    assert (service.failures(), service.run.crashes) == (verdict, [])
+    assert service.failures() == verdict
+    assert service.run.crashes == []
     ending = "killed with SIGKILL" if code == -9 else f"ends with exit code {code}"
     assert [note for _, note in service.run.notes] == ["its process group gets SIGTERM", ending, "started again"]
 
@@ -116,9 +116,11 @@ def test_a_second_instance_is_stopped_once_the_group_has_rebalanced_and_worked(c
     assert service.run.next_step(service.now_ns) is Step.WAIT, "no partitions were assigned yet"
     service.now_ms += 1
     service.step("assigned", member="m2")
-    assert (steps(service, 1), list(service.run.fault.second_members)) == (expected, ["m2"])
+    assert steps(service, 1) == expected
+    assert list(service.run.fault.second_members) == ["m2"]
     service.bill(8)
-    assert (steps(service, 1), service.fed) == ("STOP_SECOND", 10)
+    assert steps(service, 1) == "STOP_SECOND"
+    assert service.fed == 10
     service.work()
     assert service.failures() == "passed"
 
@@ -143,7 +145,8 @@ def test_a_run_does_not_end_before_the_first_instance_knows_that_the_second_has_
             assert service.run.next_step(service.now_ns) is Step.WAIT
             service.now_ms += 100
         service.step("heartbeat")
-    assert (service.wait(), service.waited_s) == (Step.END, waited_s)
+    assert service.wait() is Step.END
+    assert service.waited_s == waited_s
 
 
 def test_a_second_instance_that_gets_no_partitions_is_stopped_in_the_end():
@@ -159,7 +162,8 @@ def test_a_join_that_waits_for_the_held_member_shows_that_the_second_instance_ha
     service.now_ms += 1000
     assert service.wait() is Step.START_SECOND
     service.ask("JoinGroup", asked_ns=0, session_timeout_ms=6000)
-    assert (steps(service, 1), service.run.fault.skipped) == ("FEED 0.1", "")
+    assert steps(service, 1) == "FEED 0.1"
+    assert service.run.fault.skipped == ""
 
 
 @pytest.mark.parametrize(
@@ -217,10 +221,8 @@ def test_a_program_with_a_fixed_transactional_id_gets_no_second_instance_and_no_
     service = faulty(point, clean_runs(work))
     assert steps(service, 2) == "FEED, RELEASE 1.1"
     service.work()
-    assert (service.failures(), service.run.fault.skipped) == (
-        "not judged",
-        "every instance uses transactional.id=billing",
-    )
+    assert service.failures() == "not judged"
+    assert service.run.fault.skipped == "every instance uses transactional.id=billing"
 
 
 def test_a_second_instance_that_never_joins_proves_nothing():
@@ -235,7 +237,8 @@ def test_a_second_instance_gets_a_quarter_of_the_later_input_but_never_the_last_
     service = faulty(JOINED)
     service.run.kafka.plan = replace(service.run.plan, inputs=[TopicRecord("orders", 0, at) for at in range(records)])
     service.run.kafka.fed(range(fed), service.now_ns)
-    assert (service.wait(), service.run.next_instalment) == (Step.START_SECOND, share)
+    assert service.wait() is Step.START_SECOND
+    assert service.run.next_instalment == share
 
 
 def test_a_held_request_waits_until_the_program_has_been_handed_the_new_input():
@@ -270,4 +273,5 @@ def test_the_request_of_another_instance_is_released_if_there_is_nothing_left_to
     service = with_two_instances(KILLED)
     service.exit(0)
     service.strike(KILLED)
-    assert (steps(service, 2), bool(service.run.fault.skipped)) == ("KILL 0.3, RELEASE", True)
+    assert steps(service, 2) == "KILL 0.3, RELEASE"
+    assert service.run.fault.skipped

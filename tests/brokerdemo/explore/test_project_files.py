@@ -161,7 +161,8 @@ def test_large_neighbours_and_hidden_directories_are_not_copied(origin, tmp_path
     files = RunFiles(origin, tmp_path / "work", tmp_path / "files", helpers=["cat app.cfg"], programs=[])
     files.create()
     copied = {path.name for path in (tmp_path / "files").rglob("*")}
-    assert (files.left_out, copied & {"words.py", "data", ".git"}) == ([origin / "data"], {"words.py"})
+    assert files.left_out == [origin / "data"]
+    assert copied & {"words.py", "data", ".git"} == {"words.py"}
 
 
 def test_a_name_that_cannot_be_shared_with_a_command_in_the_project_is_reported(origin, tmp_path):

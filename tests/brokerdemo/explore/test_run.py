@@ -147,7 +147,9 @@ def test_every_run_gets_the_same_input_and_each_clean_run_another_split():
         return instalments(Plan(inputs=inputs, within_ns=0), Baseline(**baseline), sample)
 
     assert [sizes(ORDERS, sample) for sample in (0, 1, 2, 3, None)] == [[6, 12], [11, 12], [12], [1, 12], [6, 11, 12]]
-    assert (sizes(ORDERS, kind=Kind.BATCH_JOB), sizes(ORDERS[:1], 0), sizes([])) == ([12], [1], [])
+    assert sizes(ORDERS, kind=Kind.BATCH_JOB) == [12]
+    assert sizes(ORDERS[:1], 0) == [1]
+    assert sizes([]) == []
     sorted_by_key = [order._replace(key=b"%d" % (order.offset // 3)) for order in ORDERS]
     assert sizes([order._replace(key=b"%d" % max(1, order.offset)) for order in ORDERS[:6]])[0] == 1
     assert sizes(sorted_by_key)[0] == 5, "a key must occur in both instalments"
@@ -163,7 +165,8 @@ def test_the_last_record_is_held_back_until_the_fault_was_triggered():
     service = Service(healthy(), DROPPED)
     service.join()
     service.bill(0)
-    assert (service.wait(), service.run.next_instalment) == (Step.FEED, range(6, 11))
+    assert service.wait() is Step.FEED
+    assert service.run.next_instalment == range(6, 11)
     service.strike(DROPPED)
     assert service.run.next_instalment == range(6, 12)
 
@@ -172,20 +175,26 @@ def test_a_program_that_starts_at_the_end_is_run_again_and_fed_once_it_fetches()
     clean = CleanRuns(Plan(inputs=ORDERS, partitions=1, within_ns=NS_PER_S))
     service = Service(clean, sample=0)
     service.read(6, 6)
-    assert (service.wait(), service.waited_s, clean.learn(service.run)) == (Step.END, 0, False)
+    assert service.wait() is Step.END
+    assert service.waited_s == 0
+    assert clean.learn(service.run) is False
     assert "starts at the end" in clean.notes[-1]
     service = Service(clean, sample=0)
     assert service.run.next_step(service.now_ns) is Step.WAIT
     service.read(6, 6)
-    assert (service.wait(), service.run.next_instalment) == (Step.FEED, range(6))
+    assert service.wait() is Step.FEED
+    assert service.run.next_instalment == range(6)
 
 
 def test_a_batch_job_is_run_again_with_all_input_at_once():
     clean = CleanRuns(Plan(inputs=ORDERS, partitions=1, within_ns=NS_PER_S))
     service = Service(clean, sample=0)
-    assert (service.exit(0), clean.learn(service.run)) == (Step.END, False)
+    assert service.exit(0) is Step.END
+    assert clean.learn(service.run) is False
     service = Service(clean, sample=0)
-    assert (service.fed, service.exit(0), clean.learn(service.run)) == (12, Step.END, True)
+    assert service.fed == 12
+    assert service.exit(0) is Step.END
+    assert clean.learn(service.run) is True
     clean.add(service.run)
     assert "exits" in clean.baseline.runs_alone
 
@@ -202,7 +211,8 @@ def test_a_service_that_exits_with_0_at_a_fault_may_be_a_batch_job(code, kind, i
 def test_a_program_without_input_is_not_taken_for_a_batch_job():
     service = Service(CleanRuns(Plan(within_ns=0)), DROPPED)
     service.exit(0)
-    assert (len(service.run.crashes), service.run.may_be_batch_job) == (1, False)
+    assert len(service.run.crashes) == 1
+    assert service.run.may_be_batch_job is False
 
 
 def test_a_clean_run_may_linger_to_see_whether_the_program_exits():
@@ -216,10 +226,12 @@ def test_a_clean_run_may_linger_to_see_whether_the_program_exits():
 def test_a_batch_job_that_leaves_input_after_a_fault_gets_a_second_run(committed, step):
     service = with_baseline(DROPPED, kind=Kind.BATCH_JOB)
     service.bill(0, committed)
-    assert (service.exit(0), service.run.crashes) == (step, [])
+    assert service.exit(0) == step
+    assert service.run.crashes == []
     if step is Step.START:
         service.start()
-        assert (service.exit(0), service.failures()) == (Step.END, ["stuck"])
+        assert service.exit(0) is Step.END
+        assert service.failures() == ["stuck"]
 
 
 # --- losses
@@ -228,7 +240,8 @@ def test_a_batch_job_that_leaves_input_after_a_fault_gets_a_second_run(committed
 def test_a_healthy_service_passes_as_soon_as_it_has_committed():
     service = faulty(DROPPED)
     service.work()
-    assert (service.failures(), service.waited_s) == ("passed", 0)
+    assert service.failures() == "passed"
+    assert service.waited_s == 0
 
 
 def test_a_fault_that_was_not_triggered_proves_nothing():
@@ -244,13 +257,15 @@ def test_a_dropped_batch_is_lost_once_a_later_commit_covers_it():
     assert service.wait() is Step.FEED
     service.feed_next()
     service.work(6)
-    assert (service.failures(), service.run.kafka.output.findings.gone) == (["lost"], [*ORDERS[:6]])
+    assert service.failures() == ["lost"]
+    assert service.run.kafka.output.findings.gone == [*ORDERS[:6]]
 
 
 def test_uncommitted_input_is_not_lost():
     service = faulty(REJECTED)
     service.work(skip=[1], commits=False)
-    assert (service.failures(), service.waited_s) == (["stuck"], 15)
+    assert service.failures() == ["stuck"]
+    assert service.waited_s == 15
 
 
 @pytest.mark.parametrize(("diverted", "verdict"), [([1, 2], "passed"), ([1], ["lost"]), ([1, 3], ["lost"])])
@@ -320,7 +335,8 @@ def test_a_service_that_stops_working_after_its_last_commit_is_stuck():
     service.feed_next()
     service.read(6, 12)  # its library still fetches
     service.run.check_failure = "a booking is missing"
-    assert (service.wait(), service.failures()) == (Step.END, ["stuck"])
+    assert service.wait() is Step.END
+    assert service.failures() == ["stuck"]
 
 
 def test_a_service_that_never_commits_again_is_stuck():
@@ -334,13 +350,15 @@ def test_a_service_that_misses_a_commit_but_goes_on_passes():
     service.feed_next()
     service.bill(0, 11)
     service.work(11, commits=False)
-    assert (service.failures(), service.waited_s) == ("passed", 2)
+    assert service.failures() == "passed"
+    assert service.waited_s == 2
 
 
 def test_the_last_input_comes_after_an_error_that_persists():
     service = faulty("OffsetCommit:before:NOT_COORDINATOR=4s")
     service.bill(0, commits=False)
-    assert (service.wait(), service.waited_s) == (Step.FEED, 4)
+    assert service.wait() is Step.FEED
+    assert service.waited_s == 4
 
 
 def test_a_service_that_has_just_rejoined_is_not_stuck():
@@ -359,7 +377,9 @@ def test_a_rebalance_that_never_ends_is_stuck():
     service = faulty("JoinGroup:after:drop")
     service.feed_next()
     service.ask("JoinGroup", asked_ns=0, session_timeout_ms=45_000)
-    assert (service.wait(), service.waited_s, service.failures()) == (Step.END, 60, ["stuck"])
+    assert service.wait() is Step.END
+    assert service.waited_s == 60
+    assert service.failures() == ["stuck"]
 
 
 def test_a_service_that_keeps_writing_without_finishing_is_stuck():
@@ -368,7 +388,8 @@ def test_a_service_that_keeps_writing_without_finishing_is_stuck():
     while service.run.next_step(service.now_ns) is Step.WAIT:
         service.now_ms += 5000
         service.write("heartbeats", "alive")
-    assert (service.failures(), (service.now_ns - service.starts_ns[0]) // NS_PER_S) == (["stuck"], 240)
+    assert service.failures() == ["stuck"]
+    assert (service.now_ns - service.starts_ns[0]) // NS_PER_S == 240
 
 
 def slow(service, begin=0):
@@ -407,7 +428,9 @@ def test_a_service_that_keeps_its_offsets_elsewhere_is_judged_when_it_is_idle():
 
 def test_the_program_is_killed_after_the_delay_of_the_point_and_restarted():
     service = faulty(f"{KILLED}=2s")
-    assert (service.wait(), service.waited_s, service.exit(-9)) == (Step.KILL, 2, Step.START)
+    assert service.wait() is Step.KILL
+    assert service.waited_s == 2
+    assert service.exit(-9) is Step.START
     restart(service, 0)
     service.work()
     assert service.failures() == "passed"
@@ -436,9 +459,11 @@ def test_a_program_that_exits_before_its_fault_is_killed_after_the_restart():
 def test_a_crash_after_a_restart_is_a_failure(inputs):
     clean = healthy() if inputs else clean_runs(produce, inputs=())
     service = faulty(KILLED, clean)
-    assert (service.wait(), service.exit(-9)) == (Step.KILL, Step.START)
+    assert service.wait() is Step.KILL
+    assert service.exit(-9) is Step.START
     service.start()
-    assert (service.exit(1), service.failures()) == (Step.END, ["crashed"])
+    assert service.exit(1) is Step.END
+    assert service.failures() == ["crashed"]
 
 
 def produce(service, numbers=range(12)):
@@ -484,7 +509,8 @@ def test_a_check_does_not_excuse_a_further_clean_run_that_contradicts_the_earlie
     service.work(skip=skip)
     service.compare()
     clean.add(service.run)
-    assert (clean.methods, clean.doubt) == ({"invoices": ""}, "the clean runs disagree on the records of invoices")
+    assert clean.methods == {"invoices": ""}
+    assert clean.doubt == "the clean runs disagree on the records of invoices"
 
 
 @pytest.mark.parametrize(
@@ -527,7 +553,8 @@ def test_a_declared_output_whose_records_were_all_aborted_is_missing():
 def test_a_clean_run_that_has_committed_waits_for_a_declared_output():
     service = Service(CleanRuns(Plan(inputs=ORDERS, topics=["invoices"], within_ns=NS_PER_S)), sample=2)
     service.bill(0, topic="audit")
-    assert (service.wait(), service.waited_s) == (Step.END, 35)
+    assert service.wait() is Step.END
+    assert service.waited_s == 35
 
 
 def test_a_program_that_writes_nothing_is_not_judged():
@@ -569,10 +596,14 @@ def test_an_id_field_must_fit_one_of_the_output_topics():
 
     clean = replace(clean_runs(work), id_field="order")
     other, fitting = clean.references_for(ORDERS)
-    assert (other.topic, other.method, "'order'" in fitting.method) == ("invoices", BY_CONTENT, True)
+    assert other.topic == "invoices"
+    assert other.method == BY_CONTENT
+    assert "'order'" in fitting.method
     with pytest.raises(ClusterError, match="--id-field: no JSON field 'odrer'") as error:
         replace(healthy(), id_field="odrer").references_for(ORDERS)
-    assert (error.value.code, error.value.why, error.value.do) == (Code.USAGE, "", "leave it out")
+    assert error.value.code == Code.USAGE
+    assert error.value.why == ""
+    assert error.value.do == "leave it out"
 
 
 @pytest.mark.parametrize(
@@ -600,7 +631,9 @@ def test_a_clean_run_that_fails_is_an_error_that_says_what_to_do(inputs, events,
     assert clean.learn(service.run)
     assert clean.baseline.commits is ("work" in events), "nothing is learned from a crash or a hang"
     error = problem_of(service.run)
-    assert (error.code, error.what.startswith(what), advice in error.do) == (Code.SCENARIO_BROKEN, True, True)
+    assert error.code == Code.SCENARIO_BROKEN
+    assert error.what.startswith(what)
+    assert advice in error.do
     assert error.why.startswith(service.run.check_failure or service.run.last_output or "it printed nothing")
 
 
@@ -610,7 +643,9 @@ def test_the_user_is_told_what_weakens_the_comparison():
         service.work(commits=False)
 
     idle, leak = clean_runs(work).notes
-    assert ("does not commit" in idle, "writes /var/state.db" in leak, healthy().notes) == (True, True, [])
+    assert "does not commit" in idle
+    assert "writes /var/state.db" in leak
+    assert healthy().notes == []
 
 
 def test_a_clean_run_waits_for_the_records_that_the_program_wrote_to_itself():
@@ -620,7 +655,8 @@ def test_a_clean_run_waits_for_the_records_that_the_program_wrote_to_itself():
     service.bill(0, topic="stage")
     assert service.run.next_step(service.now_ns + 2000 * NS_PER_MS) is Step.WAIT
     service.ask("OffsetCommit", group="billing", committed=[{"topic": "stage", "partition": 0, "offset": 12}])
-    assert (service.wait(), service.waited_s) == (Step.END, 0)
+    assert service.wait() is Step.END
+    assert service.waited_s == 0
 
 
 # --- order and odd input
@@ -657,7 +693,8 @@ def test_an_additional_record_fails_only_a_program_that_promises_exactly_once(on
     service = faulty(DROPPED, once=once)
     service.write("invoices", "sorry", key=None)
     service.work()
-    assert (service.failures(), len(surplus(service.run))) == (verdict, once)
+    assert service.failures() == verdict
+    assert len(surplus(service.run)) == once
 
 
 @pytest.mark.parametrize(("commits", "verdict"), [(True, ["changed"]), (False, ["stuck"])])
@@ -665,16 +702,19 @@ def test_a_wrong_value_counts_only_in_a_finished_run(commits, verdict):
     service = faulty(DROPPED)
     service.write("invoices", "void 100001", key=None)
     service.work(skip=[0], commits=commits)
-    assert (service.failures(), may_depend_on_timing(service.run)) == (verdict, commits)
+    assert service.failures() == verdict
+    assert may_depend_on_timing(service.run) == commits
 
 
 def test_a_restart_is_no_excuse_for_duplicates_if_the_program_has_input():
     service = faulty(KILLED, once=True)
     service.bill(0, commits=False)
-    assert (service.wait(), service.exit(-9)) == (Step.KILL, Step.START)
+    assert service.wait() is Step.KILL
+    assert service.exit(-9) is Step.START
     restart(service, 0)
     service.work()
-    assert (service.failures(), twice(service.run)) == (["twice"], [*ORDERS[:6]])
+    assert service.failures() == ["twice"]
+    assert twice(service.run) == [*ORDERS[:6]]
 
 
 def test_duplicates_are_listed_by_offset_whether_or_not_they_have_a_key():
@@ -728,4 +768,5 @@ def test_odd_input_may_have_any_output_unless_it_was_aborted(action, once, extra
     for value in extra:
         service.write("invoices", value, key=None)
     service.work(skip=skip)
-    assert (service.failures(), may_depend_on_timing(service.run)) == (verdict, verdict == ["changed"])
+    assert service.failures() == verdict
+    assert may_depend_on_timing(service.run) == (verdict == ["changed"])

@@ -114,7 +114,8 @@ def explored(monkeypatch, tmp_path):
 @pytest.mark.parametrize("options", [{}, {"are_jobs_chosen": True}, {"strict": True}])
 def test_runs_that_wait_exceed_the_usual_limit_unless_the_user_has_set_it(explored, has_setup, options):
     result, pool = explored(has_setup=has_setup, options=options)
-    assert (result.verdict, pool.most_connections) == (Verdict.PASSED, USUAL_JOBS if options else WAITING_JOBS)
+    assert result.verdict == Verdict.PASSED
+    assert pool.most_connections == (USUAL_JOBS if options else WAITING_JOBS)
 
 
 def test_the_clusters_start_during_the_clean_runs_and_the_first_points_during_the_test_of_isolation(explored):
@@ -125,22 +126,28 @@ def test_the_clusters_start_during_the_clean_runs_and_the_first_points_during_th
 
 def test_the_first_points_are_discarded_if_runs_share_their_table(explored):
     result, pool = explored(has_setup=True, has_one_table=True)
-    assert (result.verdict, len(result.outcomes), "take turns" in result.notes[0]) == (Verdict.PASSED, 40, True)
+    assert result.verdict == Verdict.PASSED
+    assert len(result.outcomes) == 40
+    assert "take turns" in result.notes[0]
     assert len(pool._stack_of) == 1
 
 
 @pytest.mark.parametrize("has_setup", [False, True])
 def test_a_program_passes_if_its_database_has_room_for_only_the_usual_runs(explored, has_setup):
     result, _ = explored(has_setup=has_setup, connections_max=USUAL_JOBS + 2)
-    assert (result.verdict, result.jobs, result.notes) == (Verdict.PASSED, USUAL_JOBS, [])
+    assert result.verdict == Verdict.PASSED
+    assert result.jobs == USUAL_JOBS
+    assert result.notes == []
     for outcome in (one for one in result.outcomes if one.status is not Status.SURVIVED):
-        assert (has_setup, "--jobs helps" in "".join(outcome.run.details)) == (False, True)
+        assert has_setup is False
+        assert "--jobs helps" in "".join(outcome.run.details)
 
 
 def test_a_loss_in_a_crowded_run_is_not_dismissed(explored):
     result, _ = explored(has_setup=True, loses_once_at=[POINTS[20]])
     statuses = Counter(outcome.status for outcome in result.outcomes)
-    assert (result.verdict, statuses[Status.NOT_REPEATED]) == (Verdict.NOT_JUDGED, 1)
+    assert result.verdict == Verdict.NOT_JUDGED
+    assert statuses[Status.NOT_REPEATED] == 1
 
 
 @pytest.mark.parametrize(("named", "jobs", "runs"), [(1, USUAL_JOBS, 10), (1, 1, 6), (8, USUAL_JOBS, 2)])

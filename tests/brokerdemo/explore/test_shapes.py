@@ -52,7 +52,8 @@ def ship(service, numbers=NUMBERS):
 def test_a_source_has_finished_when_it_is_idle_and_only_its_first_run_waits_long(has_setup, first_wait_s):
     clean, services = learned(Service, ship, has_setup=has_setup)
     assert [problem_of(service.run) for service in services] == [None, None]
-    assert ([service.waited_s for service in services], clean.baseline.kind) == ([first_wait_s, 2], Kind.SOURCE)
+    assert [service.waited_s for service in services] == [first_wait_s, 2]
+    assert clean.baseline.kind is Kind.SOURCE
 
 
 def test_a_program_that_pauses_and_then_exits_is_no_source():
@@ -124,7 +125,8 @@ def test_an_accepted_record_must_not_be_lost():
     service.accept(skip=[5])
     crash(service)
     service.work()
-    assert (service.failures(), list(map(str, service.run.kafka.output.findings.gone))) == (["lost"], ["input 6"])
+    assert service.failures() == ["lost"]
+    assert list(map(str, service.run.kafka.output.findings.gone)) == ["input 6"]
 
 
 @pytest.mark.parametrize(("is_refused", "result"), [(True, "passed"), (False, ["twice"])])
@@ -150,7 +152,9 @@ def test_a_service_that_accepts_nothing_more_is_stuck_and_has_lost_nothing():
     service = api(DROPPED)
     service.strike(DROPPED)
     service.run.kafka.input.offers.refuse("503")
-    assert (service.wait(), service.run.state, service.failures()) == (Step.END, State.STUCK, ["stuck"])
+    assert service.wait() is Step.END
+    assert service.run.state is State.STUCK
+    assert service.failures() == ["stuck"]
 
 
 def test_a_feed_command_that_never_succeeds_is_reported_with_its_output():
@@ -158,7 +162,8 @@ def test_a_feed_command_that_never_succeeds_is_reported_with_its_output():
     service.run.kafka.input.offers.refuse("connection refused")
     service.wait()
     problem = problem_of(service.run)
-    assert (problem.what.startswith("input 1 was not accepted"), "connection refused" in problem.why) == (True, True)
+    assert problem.what.startswith("input 1 was not accepted")
+    assert "connection refused" in problem.why
 
 
 class ApiWithWorker(Api):
@@ -200,7 +205,8 @@ def test_a_topic_is_the_input_if_the_feed_command_writes_it_and_the_program_read
     service.work(skip=[7])
     service.compare()
     service.clean.compare(service.run)
-    assert (service.clean.baseline.input_topics, service.clean.doubt) == ({"orders"}, "")
+    assert service.clean.baseline.input_topics == {"orders"}
+    assert service.clean.doubt == ""
     assert list(map(str, service.run.kafka.output.findings.gone)) == ["orders/0 offset 7"]
 
 
@@ -299,7 +305,8 @@ def test_a_sink_that_never_commits_gets_time_to_reconnect():
         assert sink.wait() is Step.FEED
         sink.feed_next()
     sink.read(sink.done, 12)
-    assert (sink.wait(), sink.waited_s >= 14) == (Step.END, True)
+    assert sink.wait() is Step.END
+    assert sink.waited_s >= 14
 
 
 @pytest.mark.parametrize(("early", "points"), [(None, []), (9, ["Destination#4:before:kill_client=1s"])])
@@ -323,7 +330,9 @@ def test_the_probe_stays_alone_while_a_sink_that_commits_first_has_yet_to_write(
     sink.now_ms += 1500  # the machine is busy
     assert sink.run.next_step(sink.now_ns) is Step.WAIT
     assert all(sink.request() for _ in range(8))
-    assert (sink.wait(), sink.run.next_instalment, sink.run.destination.struck) == (Step.FEED, range(6, 7), None)
+    assert sink.wait() is Step.FEED
+    assert sink.run.next_instalment == range(6, 7)
+    assert sink.run.destination.struck is None
     sink.feed_next()
     sink.read(6, 7)
     sink.commit(7)

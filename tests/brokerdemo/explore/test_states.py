@@ -36,7 +36,8 @@ def test_only_a_run_without_a_fault_or_after_its_recovery_can_finish():
 def test_a_run_is_not_judged_before_the_program_has_reconnected_and_retried(after_fault, state, failures):
     script = Script(clean_runs(REGISTERS), LOST_REPLY).play(f"{REGISTERS}; 1 fault; {after_fault}")
     assert not script.run.is_over
-    assert (script.end().run.state, script.evidence.failures) == (state, failures)
+    assert script.end().run.state == state
+    assert script.evidence.failures == failures
     assert rests_on_timeout(script.run, script.evidence) is bool(failures)
 
 
@@ -44,7 +45,8 @@ def test_a_program_that_closes_its_session_in_the_clean_runs_need_not_reconnect(
     clean = clean_runs("1 create /config")
     clean.zookeeper.baseline = replace(clean.zookeeper.baseline, keeps_session=False)
     script = Script(clean, LOST_REPLY).play("1 create /config; 1 fault")
-    assert (script.wait(), script.run.state) == (5, State.FINISHED)
+    assert script.wait() == 5
+    assert script.run.state is State.FINISHED
 
 
 @pytest.mark.parametrize(
@@ -62,11 +64,9 @@ def test_only_the_instance_that_lost_its_session_may_exit(point, exits, state, c
         f"2 exists /a; 1 exists /a; 1 fault; {exits}"
     )
     culprits = [crash.instance for crash in script.end().run.crashes if not crash.is_allowed]
-    assert (script.run.state, culprits, script.evidence.has_crashed) == (
-        state,
-        [crashed] * bool(crashed),
-        bool(crashed),
-    )
+    assert script.run.state == state
+    assert culprits == [crashed] * bool(crashed)
+    assert script.evidence.has_crashed == bool(crashed)
 
 
 @pytest.mark.parametrize(("ending", "state"), [("2 exits", State.FINISHED), ("", State.STUCK)])
@@ -87,9 +87,11 @@ def killed_owner(clean_script, script=None):
 
 def test_a_killed_master_is_kept_down_until_the_backup_has_taken_over_and_is_then_restarted():
     script = killed_owner(ELECTION)
-    assert (script.run.state, script.run.instances[FIRST].is_running) == (State.AWAITING_TAKEOVER, False)
+    assert script.run.state is State.AWAITING_TAKEOVER
+    assert script.run.instances[FIRST].is_running is False
     script.play("2 create /master ephemeral; wait 0.1; 1 create /master ephemeral -> NodeExists").end()
-    assert (script.run.state, script.evidence.failures) == (State.FINISHED, [])
+    assert script.run.state is State.FINISHED
+    assert script.evidence.failures == []
     assert [note for _, note in script.run.notes] == [
         "killed with SIGKILL",
         "is kept down until another instance owns /master",
@@ -100,8 +102,10 @@ def test_a_killed_master_is_kept_down_until_the_backup_has_taken_over_and_is_the
 @pytest.mark.parametrize("election", [ELECTION, "1 create /master ephemeral; 2 exists /master"])
 def test_a_backup_that_never_takes_over_fails(election):
     script = killed_owner(election).end()
-    assert (script.run.state, script.evidence.failures) == (State.NOT_TAKEN_OVER, ["stuck"])
-    assert ("/master" in script.run.timeout.what, round(script.run.timeout.waited_ns / 1e9)) == (True, 15)
+    assert script.run.state is State.NOT_TAKEN_OVER
+    assert script.evidence.failures == ["stuck"]
+    assert "/master" in script.run.timeout.what
+    assert round(script.run.timeout.waited_ns / 1e9) == 15
 
 
 @pytest.mark.parametrize(

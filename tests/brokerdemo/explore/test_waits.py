@@ -62,7 +62,8 @@ def after(events, point=None, **baseline):
 )
 def test_the_wait_before_more_input(point, baseline, events, seconds):
     service = after(events, point, **baseline)
-    assert (service.wait(), service.waited_ms) == (Step.FEED, pytest.approx(seconds * 1000 + 50, abs=50))
+    assert service.wait() is Step.FEED
+    assert service.waited_ms == pytest.approx(seconds * 1000 + 50, abs=50)
 
 
 @pytest.mark.parametrize(
@@ -100,7 +101,8 @@ def test_the_wait_before_more_input(point, baseline, events, seconds):
 )
 def test_the_wait_before_the_end(point, baseline, events, seconds, is_stuck):
     service = after(events, point, **baseline)
-    assert (service.wait(), service.run.is_stuck) == (Step.END, is_stuck)
+    assert service.wait() is Step.END
+    assert service.run.is_stuck == is_stuck
     assert service.waited_ms == pytest.approx(seconds * 1000 + 50, abs=60)
 
 
@@ -120,7 +122,8 @@ def test_the_wait_before_an_open_transaction_is_aborted(request_after_restart, s
     service.exit(1)
     service.start()
     service.ask(**request_after_restart)
-    assert (service.wait(), service.waited_s) == (step, seconds)
+    assert service.wait() == step
+    assert service.waited_s == seconds
 
 
 def test_a_program_that_keeps_writing_after_its_last_commit_is_judged_in_the_end():
@@ -129,7 +132,8 @@ def test_a_program_that_keeps_writing_after_its_last_commit_is_judged_in_the_end
     while service.run.next_step(service.now_ns) is Step.WAIT:
         service.now_ms += 1000
         service.write("heartbeats", "alive")
-    assert ((service.now_ms - began_ms) // 1000, service.failures()) == (35, ["lost"])
+    assert (service.now_ms - began_ms) // 1000 == 35
+    assert service.failures() == ["lost"]
 
 
 @pytest.mark.parametrize(("joins", "seconds"), [(False, 60), (True, 15)])
@@ -139,7 +143,8 @@ def test_a_restarted_program_gets_a_minute_for_its_first_request(joins, seconds)
     service.start()
     if joins:
         service.step("join")
-    assert (service.wait(), service.waited_s) == (Step.END, seconds)
+    assert service.wait() is Step.END
+    assert service.waited_s == seconds
 
 
 @pytest.mark.parametrize(
@@ -150,7 +155,9 @@ def test_a_known_hang_is_not_waited_for_unless_it_counts_as_a_failure(software, 
     service.software = software
     service.ask("Metadata")
     service.feed_next()
-    assert (service.wait(), service.waited_s, service.failures()) == (Step.END, seconds, ["stuck"])
+    assert service.wait() is Step.END
+    assert service.waited_s == seconds
+    assert service.failures() == ["stuck"]
     assert ("--within" in failure_details._hang(service.run)) is (seconds == 15)
 
 
@@ -187,7 +194,8 @@ def test_a_clean_run_waits_only_once_for_a_commit_that_does_not_come():
     service.wait()
     service.feed_next()
     service.bill(6, commits=False)
-    assert (service.wait(), service.waited_s) == (Step.END, 6)
+    assert service.wait() is Step.END
+    assert service.waited_s == 6
     assert not service.run.learned(Baseline()).commits_each_instalment
 
 
@@ -232,13 +240,15 @@ def test_a_single_input_record_may_be_unread_read_or_skipped(begin, step):
     service = Service(CleanRuns(Plan(inputs=ORDERS[:1], partitions=1, within_ns=NS_PER_S)), sample=0)
     if begin is not None:
         service.read(begin, 1)
-    assert (service.run.next_step(service.now_ns), service.run.kafka.input.is_read) == (step, begin is not None)
+    assert service.run.next_step(service.now_ns) == step
+    assert service.run.kafka.input.is_read == (begin is not None)
 
 
 def test_the_order_of_a_topic_that_has_no_records_yet_is_not_wrong():
     service = faulty(DROPPED, ordered=True)
     service.compare()
-    assert (service.run.kafka.output.reordered, service.run.kafka.output.compared_ns) == ([], service.now_ns)
+    assert service.run.kafka.output.reordered == []
+    assert service.run.kafka.output.compared_ns == service.now_ns
 
 
 def test_a_write_after_the_logs_were_read_is_not_lost_in_a_later_comparison():

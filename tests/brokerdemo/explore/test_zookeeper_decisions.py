@@ -110,7 +110,8 @@ def test_a_clean_run_is_repeated_if_it_has_shown_a_better_way_to_run_it(
 def test_a_failure_of_a_later_clean_run_is_not_excused_and_teaches_nothing():
     clean = ZooKeeperCleanRuns(runs=[played("get:/a")])
     assert clean.learn(played("get:/a", winner=SECOND), has_failed=False, check_failed=True)
-    assert (clean.baseline, clean.notes) == (ZooKeeperBaseline(), [])
+    assert clean.baseline == ZooKeeperBaseline()
+    assert clean.notes == []
 
 
 def test_the_reference_covers_all_clean_runs_and_leaves_out_what_is_written_periodically():
@@ -174,7 +175,8 @@ def test_the_wait_before_the_end(script, baseline, has_check, is_complete, secon
     run.is_injecting = script.endswith("fault")
     times_ns = range(began_ns, began_ns + 20 * S, S // 10)
     end_ns = next((t for t in times_ns if is_over(run, t, is_complete)), None)
-    assert (end_ns and (end_ns - began_ns) / S, run.is_stuck(end_ns or 0)) == (seconds, is_stuck)
+    assert (end_ns and (end_ns - began_ns) / S) == seconds
+    assert run.is_stuck(end_ns or 0) == is_stuck
 
 
 @pytest.mark.parametrize(
@@ -212,7 +214,8 @@ def test_an_ephemeral_znode_that_was_created_at_the_fault_may_be_an_orphan(error
     run.history.sessions[1] = Session(FIRST, 0, b"")
     run.history.replied(call := run.history.calls[FIRST][1], 1, error_code, b"\0\0\0\2/m")
     run.triggered(call, S)
-    assert (run.ephemerals, run.fault_ns) == ([] if error_code else ["/m"], S)
+    assert run.ephemerals == ([] if error_code else ["/m"])
+    assert run.fault_ns == S
     assert [message.marked for message in run.history.excerpt(9)] == [False, True]
     assert [text[: len(explained)] for text in run.explain_ephemerals()] == [explained] * bool(explained)
 
@@ -245,7 +248,9 @@ def test_a_printed_point_is_accepted_by_at_and_by_accept(path):
     run.times_ns[call] = 0
     point, other, *_ = zookeeper_points([run])
     results = Results(accept=[str(parse_point(str(point)))])
-    assert (str(point).isprintable(), parse_point(str(point)), point.selects(call)) == (True, point, True)
+    assert str(point).isprintable()
+    assert parse_point(str(point)) == point
+    assert point.selects(call) is True
     assert [results.outcome(one, STUCK, None, "").status for one in (point, other)] == ["accepted", "failed"]
     assert results.outcome(replace(point, topic="/a=x"), STUCK, None, "").status == "failed"
 

@@ -36,7 +36,8 @@ def test_a_missing_znode_counts_unless_a_check_or_another_failure_decides(has_ch
         service.exit(1)
         service.run.check_failure = "it is incomplete"
     service.work(commits=not ending)
-    assert (service.failures(), may_depend_on_timing(service.run)) == (verdict, verdict == ["changed"])
+    assert service.failures() == verdict
+    assert may_depend_on_timing(service.run) == (verdict == ["changed"])
 
 
 def test_a_run_is_not_complete_before_its_fault():
@@ -73,7 +74,8 @@ def test_a_program_is_starting_and_not_idle_until_its_first_zookeeper_request():
     zookeeper.started(FIRST, service.now_ns)
     service.feed_next()
     assert service.run.is_starting(service.now_ns)
-    assert (service.wait(), service.waited_s) == (Step.END, 25)
+    assert service.wait() is Step.END
+    assert service.waited_s == 25
 
 
 @pytest.mark.parametrize(("is_injecting", "seconds"), [(False, 15), (True, 240)])
@@ -81,7 +83,9 @@ def test_the_time_of_a_zookeeper_fault_is_not_idle_time(is_injecting, seconds):
     service = faulty(DROPPED)
     service.feed_next()
     using_zookeeper(service).is_injecting = is_injecting
-    assert (service.wait(), service.waited_s, service.run.is_stuck) == (Step.END, seconds, True)
+    assert service.wait() is Step.END
+    assert service.waited_s == seconds
+    assert service.run.is_stuck is True
 
 
 @pytest.mark.parametrize(
@@ -103,11 +107,9 @@ def test_a_record_is_progress_and_without_input_the_zookeeper_side_decides_when_
     zookeeper = using_zookeeper(service)
     service.write("payments", "payment-0")
     written_ns = service.now_ns
-    assert (service.wait(), service.run.is_stuck, zookeeper.progress_ns) == (
-        Step.INSPECT,
-        False,
-        {"record": written_ns},
-    )
+    assert service.wait() is Step.INSPECT
+    assert service.run.is_stuck is False
+    assert zookeeper.progress_ns == {"record": written_ns}
 
 
 @pytest.mark.parametrize(
@@ -130,7 +132,9 @@ def test_a_program_without_records_is_judged_by_its_tree_and_gets_no_second_inst
         service = Service(clean, sample=0)
         service.run.zookeeper.tree = znodes
         clean.add(service.run)
-    assert (clean.doubt, clean.uses_kafka, "--instances" in clean.baseline.runs_alone) == (doubt, False, True)
+    assert clean.doubt == doubt
+    assert clean.uses_kafka is False
+    assert "--instances" in clean.baseline.runs_alone
 
 
 def test_a_service_whose_check_fails_in_the_first_clean_run_is_run_again_for_longer():
@@ -138,14 +142,13 @@ def test_a_service_whose_check_fails_in_the_first_clean_run_is_run_again_for_lon
     service = Service(clean, sample=0)
     using_zookeeper(service)
     service.run.check_failure = "it is incomplete"
-    assert (clean.learn(service.run), clean.zookeeper.baseline.is_checked_late) == (False, True)
+    assert clean.learn(service.run) is False
+    assert clean.zookeeper.baseline.is_checked_late is True
 
 
 def test_two_instances_get_no_third_and_the_crash_of_either_spoils_a_clean_run():
     clean = clean_runs(instances=2)
     service = Service(clean, sample=0)
     service.exit(7, "instance 2")
-    assert ("--instances" in clean.baseline.runs_alone, "exit code 7" in problem_of(service.run).what) == (
-        True,
-        True,
-    )
+    assert "--instances" in clean.baseline.runs_alone
+    assert "exit code 7" in problem_of(service.run).what
