@@ -338,8 +338,8 @@ class CleanRuns:
     def _is_check_evidence(self) -> bool:
         """True if there is a check, and it counts when it passes.
 
-        Normally it must have failed in a run without the program. That is not required for a program that works only in
-        ZooKeeper, because a check such as "no two instances held the lock at once" rightly passes if none has run.
+        Normally it must have failed in a run without the program, or it could not notice a lost input either. A program
+        that works only in ZooKeeper has no input to lose, so a check that passes without it only causes a warning.
         """
         return self.plan.has_check and (self.baseline.can_check_fail or self._works_only_in_zookeeper)
 

@@ -125,6 +125,7 @@ def _on_process(outcome: Outcome[Run]) -> Lines:
             yield "feed", f"input {len(run.kafka.input.offers.accepted) + 1} was not accepted"
             for line in run.kafka.input.offers.refusal.splitlines():
                 yield "feed", line
+    # Ephemeral znodes end with their sessions, so they explain a failed check only if the instances were running.
     if "stuck" in failures or ("check" in failures and run.state is not State.EXITED):
         for text in run.zookeeper.explain_ephemerals():
             yield "tree", text
@@ -215,7 +216,7 @@ def committed_in_outage(run: Run) -> list[TopicRecord]:
 def _crash(run: Run) -> str:
     """Describe the last exit that was not allowed, such as `with exit code 1, after its restart`."""
     crashes = [crash for crash in run.crashes if not crash.is_allowed]
-    if not crashes:
+    if not crashes:  # so it was the second instance, whose exit is not among `run.crashes`
         return f"the second instance, with exit code {run.fault.second_exit_code}"
     crash = crashes[-1]
     if crash.is_after_restart:

@@ -145,9 +145,12 @@ class ProcessFault:
         elif point.action is Action.STOP_CLIENT:
             yield from self._stop()
         elif is_rejected_for_good and kafka.baseline.pause_ns > RARE_COMMIT_NS:
+            # Example: after MESSAGE_TOO_LARGE, a service that commits every 30 s would keep the run waiting. It also
+            # commits when it is stopped, which shows whether it skips the rejected record.
             yield from self._wait(FETCHED_WITHIN_NS)
             yield from self._stop()
         elif self.skipped or point.action is Action.HOLD or is_held(point, ordered=kafka.plan.ordered):
+            # The broker holds the request of a skipped fault too, so that must be released.
             yield from self._release_with_input_in_flight()
         elif point.action is Action.PAUSE_CLIENT:
             yield from self._pause()

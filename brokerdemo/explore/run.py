@@ -325,6 +325,14 @@ class Run:
             self._apply(Event.FAULT_TRIGGERED, now_ns)
         if name == FIRST and self._fault_struck_ns:  # otherwise the fault may still come after the restart
             self.fault.abandon()
+        self._react_to_exit(name, code, now_ns)
+        self.zookeeper.ended(name, now_ns, has_finished=instance.has_finished)
+        if all(one.has_finished for one in self.instances.values()):
+            self._apply(Event.ALL_EXITED, now_ns)
+
+    def _react_to_exit(self, name: str, code: int, now_ns: int) -> None:
+        """Tell the four kinds of exit apart: by our signal, by a crash, with input left, and with the work done."""
+        instance = self.instances[name]
         is_ended_by_us = self.is_signalled or (code == 0 and self._is_about_to_kill_one_of_several)
         if name == FIRST and is_ended_by_us:
             self.is_signalled = False
@@ -335,9 +343,6 @@ class Run:
             self._restart(name, now_ns)  # as its scheduler would, but only once
         else:
             instance.has_finished = True
-        self.zookeeper.ended(name, now_ns, has_finished=instance.has_finished)
-        if all(one.has_finished for one in self.instances.values()):
-            self._apply(Event.ALL_EXITED, now_ns)
 
     @property
     def _is_about_to_kill_one_of_several(self) -> bool:

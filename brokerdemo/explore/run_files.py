@@ -237,14 +237,21 @@ class RunFiles:
     def _neighbours(self) -> Iterator[Path]:
         """Yield the uncopied files and directories beside each original, and beside its parents in the project."""
         directories = {original.parent for original in self.originals if original != self._origin}
-        directories |= {parent for one in directories for parent in one.parents if parent.is_relative_to(self._origin)}
+        ancestors = {ancestor for directory in directories for ancestor in directory.parents}
+        directories |= {ancestor for ancestor in ancestors if ancestor.is_relative_to(self._origin)}
         for directory in directories:
-            for path in directory.glob("*"):
-                # This leaves out .git and .venv, and all hidden files of a directory such as $HOME.
-                is_private = path.name.startswith(".") and (path.is_dir() or not path.is_relative_to(self._origin))
-                is_ours = self._root.is_relative_to(path) or os.path.lexists(self._copy_of(path))
-                if not (is_private or is_ours or self._is_installed_program(path)):
-                    yield path
+            yield from filter(self._is_worth_copying, directory.glob("*"))
+
+    def _is_worth_copying(self, neighbour: Path) -> bool:
+        """Return whether to copy a file or a directory that no command names."""
+        if neighbour.name.startswith("."):
+            if neighbour.is_dir():
+                return False  # such as .git and .venv
+            if not neighbour.is_relative_to(self._origin):
+                return False  # such as the hidden files of $HOME
+        contains_the_copies = self._root.is_relative_to(neighbour)
+        is_copied = os.path.lexists(self._copy_of(neighbour))
+        return not contains_the_copies and not is_copied and not self._is_installed_program(neighbour)
 
     def _copy(self, original: Path, *, is_named: bool = True) -> None:
         """Copy a file or a tree. Symbolic links are followed, because a write to a link would reach its target."""

@@ -6,9 +6,9 @@ import pytest
 
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore.clean_run_problems import problem_of
-from brokerdemo.explore.clean_runs import CleanRuns
+from brokerdemo.explore.clean_runs import CHECK_CANNOT_FAIL, CleanRuns
 from brokerdemo.explore.evidence import evidence_of, may_depend_on_timing
-from brokerdemo.explore.plan import FIRST, Plan
+from brokerdemo.explore.plan import FIRST, Baseline, Plan
 from brokerdemo.explore.run_states import Step
 from brokerdemo.explore.zookeeper.observations import ZooKeeperBaseline
 from brokerdemo.explore.zookeeper.tree import TreeReference, Znode
@@ -135,6 +135,14 @@ def test_a_program_without_records_is_judged_by_its_tree_and_gets_no_second_inst
     assert clean.doubt == doubt
     assert clean.uses_kafka is False
     assert "--instances" in clean.baseline.runs_alone
+
+
+def test_a_check_that_passes_without_a_zookeeper_program_is_only_a_warning():
+    clean = CleanRuns(Plan(within_ns=NS_PER_S, has_check=True), baseline=Baseline(can_check_fail=False))
+    clean.zookeeper.baseline = KNOWN
+    clean.add(Service(clean, sample=0).run)
+    assert clean.doubt == ""
+    assert f"warning: {CHECK_CANNOT_FAIL}" in clean.notes
 
 
 def test_a_service_whose_check_fails_in_the_first_clean_run_is_run_again_for_longer():
