@@ -283,6 +283,7 @@ def advice(outcome: Outcome[Run]) -> list[Advice]:
     outage = Outage(
         history=kafka.history, broker=strike.broker, began_ns=strike.t_ns, ended_ns=kafka.outage.ended_ns,
         exited_ns=run.crashes[0].t_ns if run.crashes else None, output=run.last_output,
+        comparisons=kafka.output.findings.comparisons,
     )  # fmt: skip
     return list(filter(None, [advise_on_outage(outage)]))
 

@@ -12,15 +12,17 @@ from brokerdemo.cli.explore_options import Options, new_exploration, resumed_exp
 from brokerdemo.explore import report
 from brokerdemo.explore.description import described
 from brokerdemo.explore.evidence import evidence_of, refusals_in_outage
+from brokerdemo.explore.failure_details import advice
 from brokerdemo.explore.outcomes import Results
 from brokerdemo.explore.points import points_of
 from brokerdemo.explore.run_states import Step
 from brokerdemo.judge.verdict import Evidence
 from brokerdemo.kafka.request_faults import Point
 from brokerdemo.pytest_plugin.explored_run import default_points
-from tests.brokerdemo.explore.test_run import faulty, healthy
+from tests.brokerdemo.explore.test_run import Service, faulty, healthy
 
 OUTAGE, DEATH = "Produce#1:before:kill_broker=10s", "Produce#1:after:kill_broker"
+FETCH_OUTAGE = "Fetch#2:before:kill_broker=10s"
 
 
 @pytest.fixture(autouse=True)
@@ -77,6 +79,25 @@ def test_input_that_the_program_refuses_after_the_death_is_noticed(feed_needs_pr
     kafka.input.offers.refuse("it is still starting", kafka.history.strike.t_ns - 1)
     kafka.input.offers.refuse("503", kafka.history.strike.t_ns + 1)
     assert [refusal.output for refusal in refusals_in_outage(service.run)] == refusals
+
+
+def test_outputs_that_expire_unsent_in_an_outage_get_advice_on_the_delivery_timeout():
+    service = Service(healthy(), FETCH_OUTAGE)
+    service.join()
+    service.bill(0)
+    service.now_ms += 1000
+    service.strike(FETCH_OUTAGE)
+    assert service.wait() is Step.FEED
+    service.feed_next()
+    service.bill(6, skip=range(12))
+    service.now_ms += 10_000
+    service.run.kafka.outage.ended_ns = service.now_ns
+    service.now_ms += 100
+    service.feed_next()
+    service.work(11)
+    assert service.failures() == ["lost"]
+    outcome = Results().outcome(service.run.point, evidence_of(service.run, is_compared=True), service.run, "")
+    assert [one.setting for one in advice(outcome)] == ["delivery.timeout.ms"]
 
 
 def test_a_warning_is_in_the_verdicts_line_also_after_a_resumption():
