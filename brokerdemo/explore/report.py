@@ -28,6 +28,16 @@ SCHEMA = "brokerdemo.exploration/1"
 POINTS_SCHEMA = "brokerdemo.exploration_points/1"
 OUTPUT_BYTES_IN_PAGE = 16_000
 """How much of the end of each output file the page shows: about 200 lines."""
+_SYMPTOMS = {
+    "lost": "records lost",
+    "twice": "records written twice",
+    "changed": "unexpected results",
+    "reordered": "records out of order",
+    "check": "the check failed",
+    "stuck": "stuck",
+    "crashed": "crashed",
+}
+"""The words of the verdict for each of `Evidence.failures`, most serious first."""
 _ROLES = {"survived": "good", "passed": "good", "FAILED": "bad"}
 
 
@@ -127,19 +137,28 @@ def _on_comparison(exploration: Exploration) -> list[str]:
 
 
 def _verdict_line(exploration: Exploration, paint: Paint) -> str:
-    """Return the verdict, with the reason if there is none, or with the number of warnings if it is a pass."""
+    """Return the verdict, with the symptoms of a failure, the reason for a doubt, or the warnings of a pass."""
     label = "FAILED" if exploration.failures else exploration.verdict.value
     verdict = f"verdict    {paint(label, _ROLES.get(label, 'warn'))}"
     warnings = sum(one.status in (*WARNINGS, Status.WARNING) for one in exploration.outcomes)
     if not exploration.clean.baseline.can_check_fail:
         warnings += 1
-    if doubt := _doubt(exploration):
+    if exploration.failures:
+        verdict += f": {_on_symptoms(exploration)}"
+    elif doubt := _doubt(exploration):
         verdict += f": {doubt}"
     elif exploration.verdict is Verdict.PASSED and warnings:
         verdict += f", with {plural(warnings, 'warning')}"
         if on_outages := _on_outages(exploration):
             verdict += f": {on_outages}"
     return verdict
+
+
+def _on_symptoms(exploration: Exploration) -> str:
+    """Return at how many failed points each symptom has shown, such as `records lost at 6 points, stuck at 1 point`."""
+    points = Counter(symptom for outcome in exploration.failures for symptom in outcome.evidence.failures)
+    assert points.keys() <= _SYMPTOMS.keys()
+    return ", ".join(f"{text} at {plural(points[name], 'point')}" for name, text in _SYMPTOMS.items() if points[name])
 
 
 def _on_outages(exploration: Exploration) -> str:

@@ -5,8 +5,13 @@ from random import choices
 
 import pytest
 
+from brokerdemo.explore import report
 from brokerdemo.explore.failure_details import _named, _on_wrong_content
 from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.judge.verdict import Evidence
+from brokerdemo.kafka.request_faults import Point
+from tests.brokerdemo.explore.test_controls import calibrated
+from tests.brokerdemo.explore.test_run import Service
 from tests.brokerdemo.judge.test_reference import NUMBERS, reference
 
 
@@ -61,3 +66,21 @@ def test_the_advice_on_a_harmless_field_suggests_an_id_field_only_for_json():
 
 def test_a_lost_record_is_shown_with_its_key_and_its_value():
     assert _named([TopicRecord("orders", 0, 3, b"anna", b"100004")]) == "orders/0 offset 3 key 'anna' (100004)"
+
+
+async def test_the_verdict_counts_the_symptoms_of_the_failed_points_but_not_of_accepted_ones():
+    exploration, _ = await calibrated(Service.work)
+    exploration.accept = ["OffsetCommit:*"]
+    symptoms = {
+        "Produce#1:after:drop": {"is_finished": False},
+        "Produce#1:before:kill_client": {"lost": 4, "twice": 1, "changed": 1, "reordered": 1},
+        "Produce#2:before:kill_client": {"lost": 1, "check_failed": True, "has_crashed": True},
+        "OffsetCommit#1:before:expel": {"lost": 1},
+    }
+    for point, facts in symptoms.items():
+        evidence = Evidence(**{"is_triggered": True, "is_finished": True, "is_compared": True} | facts)
+        exploration.outcomes.append(exploration.outcome(Point.parse(point), evidence, None, ""))
+    assert report.conclusion(exploration)[-1] == (
+        "verdict    FAILED: records lost at 2 points, records written twice at 1 point, unexpected results at 1 point, "
+        "records out of order at 1 point, the check failed at 1 point, stuck at 1 point, crashed at 1 point"
+    )
