@@ -35,6 +35,7 @@ class DestinationPoint(Point):
     """A fault at the `nth` request to the destination."""
 
     def __post_init__(self) -> None:
+        """Raise ValueError unless this is one of the three faults in `_EFFECTS`, with a valid number and duration."""
         if self.nth < 1:
             raise ValueError(f"nth={self.nth!r} is not valid: requests are counted from 1")
         if (self.action, self.after) not in _EFFECTS or self.error not in ("", REFUSED) or self.topic:

@@ -85,6 +85,7 @@ class DestinationProxy:
             self._listen()
 
     def _listen(self) -> None:
+        """Begin to accept connections, at the start or after a fault that has refused them."""
         self._listen_on(self._host)
         if self._is_also_on_ipv6:
             with suppress(OSError):  # IPv6 is disabled
@@ -97,6 +98,7 @@ class DestinationProxy:
         self._nursery.start_soon(self._accept, self._listeners[-1])
 
     async def _accept(self, listener: trio.SocketListener) -> None:
+        """Serve each connection to a listener, until `_refuse` closes the listener."""
         with listener.socket, suppress(trio.ClosedResourceError):
             while True:
                 self._nursery.start_soon(self._serve, await listener.accept())

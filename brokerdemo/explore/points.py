@@ -220,6 +220,7 @@ class _Points:
         return True
 
     def all(self) -> Iterator[Point]:
+        """Yield the candidates in the order in which they are tried. Some occur twice."""
         yield from self._productive()
         yield from self._slow()
         yield from self._transient()

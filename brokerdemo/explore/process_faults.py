@@ -235,6 +235,7 @@ class ProcessFault:
             self.skipped = f"the second instance did not join the group in {STARTUP_NS // NS_PER_S} s"
 
     def _stop_second(self) -> Steps:
+        """Stop the second instance. If it had joined the group, a rebalance follows; see `awaits_rebalance`."""
         yield Step.STOP_SECOND
         if self.second_members:
             self._second_stopped_ns = self._now_ns
