@@ -168,10 +168,9 @@ class _Certification:
         """Return the outcome of each fault and then of `--check`. A program that fails to start ends the series."""
         outcomes: list[Outcome] = []
         for name in self._options.faults:
-            outcome = Outcome(name)
-            is_started = await self._start(outcome, is_first=not outcomes)
-            if is_started:
-                await self._go_through(outcome)
+            outcome, is_started = await self._try_fault(name, is_first=not outcomes)
+            if is_started and self._has_finished_too_early(outcome):
+                outcome, is_started = await self._try_fault(name, is_first=False)
             outcomes.append(outcome)
             notify(outcome)
             if not is_started:
@@ -180,6 +179,20 @@ class _Certification:
             outcomes.append(await self._check())
             notify(outcomes[-1])
         return outcomes
+
+    async def _try_fault(self, name: str, *, is_first: bool) -> tuple[Outcome, bool]:
+        """Start the program if necessary, and inject a fault. Return the outcome, and whether the program started."""
+        outcome = Outcome(name)
+        if is_started := await self._start(outcome, is_first=is_first):
+            await self._go_through(outcome)
+        return outcome, is_started
+
+    def _has_finished_too_early(self, outcome: Outcome) -> bool:
+        """Return True if a script was done before the fault could affect it, so that a new start may be judged.
+
+        Example: a script needs five seconds, and writes its last record 0.2 s before the second fault.
+        """
+        return bool(outcome.not_judged) and not outcome.failed and self._may_end and self._program.exit_code == 0
 
     @property
     def _within_takeover_s(self) -> float:

@@ -105,6 +105,31 @@ def test_a_finite_producer_may_exit_with_0(careful: Path) -> None:
     assert code == 0, found
 
 
+@pytest.mark.long
+def test_a_script_that_has_finished_just_before_a_fault_gets_it_again(careful: Path) -> None:
+    careful.write_text(FINISHES_EARLY_ONCE + FINITE_PRODUCER)
+    code, found = certify(careful, "--fault=kill_leader")
+    assert code == 0, found
+    assert careful.with_suffix(".ran").exists()
+
+
+FINISHES_EARLY_ONCE = """
+import pathlib, socket, sys
+from confluent_kafka import Producer
+
+if not (ran := pathlib.Path(__file__).with_suffix(".ran")).exists():
+    ran.touch()
+    producer = Producer({"bootstrap.servers": sys.argv[1], "log_level": 0})
+    for number in range(5):
+        producer.produce("exports", b"early", partition=0)
+        producer.flush(60)
+    metadata = producer.list_topics("exports")
+    leader = metadata.brokers[metadata.topics["exports"].partitions[0].leader]
+    socket.create_connection((leader.host, leader.port)).recv(1)  # until the leader is killed
+    sys.exit(0)
+"""
+
+
 FINITE_PRODUCER = """
 import sys, time
 from confluent_kafka import Producer
