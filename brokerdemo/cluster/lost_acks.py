@@ -93,7 +93,7 @@ class LostAcks:
             history = self._histories[key] = _History(cut.leader_epoch, inherited=cut.offset)
         self._report(self._cut(key, cut))
         history.leaders.add(event["broker"])
-        if self._has_stale_leader(key):
+        if len(history.leaders) > 1 and self._has_stale_leader(key):
             self._with_stale_leader.add(key)
 
     def _on_log_truncated(self, event: LogTruncated) -> None:

@@ -134,9 +134,9 @@ class Sampler:
             self._fault_ns = event["t_ns"]
             if "damage" in event and isinstance(event["target"], int):
                 self._logs.pop(event["target"], None)
-        if not self._fault_ns or not (update.changes or event["event"] in _WITHOUT_CHANGES):
+        if not self._fault_ns or self._changed.is_set() or not (update.changes or event["event"] in _WITHOUT_CHANGES):
             return
-        if self._model.needs_checks or event["t_ns"] - self._fault_ns < AFTER_CHANGE_S * NS_PER_S:
+        if event["t_ns"] - self._fault_ns < AFTER_CHANGE_S * NS_PER_S or self._model.needs_checks:
             self._changed.set()
 
     def _connected_at(self, t_ns: int) -> set[str]:

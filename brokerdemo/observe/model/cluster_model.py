@@ -93,6 +93,8 @@ class ClusterModel:
         """Update the model with an event, and return what has changed."""
         if not is_evidence(event):
             return Update()
+        if event["event"] in PARTITION_EVENTS and self._at_shutdown is None:
+            return self._apply_to_partition(event)
         if event["event"] == "cluster_stopping" and self._at_shutdown is None:
             self._at_shutdown = self.ongoing_outages(event["t_ns"])
         update = Update(self.state.apply(event))
@@ -102,8 +104,6 @@ class ClusterModel:
         if event["event"] == "fault_injected":
             self._end_command(event, update)  # before its own outages begin
         self.history.extend(entries_of(event, update.changes, self.outages.apply(event, update.changes)))
-        if event["event"] in PARTITION_EVENTS and not self._affects_a_failover(update.changes):
-            return update
         self._feed_faults(event, update)
         if event["event"] == "fault_injected":
             self._add_fault(event, update)
@@ -111,13 +111,23 @@ class ClusterModel:
             self._decide(event, update)
         return update
 
-    def _affects_a_failover(self, changes: Sequence[Change]) -> bool:
-        """Return False if no fault awaits these changes of partitions, such as the new ISR of a mere follower."""
+    def _apply_to_partition(self, event: Event) -> Update:
+        """Apply one of the `PARTITION_EVENTS`. A large failover has thousands, and most of them concern no fault."""
+        update = Update(self.state.apply(event))
+        self.now_ns = max(self.now_ns, event["t_ns"])
+        for change in update.changes:
+            assert isinstance(change, PartitionChange)
+            self.history.append(change)
+            if (outage := self.outages.apply_to_partition(change)) is not None:
+                self.history.append(outage)
+            if self._affects_a_failover(change):
+                self._feed_faults(event, update)
+        return update
+
+    def _affects_a_failover(self, change: PartitionChange) -> bool:
         for fault in self._recovering.values():
-            if fault.failover.phase is not Phase.DONE:
-                for change in changes:
-                    if isinstance(change, PartitionChange) and fault.failover.partitions.is_affected_by(change):
-                        return True
+            if fault.failover.phase is not Phase.DONE and fault.failover.partitions.is_affected_by(change):
+                return True
         return False
 
     def _feed_faults(self, event: Event, update: Update) -> None:

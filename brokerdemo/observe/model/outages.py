@@ -24,7 +24,7 @@ from brokerdemo.observe.model.entities import (
     PartitionChange,
     Process,
 )
-from brokerdemo.observe.model.state import PARTITION_EVENTS, State
+from brokerdemo.observe.model.state import State
 from brokerdemo.observe.moments import STALL_NS
 from brokerdemo.topic_partition import TopicPartition
 
@@ -156,7 +156,7 @@ class Stall(NamedTuple):
 
 
 class Outages:
-    """The outages of a cluster's partitions. `apply` must see every event, after the state has."""
+    """The outages of a cluster's partitions. Apply every event to it, after the state."""
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -225,8 +225,7 @@ class Outages:
 
     def apply(self, event: "Event", changes: Sequence[Change]) -> list[OutageChange | Stall]:
         """Begin and end the outages that an event and its changes show, and return what has changed."""
-        if event["event"] not in PARTITION_EVENTS:
-            self._by_case.clear()
+        self._by_case.clear()
         partitions = self._state.partitions
         match event["event"]:
             case "writes_stalled" if (key := TopicPartition(event["topic"], event["partition"])) in partitions:
@@ -243,6 +242,11 @@ class Outages:
             elif (result := self._judge(key, partition, event)) is not None:
                 results.append(result)
         return results
+
+    def apply_to_partition(self, change: PartitionChange) -> OutageChange | None:
+        """Do what `apply` does, for an event that has changed nothing but this partition."""
+        assert change.after is not None
+        return self._judge(change.key, change.after, change.evidence)
 
     def _affected_by(self, changes: Sequence[Change]) -> Iterable[TopicPartition]:
         """Return each partition whose availability these changes can affect, once."""

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.event_types import Event, FaultInjected, FirstAck, WritesRefused
-from brokerdemo.observe.model.entities import PartitionChange
+from brokerdemo.observe.model.entities import NO_LEADER, PartitionChange
 from brokerdemo.observe.model.injections import stops_at_once
 from brokerdemo.observe.model.stages import Progress
 from brokerdemo.topic_partition import TopicPartition
@@ -56,10 +56,12 @@ class TargetPartitions:
         return bool(self.unserved) and self.unserved <= self.offline
 
     def is_affected_by(self, change: PartitionChange) -> bool:
-        """Return True if a partition is still awaited, or the target itself may have begun to lead it."""
-        if change.key in self.unserved or change.key in self.unacked:
-            return True
-        return change.after is not None and change.after.leader == self._injected["target"]
+        """Return False if `apply` and `note_own_takeovers` ignore a change, such as a follower that has started."""
+        key, after = change.key, change.after
+        if key in self.unserved or key in self.unacked:
+            lacks_leader = after is None or after.leader == NO_LEADER or key in self.offline
+            return lacks_leader or change.is_takeover
+        return after is not None and after.leader == self._injected["target"] and change.is_takeover
 
     def note_own_takeovers(self, changes: Iterable[PartitionChange]) -> None:
         """Note the partitions that the target itself began to lead just before it was lost. Such events arrive late."""

@@ -75,14 +75,12 @@ def _statements(entry: Entry, state: State) -> Iterable[Listed]:
         case BrokerChange():
             registration = _of_listing(entry) if state.is_external else _of_registration(entry)
             return [*registration, *_of_process(entry)]
-        case ControllerChange(_, after) if state.is_external:  # its API shows neither `/master` nor the epoch
-            return [] if after is None else [t.ControllerElected((after.broker,), None)]
+        case ControllerChange() if state.is_external:  # its API shows neither `/master` nor the epoch
+            return [] if entry.after is None else [t.ControllerElected((entry.after.broker,), None)]
         case ControllerChange():
             return _of_controller(entry)
         case ServerChange():
             return _of_server(entry)
-        case Occurrence(event) if event["event"] == "log_truncated":
-            return [_of_truncation(event, state)]
         case entities.ConditionChange() | Occurrence():
             statement = _of_event(entry.evidence, state)
             return [] if statement is None else [statement]
@@ -209,6 +207,8 @@ def _of_event(event: Event, state: State) -> Listed | None:
         case "config_applied" if not state.is_external:
             is_internal_topic = event["znode"].removeprefix(TOPIC_CONFIGS) in OWN_TOPICS
             return None if is_internal_topic else t.ConfigChanged((event["znode"],), event["changed"])
+        case "log_truncated":
+            return _of_truncation(event, state)
         case "log_discarded":
             return t.ReplicaChanged((partition_of(event),), event["broker"], ReplicaStep.DISCARDED)
         case "unclean_election":
