@@ -23,6 +23,7 @@ NEIGHBOUR_FILES_MAX, NEIGHBOUR_BYTES_MAX = 1_000, 32 << 20
 """The limits for all the files that are copied only because they lie beside a named one. Every run copies them."""
 _SQLITE_SUFFIXES = ("-wal", "-shm", "-journal")
 _BEGINS_WITH_CD = re.compile(r"[\s({]*cd\s")
+_ENDS_WITH_CD = re.compile(r"(^|[\s;&|(])cd\s+$")
 _LEAVES_ITS_DIRECTORY = re.compile(r"\bcd\s+(\./?[\s;&]|[\w.].*\.\.|\.\.)", re.DOTALL)
 """Matches a command that needs a copy of the whole project, because the paths after `cd` are not rewritten."""
 _BEFORE_CODE = re.compile(
@@ -178,8 +179,8 @@ class RunFiles:
             return absolute_path(path, self._origin)
         if not os.path.exists(original):
             return path
-        if before.split()[-1:] == ["cd"]:
-            return self._path_of_copy(path)  # as in `mkdir out && cd tools && sh reset.sh`
+        if _ENDS_WITH_CD.search(before):
+            return self._path_of_copy(path)  # even for `.`, as in `mkdir out && cd . && make`
         is_output = bool(_BEFORE_OUTPUT.search(before))  # as in `echo new > shop.db`
         is_in_working_directory = os.path.lexists(self._working_directory / path)  # an earlier command has written it
         if is_output or is_in_working_directory or self._is_whole_project(path):

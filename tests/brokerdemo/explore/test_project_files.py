@@ -99,6 +99,8 @@ def test_the_program_gets_the_originals(origin, command, expected):
         ("true; cd data && : >../shop.db", {"shop.db": ""}),
         ("mkdir out && cd tools && sh reset.sh", {}),
         ("true && cd . && rm -r data app.cfg", {}),
+        ("true;cd . && rm -r data app.cfg", {}),
+        ("true && (cd . && rm -r data app.cfg)", {}),
         ("env -C ./tools sh reset.sh", {}),
         ("./setup.sh >out", {"out": "config"}),
         ("sh -e setup.sh >out", {"out": "config"}),
