@@ -20,6 +20,7 @@ from brokerdemo.cluster.up_options import LOAD_PER_S_MAX
 from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import RecordsChecked
+from brokerdemo.observe.model.entities import Partition
 from brokerdemo.prober.producer import CHECK_WITHIN_MS
 
 LAST_CHECK_WITHIN_MS = 1_000
@@ -63,12 +64,9 @@ async def _spread_leaders(context: ClusterContext) -> None:
     while True:
         seen = log.last_seq
         context.prober.serve_brokers(len(context.brokers.by_id))
-        state, _fresh = await context.coordination.read_or_last_known()
-        led_by_others = frozenset(
-            (topic, number)
-            for (topic, number), partition in state.partitions.items()
-            if topic == TOPIC and partition.replicas[0] in partition.isr and partition.leader != partition.replicas[0]
-        )
+        # Ask the model: a read of all znodes would come in the middle of each failover.
+        partitions = context.model.state.partitions.items()
+        led_by_others = frozenset(key for key, one in partitions if key.topic == TOPIC and _may_return(one))
         if led_by_others:
             # No election is possible while the coordination service is down, or if an ACL forbids the request.
             with suppress(ClusterError, coordination.CoordinationError):
@@ -79,13 +77,21 @@ async def _spread_leaders(context: ClusterContext) -> None:
                     except coordination.NodeExistsError:
                         await log.wait_change()  # wait for the controller to finish the previous request
                         continue
-        with suppress(FellBehindError):  # the znodes are read again in any case
+        with suppress(FellBehindError):  # the partitions are checked again in any case
             async for record in log.follow(seen):
                 event = record.event
                 if event["event"] == "broker_registered":
                     break
                 if event["event"] == "isr_changed" and event["topic"] == TOPIC:
                     break
+
+
+def _may_return(partition: Partition) -> bool:
+    """Return True if the preferred leader is in sync, and another broker leads."""
+    if not partition.is_assigned:
+        return False  # the order of its replicas is not known yet
+    preferred = partition.replicas[0]
+    return preferred in partition.isr and partition.leader != preferred
 
 
 async def _partitions_of(context: ClusterContext, topic: str) -> int:
