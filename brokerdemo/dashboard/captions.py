@@ -74,7 +74,7 @@ def captions_of(
     selected = [
         (events[0], opening(reports)),
         *_of_changes(reports, changes, state),
-        *_timers(events),
+        *_timers(events, state),
         *_checks(reports, events),
         *_first_ack(reports, events),
         *_losses(events),
@@ -227,7 +227,7 @@ def _can_be_caption(change: Observed, own_faults: set[str]) -> bool:
     return t.variant_of(statement) not in _NEVER_SHOWN
 
 
-def _timers(events: Sequence[Event]) -> Iterator[_Captioned]:
+def _timers(events: Sequence[Event], state: State) -> Iterator[_Captioned]:
     """Yield the controller's timer for the replicas of each lost broker, if the replay also shows their moves."""
     plans = (event for event in events if event["event"] == "assignment_planned" and event["moves"])
     moved = {broker for plan in plans for broker in plan.get("brokers", ())}
@@ -242,7 +242,7 @@ def _timers(events: Sequence[Event]) -> Iterator[_Captioned]:
         # The replay shows the timer after the failover. Example: after 6 s of a delay of 10 s, it says "in 4 s".
         in_ms = event["in_ms"] - (shown_ns - event["t_ns"]) / NS_PER_MS
         if event is latest.get(event["broker"]) and event["broker"] in moved and in_ms >= TIMER_MIN_MS:
-            yield event, t.MovesDue(event["broker"], in_ms, is_lost=True)
+            yield event, t.MovesDue(event["broker"], in_ms, is_lost=True, is_removed=event["broker"] in state.removed)
 
 
 def _checks(reports: Sequence[FaultReport], events: Sequence[Event]) -> Iterator[_Captioned]:

@@ -155,7 +155,7 @@ def _in_order(events: Iterable[Event], faults: Sequence[Fault]) -> Iterator[tupl
     serving_ns = max(fault.failover.stages.serving or 0 for fault in faults)
     checked_ns = min((e["t_ns"] for e in known if e["event"] == "records_checked" and e.get("fault") in ids), default=0)
     moved_ns = min((e["t_ns"] for e in known if e["event"] == "assignment_planned" and e["moves"]), default=0)
-    # The delay is shown once the failover is over and checked, but before the moves. Without moves, it keeps its time.
+    # The delay is shown once the failover is over and checked, or with the moves. Without moves, it keeps its time.
     delay_ns = min(max(serving_ns, checked_ns), moved_ns)
     acted, followed_ns = _first_acted_ns(known), _first_followed_ns(known)
 

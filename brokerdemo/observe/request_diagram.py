@@ -80,7 +80,7 @@ def _messages(entries: Sequence[LogEntry], client: str) -> Iterator[Message]:
     point = next((Point.parse(entry.struck) for entry in entries if entry.struck), None)
     if not (point or api in _ALWAYS_SHOWN or any(map(_result, entries))):
         return
-    # A fault that drops a message or kills a process loses the request, or after its effect, the response.
+    # A drop, or a kill of either end, loses the request; or the response, if it comes after the request's effect.
     loses_request = loses_response = False
     if point is not None and point.action in (Action.DROP, Action.KILL_CLIENT, Action.KILL_BROKER):
         loses_request, loses_response = not point.after, point.after

@@ -209,7 +209,7 @@ class Interference:
         run.fault_ended(time.monotonic_ns())
 
     def _are_others_busy(self, paused_ns: int, now_ns: int) -> bool:
-        """Return whether the other instances may still react to the pause of instance 1, which began at `paused_ns`."""
+        """Return whether the other instances may still react, if instance 1 has had no session since `paused_ns`."""
         run = self._run
         if run.exited.issuperset(run.plan.names[1:]):
             return False

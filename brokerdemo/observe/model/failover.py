@@ -127,7 +127,7 @@ class Failover:
 
         if event["t_ns"] >= self.t0_ns and not self._is_from_victim(event):
             self._note_milestone(event)
-            # Until then, the controller can only have changed the target's partitions for other reasons.
+            # Unless the target is leaving, the controller can only have changed its partitions for other reasons.
             is_failing_over = self._is_fatal or seen.has_left
             self.partitions.apply(event, partition_changes, is_failing_over=is_failing_over)
 

@@ -59,7 +59,10 @@ class Cause(Enum):
 
 
 def has_leader(state: State, partition: Partition) -> bool:
-    """Return False if a partition's leader is missing, dead or fenced. A paused one counts while it is registered."""
+    """Return False if a partition's leader is missing, dead, fenced, starting or stopping.
+
+    A paused leader counts for as long as it is registered.
+    """
     leader = state.broker(partition.leader)
     return partition.leader != NO_LEADER and leader.is_registered and leader.state in ("live", "paused")
 

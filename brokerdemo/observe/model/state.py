@@ -474,14 +474,14 @@ class State:
         if known.pid is None:
             known = known._replace(process=Process.REMOTE)
         elif known.process is Process.STARTING:
+            # A busy supervisor may date `process_started` after the first registration of that process.
             known = known._replace(process=Process.RUNNING, started_ns=min(known.started_ns, event["t_ns"]))
         # A broker that was killed just after it registered is reported as lost, perhaps before this event arrives.
         is_outdated = event["t_ns"] < known.epoch_ns and not known.is_running
         if not is_outdated:
-            silence = None if known.is_running else known.silence
-            known = known._replace(epoch=event.get("zxid", UNKNOWN_EPOCH), epoch_ns=event["t_ns"], silence=silence)
-        if "zxid" in event:
-            self._registered[broker] = known.pid, event["zxid"]
+            silence = None if known.is_running else known.silence  # it may have been paused since
+            known = known._replace(epoch=event["zxid"], epoch_ns=event["t_ns"], silence=silence)
+        self._registered[broker] = known.pid, event["zxid"]
         self._put_broker(broker, known)
         self._unschedule([broker])
         self._end_takeovers(broker)
