@@ -3,7 +3,7 @@
     python -m bench.many_partitions                      # 6, 1,000 and 10,000 partitions: about three minutes
     python -m bench.many_partitions --partitions 1000 --runs 3 --json
     python -m bench.many_partitions --records            # with a record in every partition, so that each has files
-    python -m bench.many_partitions --against COMMIT     # that commit and this checkout in turn
+    python -m bench.many_partitions --against COMMIT     # that commit and this checkout in turn, in new clusters
     python -m bench.many_partitions --kafka              # also Apache Kafka 4.3, with the most partitions
 
 Each cluster has five brokers, the prober, and one topic with three replicas. A run kills a broker that is not the
@@ -142,13 +142,17 @@ def measure(partitions: int, runs: int, *, records: bool) -> Values:
     return values
 
 
-def measure_in(checkout: Path, partitions: int, runs: int, *, records: bool) -> Values:
-    """Run `measure` with the packages of another checkout."""
-    call = f"measure({partitions}, {runs}, records={records})"
+def measure_in_turn(earlier: Path, partitions: int, runs: int, *, records: bool) -> tuple[Values, Values]:
+    """Return the values of this checkout and of an earlier one. They alternate, because a machine's speed drifts."""
+    call = f"measure({partitions}, 1, records={records})"
     program = f"import json; from bench.many_partitions import measure; print(json.dumps({call}))"
-    environment = os.environ | {"PYTHONPATH": f"{checkout}{os.pathsep}{ROOT}"}
-    values: Values = json.loads(subprocess.check_output([sys.executable, "-c", program], cwd=checkout, env=environment))
-    return values
+    values: dict[Path, Values] = {earlier: defaultdict(list), ROOT: defaultdict(list)}
+    for checkout in [*values] * runs:
+        environment = os.environ | {"PYTHONPATH": f"{checkout}{os.pathsep}{ROOT}"}
+        printed = subprocess.check_output([sys.executable, "-c", program], cwd=checkout, env=environment)
+        for name, measured in json.loads(printed).items():
+            values[checkout][name] += measured
+    return values[ROOT], values[earlier]
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -169,8 +173,11 @@ def main(argv: list[str] | None = None) -> int:
     with ExitStack() as stack:
         checkout = stack.enter_context(exported(options.against)) if options.against else None
         for partitions in (DEFAULT_PARTITIONS, *options.partitions):
-            earlier = measure_in(checkout, partitions, options.runs, records=options.records) if checkout else {}
-            for name, values in measure(partitions, options.runs, records=options.records).items():
+            if checkout is None:
+                current, earlier = measure(partitions, options.runs, records=options.records), {}
+            else:
+                current, earlier = measure_in_turn(checkout, partitions, options.runs, records=options.records)
+            for name, values in current.items():
                 ms = statistics.median(values)
                 line = {"name": name, "partitions": partitions, "ms": ms}
                 line["ratio"] = ratio(ms, default_ms.setdefault(name, ms))
