@@ -6,7 +6,7 @@
   resigns and becomes a candidate again.
 * After a connection loss the outcome of a write is unknown, so the loop reads everything again.
 * A watch event only triggers a read. Plans are based on the data read afterwards.
-* After a large multi, the controller lets its own broker apply the new states before it plans or writes more.
+* In a large failover, the controller lets its own broker apply the new states of each plan before it plans more.
 * A fenced broker plans and writes nothing.
 
 Kafka counterpart: ControllerEventManager.
@@ -31,7 +31,7 @@ from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata.controller_context import ControllerContext, translate
 from brokerdemo.broker.reassignment.lost_brokers import LostBrokers
 from brokerdemo.controller.controller import FEW_PARTITIONS, Controller
-from brokerdemo.controller.model import Multi, Set
+from brokerdemo.controller.model import Multi, Plan, Set
 from brokerdemo.settings.definitions import controller_settings
 from brokerdemo.znodes import PartitionState, Worker, ZnodeValueError
 
@@ -47,7 +47,7 @@ PAUSE_MAX_S = 5.0
 # Planning visits every partition, so ISR changes made by leaders are batched for this long per partition in the
 # cluster. That keeps planning cheap while thousands of changes arrive.
 ISR_CHANGES_DELAY_S = 0.0001
-# The longest wait for this broker to apply the partition states of a multi.
+# The longest wait for this broker to apply the partition states of a plan, for each of its multis.
 APPLY_WITHIN_S = 0.2
 
 
@@ -77,7 +77,7 @@ class ControllerLoop:
         self._unread_topics: set[str] = set()
         self._changed = trio.Event()
         self._state_changed = trio.Event()
-        self._unapplied: set[tuple[str, int]] = set()  # partitions of the last multi that this broker has yet to read
+        self._unapplied: set[tuple[str, int]] = set()  # partitions of the last plan that this broker has yet to read
         self._applied = trio.Event()
         self._deposed = ""  # the reason, once this controller has been deposed
         self._deleted_znode: str | None = None
@@ -252,7 +252,7 @@ class ControllerLoop:
         Otherwise the controller would keep removing a broker that has registered meanwhile from the ISRs to which
         the leaders keep adding it.
         """
-        rejections = 0
+        rejections, is_large = 0, False
         while True:
             view = replace(context.view, settings=controller_settings(self._live.present))
             # Round instead of truncating: at a deadline of 33.154 s the clock may read 33153.9999 ms, and a simulated
@@ -262,6 +262,8 @@ class ControllerLoop:
                 self._channel.emit(fact)
             if not plan.multis:
                 return not self._deposed
+            self._unapplied, self._applied = _partitions_set_by(plan), trio.Event()
+            is_large |= len(self._unapplied) > FEW_PARTITIONS
             for multi in plan.multis:
                 written = await self._write(multi, context)
                 if self._deposed:
@@ -270,6 +272,10 @@ class ControllerLoop:
                     rejections += 1
                     break
                 rejections = 0
+            if is_large and self._unapplied and not rejections:
+                # Otherwise the partitions that this broker now leads would be served last, after all further plans.
+                with trio.move_on_after(APPLY_WITHIN_S * len(plan.multis)):
+                    await self._applied.wait()
             if rejections > REJECTIONS_AT_ONCE:
                 self._channel.log("warning", "plan_refused_again", times=rejections)
                 # Any change in the cluster ends the backoff, so that a failing plan never delays a failover.
@@ -286,9 +292,6 @@ class ControllerLoop:
 
         Return False if it was rejected or its outcome is unknown. The rest of the plan must then be discarded.
         """
-        paths = [operation.path for operation in multi.operations if isinstance(operation, Set)]
-        self._unapplied, self._applied = set(filter(None, map(znodes.partition_of_state_path, paths))), trio.Event()
-        is_large = len(self._unapplied) > FEW_PARTITIONS
         try:
             results = await self._zk.multi([translate(operation) for operation in multi.operations])
         except coordination.MultiError as rejected:
@@ -309,10 +312,6 @@ class ControllerLoop:
                 if fact["event"] == "assignment_written" and zxid is not None:
                     fact = fact | {"zxid": zxid}
                 self._channel.emit(fact)
-        if is_large:
-            # Otherwise the partitions that this broker now leads would be served last, after all further plans.
-            with trio.move_on_after(APPLY_WITHIN_S):
-                await self._applied.wait()
         return True
 
     def _rejected(self, error: ZnodeValueError) -> None:
@@ -327,3 +326,9 @@ class ControllerLoop:
                 "reason": error.reason,
             }
         )
+
+
+def _partitions_set_by(plan: Plan) -> set[tuple[str, int]]:
+    """Return the partitions whose existing states a plan changes."""
+    paths = (one.path for multi in plan.multis for one in multi.operations if isinstance(one, Set))
+    return set(filter(None, map(znodes.partition_of_state_path, paths)))
