@@ -468,7 +468,7 @@ class State:
                 self._end_registration(broker)
 
     def _on_broker_registered(self, event: "BrokerRegistered") -> None:
-        broker = event["broker"]
+        broker, epoch = event["broker"], event.get("zxid", UNKNOWN_EPOCH)
         known = self.broker(broker)._replace(host=event.get("host", ""), port=event.get("port", 0), led=())
         known = known._replace(is_fenced=False, session_timeout_ms=event.get("session_timeout_ms"))
         if known.pid is None:
@@ -480,8 +480,8 @@ class State:
         is_outdated = event["t_ns"] < known.epoch_ns and not known.is_running
         if not is_outdated:
             silence = None if known.is_running else known.silence  # it may have been paused since
-            known = known._replace(epoch=event["zxid"], epoch_ns=event["t_ns"], silence=silence)
-        self._registered[broker] = known.pid, event["zxid"]
+            known = known._replace(epoch=epoch, epoch_ns=event["t_ns"], silence=silence)
+        self._registered[broker] = known.pid, epoch
         self._put_broker(broker, known)
         self._unschedule([broker])
         self._end_takeovers(broker)
