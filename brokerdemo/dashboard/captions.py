@@ -66,9 +66,12 @@ def opening(reports: Sequence[FaultReport]) -> t.FaultBegan:
 
 
 def captions_of(
-    reports: Sequence[FaultReport], events: Sequence[Event], history: Sequence[Entry], state: State
+    reports: Sequence[FaultReport], events: Sequence[Event], history: Sequence[Entry], state: State, has_writers: bool
 ) -> dict[int, list[Caption]]:
-    """Return the captions for the events of a replay, by the `id` of the event. `history` has their changes."""
+    """Return the captions for the events of a replay, by the `id` of the event. `history` has their changes.
+
+    `has_writers` is True if a user's producer was writing when the faults began.
+    """
     assert events[0]["event"] == "fault_injected", "a replay begins with its fault"
     changes = [one for one in observed_in(history, state) if one.evidence["t_ns"] >= reports[0]["t_ns"]]
     selected = [
@@ -79,8 +82,9 @@ def captions_of(
         *_first_ack(reports, events),
         *_losses(events),
     ]
-    if answers.gaps(reports):  # a user's producer was writing, so the prober is mentioned only for bad news
-        selected = [pair for pair in selected if not _is_success_of_prober(pair[1])]
+    if has_writers or answers.gaps(reports):  # the prober is then mentioned only if it has lost records
+        selected = [pair for pair in selected if not _is_prober_without_loss(pair[1])]
+    if answers.gaps(reports):
         selected += _final_answers(reports, events)
     position = {id(event): number for number, event in enumerate(events)}
     captions: dict[int, list[Caption]] = {}
@@ -106,7 +110,10 @@ def _losses(events: Sequence[Event]) -> Iterator[_Captioned]:
 
 
 def _final_answers(reports: Sequence[FaultReport], events: Sequence[Event]) -> Iterator[_Captioned]:
-    """Yield the longest outage, the longest gap and the losses, at the first sample at which all are final."""
+    """Yield the longest outage, the longest gap and the losses, at the first sample at which all are final.
+
+    An answer "so far" has no caption, because it would be outdated by the time that the replay gets to it.
+    """
     gap, lost = answers.gaps(reports)[0], answers.loss(reports)
     ends_ns = [event["t_ns"] for event in events if event["event"] == "records_lost"]
     for report in reports:
@@ -119,7 +126,11 @@ def _final_answers(reports: Sequence[FaultReport], events: Sequence[Event]) -> I
     if last["t_ns"] + BURST_NS < final_ns:
         return  # the replay ends with the next fault, and the outage goes on in the replay of that one
     event = next((sample for sample in later if _has_gap(sample, gap)), last)
-    yield from ((event, answer) for answer in (*answers.partitions_out(reports)[:1], gap, lost) if answer is not None)
+    yield from ((event, one) for one in answers.partitions_out(reports)[:1] if not one.is_ongoing)
+    if not gap.is_ongoing:
+        yield event, gap
+    if lost is not None and lost is not t.NoLoss.SO_FAR:
+        yield event, lost
 
 
 def _has_gap(sample: BrokersSampled, gap: t.ProducerGap) -> bool:
@@ -128,7 +139,7 @@ def _has_gap(sample: BrokersSampled, gap: t.ProducerGap) -> bool:
     return producer is not None and (sampled := producer["longest_gap"]) is not None and sampled["ms"] == gap.ms
 
 
-def _is_success_of_prober(statement: t.Statement) -> bool:
+def _is_prober_without_loss(statement: t.Statement) -> bool:
     match statement:
         case t.FirstAck() | t.RecordsChecked(lost=0, unreadable=0, acks=None):
             return True

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from brokerdemo.dashboard.captions import READING_S, Caption, captions_of, title_of
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.sample_values import SampleValues
-from brokerdemo.dashboard.traffic import Traffic
+from brokerdemo.dashboard.traffic import Traffic, has_writers
 from brokerdemo.observe.event_types import Event
 from brokerdemo.observe.events import partition_of
 from brokerdemo.observe.fault_report import FaultReport
@@ -62,7 +62,7 @@ def frames_of(
 ) -> Iterator[Frame]:
     """Yield the frames of a replay, given the state and the sample from before the faults, and the events since."""
     state, sampled, ordered = before.copy(), sampled.copy(), list(_in_order(events, faults))
-    page, outages = PageState(state), Outages(state)
+    page, outages, had_writers = PageState(state), Outages(state), has_writers(sampled.values)
     history: list[Entry] = []
     frames: list[Frame] = []
     traffic, sampled_conditions = Traffic(), list[tuple[Event, t.Statement]]()
@@ -80,7 +80,7 @@ def frames_of(
             traffic.observe(page.values | sampled.values, t_ns)
             sampled_conditions += [(event, condition) for condition in traffic.conditions]
     # Then add the captions. An event gets a frame for each, and none if it neither has one nor changes anything.
-    captions = captions_of(reports, [event for _, event in ordered], history, state)
+    captions = captions_of(reports, [event for _, event in ordered], history, state, had_writers)
     for event_id, caption in _key_moments(sampled_conditions).items():
         captions.setdefault(event_id, []).insert(0, caption)
     for frame in frames:

@@ -1,17 +1,21 @@
 // Shows what the latest fault has meant for the user's clients, below the grid, and a banner if records are lost.
 "use strict";
 
+const CLOSED_MAX = 200; // the number of closed banners that the browser remembers
+
 class Answers {
   /** `redraw()` follows the closing of the banner. */
   constructor(line, banner, redraw) {
     Object.assign(this, { line, banner });
-    this.closed = new Set(); // the banners that the user has closed. A further loss opens a new one.
+    // The banners that the user has closed, also before a reload. A further loss opens a new one.
+    this.closed = new Set(stored("closed banners")?.split("\n"));
     const close = () => {
       for (const fault of this.harmful) this.closed.add(harmKey(fault));
+      stored("closed banners", [...this.closed].slice(-CLOSED_MAX).join("\n"));
       redraw();
     };
     this.text = element("p");
-    banner.append(this.text, button({ "aria-label": "Close the banner", onclick: close }, "✕"));
+    banner.append(this.text, button({ "aria-label": "Close the banner", onclick: close }, "Close"));
   }
 
   /** Draw the banner for these `faults`, oldest first. */

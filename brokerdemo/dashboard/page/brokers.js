@@ -12,6 +12,8 @@ const LEGEND = {
   "log behind": "not in sync",
   watermark: "high watermark (HW)",
   uncommitted: "not readable yet",
+  acked: "acked",
+  lost: "lost",
   consumed: "committed offset",
   undecided: "open transaction",
 };
@@ -41,16 +43,16 @@ class Brokers {
     this.heads = new Map();
     this.counts = element("p", { class: "counts" });
     this.answers = element("p", { id: "answers" });
-    this.legend = Object.entries(LEGEND).map(([kind, text]) =>
-      element("span", {}, element("i", { class: kind }), text),
-    );
+    this.legend = {};
+    for (const [kind, text] of Object.entries(LEGEND))
+      this.legend[kind] = element("span", {}, element("i", { class: kind }), text);
     section.append(
       element(
         "h2",
         { id: "brokers-title" },
         element("span", {}, "Partitions by broker"),
         this.chooser,
-        element("span", { class: "legend", "aria-hidden": "true" }, ...this.legend),
+        element("span", { class: "legend", "aria-hidden": "true" }, Object.values(this.legend)),
       ),
       element("div", { class: "scroll", tabindex: 0, role: "group", "aria-label": "Partitions by broker" }, this.table),
       this.counts,
@@ -69,6 +71,8 @@ class Brokers {
     const columns = `${brokers} ${has.producer} ${has.group}`;
     if (columns !== this.columns) this.build(brokers, has);
     Object.assign(this, { columns, has, values, writers, groupOf, selected, lostSinceMs, moves });
+    this.producers = keysOf(values, "producer ").map((name) => values[`producer ${name}`]);
+    this.gaps = ongoingGaps(this.producers);
     const names = this.rowNames();
     // `start` is the number of the first row in the window, or null if the rows must be created again.
     if (`${names}` !== `${this.names}`) [this.names, this.start] = [names, null];
@@ -108,7 +112,7 @@ class Brokers {
 
   /** Return the few partitions of one topic that the projector shows, and draw the choice of that topic. */
   projectedRowNames(topics) {
-    const [topic, shown] = this.topics.projected(topics, this.values, this.moves);
+    const [topic, shown] = this.topics.projected(topics, this.values, this);
     const choices = [...this.byName.keys()].sort(naturally);
     if (this.chooser.dataset.drawn !== `${choices} ${topic?.name}`)
       this.chooser.replaceChildren(
@@ -181,12 +185,11 @@ class Brokers {
 
   /** Draw what changes with each record: the logs and the clients. */
   drawLogs() {
-    const { values, writers } = this;
+    const { values, writers, producers, gaps, lostSinceMs } = this;
     const topics = [...new Set(this.names.filter((name) => !this.byName.has(name)).map(topicOf))];
     const groups = new Map(topics.map((topic) => [topic, this.groupOf(topic)]));
     const shown = [...new Set(groups.values())].filter((name) => name !== undefined);
     const allGroups = keysOf(values, "group ");
-    const producers = keysOf(values, "producer ").map((name) => values[`producer ${name}`]);
     const written = new Set(producers.flatMap((one) => (one.records_per_s !== 0 && one.partitions) || []));
     for (const row of this.rows) {
       if (row instanceof TopicRow) {
@@ -195,13 +198,14 @@ class Brokers {
         row.group.draw(shown.length > 1 ? groups.get(row.name) : undefined, values);
       } else {
         row.drawLogs(values, values[`group ${groups.get(topicOf(row.name))}`]);
-        row.drawProducer(values, written.has(row.name), this.lostSinceMs);
+        row.drawProducer(values, { isWritten: written.has(row.name), gapMs: gaps.get(row.name), lostSinceMs });
       }
     }
-    // The last two entries of the legend are the committed offset and the open transaction.
-    this.legend.at(-2).hidden = !shown.length;
+    const mayLose = producers.some(({ acks }) => acks !== "all") || keysOf(values, "lost ").length > 0;
+    this.legend.acked.hidden = this.legend.lost.hidden = !mayLose;
+    this.legend.consumed.hidden = !shown.length;
     this.hadTransaction ||= this.rows.some((row) => row.hasTransaction); // short transactions must not make it flicker
-    this.legend.at(-1).hidden = !this.hadTransaction;
+    this.legend.undecided.hidden = !this.hadTransaction;
     // If the topics have different groups, each is named in its topic's heading instead.
     this.group.draw(shown.length === 1 ? shown[0] : undefined, values);
     this.drawProducers([...new Set(topics.flatMap((topic) => writers.get(topic) ?? []))]);

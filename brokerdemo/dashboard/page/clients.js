@@ -3,6 +3,8 @@
 
 const ACKS = ["all", "1", "0"];
 const MEMBER_COLOURS = 4;
+// Kafka's names for these states do not fit into the grid. The list of clients has them.
+const SHORT_STATES = { PreparingRebalance: "Rebalancing", CompletingRebalance: "Rebalancing" };
 
 class Clients {
   /** The buttons call `act(verb, target)`; without `act` there are none. `redraw()` follows the choice of a group. */
@@ -105,12 +107,8 @@ class Clients {
       row.append((row.gap = element("p", { class: "gap" })), (row.errors = element("p", { class: "errors" })));
     const length = gap && `${duration(gap.ms)}${gap.is_ongoing ? " so far" : ""}`;
     setText(row.gap, gap ? `longest gap after ${faultName(gap.fault)}: ${length} on ${gap.partition}` : "");
-    setText(
-      row.errors,
-      Object.entries(errors)
-        .map(([error, count]) => `${count} × ${error}`)
-        .join(", "),
-    );
+    const counts = Object.entries(errors).map(([error, count]) => `${count} × ${error}`);
+    setText(row.errors, counts.length ? `errors in total: ${counts.join(", ")}` : "");
   }
 
   /** Draw a group's row, whose button chooses it for the grid. Its lag is shown only if all partitions have one. */
@@ -183,6 +181,17 @@ function writersByTopic(values) {
   return writers;
 }
 
+/** Return the longest gap that has not ended, in ms, of each partition that has one. */
+function ongoingGaps(producers) {
+  const gaps = new Map();
+  for (const { longest_gap: longest, ongoing_gaps: all } of producers) {
+    // A recording of an earlier release has only the longest gap.
+    const own = all ?? (longest?.is_ongoing ? { [longest.partition]: longest.ms } : {});
+    for (const [name, ms] of Object.entries(own)) gaps.set(name, Math.max(ms, gaps.get(name) ?? 0));
+  }
+  return gaps;
+}
+
 /** The name and the state of a group, above its column in the grid. */
 class GroupLabel {
   constructor() {
@@ -194,7 +203,8 @@ class GroupLabel {
     const [label, state] = this.parts;
     setText(label, name ?? "");
     label.title = name ?? "";
-    setText(state, name === undefined ? "" : stateOfGroup(values[`group ${name}`], values));
+    const text = name === undefined ? "" : stateOfGroup(values[`group ${name}`], values);
+    setText(state, SHORT_STATES[text] ?? text);
     state.classList.toggle("unstable", state.textContent !== "Stable");
   }
 }

@@ -46,6 +46,17 @@ function fit(node) {
   }
 }
 
+/** Store a setting in the browser if a `value` is given, and return the stored one, or null. */
+function stored(name, value) {
+  try {
+    // a page that was opened from a file may have no storage
+    if (value !== undefined) localStorage.setItem(name, value);
+    return localStorage.getItem(name);
+  } catch {
+    return null;
+  }
+}
+
 /** Format milliseconds for display: 31.4 ms, 118 ms, 1.65 s. */
 function duration(ms) {
   if (ms >= 999.5) return `${(ms / 1000).toFixed(ms < 9995 ? 2 : 1)} s`;

@@ -125,10 +125,10 @@ function drawPresent(causes) {
   if (live) drawName(name);
   at("unsafe").hidden = !unsafe;
   setText(at("unsafe"), unsafe ?? "");
-  // The answers would give away the end of a replay that is about to begin.
-  const faults = scheduler.isReplayDue ? [] : faultsInOrder().map(faultOf);
-  answers.drawBanner(faults);
-  answers.drawLine(faults.at(-1));
+  // The banner would give away the end of a replay that is about to begin, and the line what a class is to predict.
+  const faults = faultsInOrder().map(faultOf);
+  answers.drawBanner(scheduler.isReplayDue ? [] : faults);
+  answers.drawLine(scheduler.isReplayDue && predict.isOn ? undefined : faults.at(-1));
   drawCluster(values, nowMs());
   znodes.draw(values, values, causes);
   waterfall.draw(values, null);
@@ -269,17 +269,6 @@ function setTheme(theme) {
   setText(at("theme").lastChild, theme);
 }
 
-/** Store a setting in the browser if a `value` is given, and return the stored one, or null. */
-function stored(name, value) {
-  try {
-    // a page that was opened from a file may have no storage
-    if (value !== undefined) localStorage.setItem(name, value);
-    return localStorage.getItem(name);
-  } catch {
-    return null;
-  }
-}
-
 setTheme(stored("theme") ?? "auto");
 at("theme").onclick = () => {
   const next = THEMES[(THEMES.indexOf(document.documentElement.dataset.theme) + 1) % 3];
@@ -294,7 +283,7 @@ at("predict-first").onclick = () => {
 at("projector").onclick = () => {
   const isOn = document.body.classList.toggle("projector");
   at("projector").setAttribute("aria-pressed", isOn);
-  setText(at("projector"), isOn ? "✕" : "Projector");
+  setText(at("projector"), isOn ? "Exit" : "Projector");
   at("projector").title = isOn ? "Leave the projector view" : "";
   fitHeadline();
   [brokers.isProjected, brokers.topics.isHeld] = [isOn, false];

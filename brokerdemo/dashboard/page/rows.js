@@ -97,20 +97,25 @@ class PartitionRow {
     setText(this.lag, lag === undefined ? "" : offsetText(lag));
   }
 
-  /** Draw what has become of the producers' latest records, or else an arrow if the partition `isWritten`. */
-  drawProducer(values, isWritten, lostSinceMs) {
+  /** Draw what has become of the producers' latest records, or else a gap that has lasted for `gapMs` so far, or else
+   * an arrow if the partition `isWritten`. */
+  drawProducer(values, { isWritten, gapMs, lostSinceMs }) {
     if (!values[`partition ${this.name}`]) return;
     const usual = [isWritten && !this.outage ? "flowing" : "", "", ""];
-    const [kind, text, note] = fateOfWrites(this.name, values, lostSinceMs) ?? usual;
+    const gap = gapMs === undefined ? null : ["gap", "no ack", `for ${duration(gapMs)}`];
+    const [kind, text, note] = fateOfWrites(this.name, values, lostSinceMs) ?? gap ?? usual;
     this.producer.dataset.writes = kind;
     setText(this.producer.firstChild, text);
     setText(this.producer.lastChild, note);
   }
 }
 
+/** Return the ranges of a partition's acknowledged records that were lost at `sinceMs` or later. */
+const lostSince = (sinceMs, name, values) => (values[`lost ${name}`] ?? []).filter((range) => range.at_ms >= sinceMs);
+
 /** Return the worst that has happened to a partition's latest records, as [kind, text, note], or null if nothing. */
 function fateOfWrites(name, values, lostSinceMs) {
-  const lost = (values[`lost ${name}`] ?? []).filter((range) => range.at_ms >= lostSinceMs);
+  const lost = lostSince(lostSinceMs, name, values);
   const count = lost.reduce((sum, { from, to }) => sum + to - from, 0);
   if (count) return ["lost", `${lost.every((range) => range.is_exact) ? "" : "≤ "}${count} lost`, "although acked"];
   // The last sample of a dead or paused broker is older than the fault, so its counts prove nothing.

@@ -29,7 +29,7 @@ class ReplayScheduler {
     this.wasPlayed = null; // by known fault: true once its replay must no longer start by itself
   }
 
-  /** True while a replay is about to begin. The page then does not tell how the fault ends. */
+  /** True while a replay is about to begin. */
   get isReplayDue() {
     return [ANNOUNCED, ASKING, LOADING].includes(this.state.name);
   }

@@ -4,6 +4,7 @@
 const ROWS_MAX = 6; // the projector shows this many partitions, and a longer table folds its idle topics
 const SHORT_NAME = 7; // a topic name with more characters does not fit into a row
 const TRAFFIC_FOR_MS = 60_000;
+const CURRENT_WITHIN_MS = 5000; // a topic's traffic is current if its last write is this close to the latest of all
 // Each is a bit, so one reason to show a topic outweighs all lesser ones together.
 const WEIGHTS = { down: 16, silent: 8, traffic: 4, problem: 2, records: 1 };
 
@@ -59,12 +60,22 @@ class Topics {
     return Object.keys(has).reduce((sum, key) => sum + has[key] * WEIGHTS[key], 0);
   }
 
-  /** Return the projector's topic, and its partitions. If not all fit, those that move or have problems are shown. */
-  projected(topics, values, moves) {
-    const activity = ({ name }) => this.weights.get(name) & (WEIGHTS.silent | WEIGHTS.traffic | WEIGHTS.records);
-    const topic =
-      topics.find(({ name }) => name === this.choice) ?? topics.toSorted((a, b) => activity(b) - activity(a))[0];
-    const matters = (name) => (moves ? moves.has(name) : `problems ${name}` in values);
+  /** Return the projector's topic, and its partitions. If not all fit, those that move, or have a problem or
+   * a loss, are shown. A producer that waits in one of the `gaps` counts as traffic. */
+  projected(topics, values, { moves, gaps, lostSinceMs }) {
+    const latestMs = Math.max(...this.writtenMs.values());
+    const hasLoss = (name) => lostSince(lostSinceMs, name, values).length > 0;
+    // Each reason, the strongest first, narrows the choice unless no topic has it.
+    const reasons = [
+      ({ name }) => name === this.choice,
+      ({ name }) => this.silent.has(name),
+      ({ name, partitions }) =>
+        latestMs - this.writtenMs.get(name) < CURRENT_WITHIN_MS || partitions.some((one) => gaps.has(one)),
+      ({ partitions }) => partitions.some(hasLoss),
+      ({ name }) => this.weights.get(name) & WEIGHTS.records,
+    ];
+    const [topic] = reasons.reduce((best, holds) => (best.some(holds) ? best.filter(holds) : best), topics);
+    const matters = (name) => hasLoss(name) || (moves ? moves.has(name) : `problems ${name}` in values);
     const shown = topic?.partitions.toSorted((a, b) => matters(b) - matters(a)).slice(0, ROWS_MAX) ?? [];
     return [topic, shown.sort(naturally)];
   }

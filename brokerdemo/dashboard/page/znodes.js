@@ -44,7 +44,7 @@ class Znodes {
     }
     if (!cause) return;
     if (still.matches) for (const row of this.rows.values()) row.line.classList.toggle("lit", row.changed);
-    setText(this.cause, cause);
+    setText(this.cause, cause.replaceAll("_", " "));
     light([this.cause, ...[...this.rows.values()].filter((row) => row.changed).map((row) => row.line)]);
   }
 

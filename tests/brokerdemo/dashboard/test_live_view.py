@@ -177,6 +177,34 @@ def test_a_replay_measures_the_producer_instead_of_the_prober():
     assert "Longest gap of shop: 350 ms, on t/0." in log.captions()
 
 
+@pytest.mark.parametrize("unreadable", [0])
+def test_a_replay_leaves_out_the_prober_also_before_a_gap_is_sampled(unreadable):
+    log = Log()
+    log.add(-5, "brokers_sampled", **sample(-5))
+    log.fail_over(0, 1, 2, [2, 3])
+    check = {"event": "records_checked", "t_ns": t_ns(90), "fault": "f1", "acked": 5, "lost": 0}
+    log.events.append({**check, "unreadable": unreadable, "unavailable_ms": 40})
+    assert "prober" not in log.captions()
+
+
+def test_a_replay_has_no_caption_for_an_answer_that_may_still_change():
+    def add_gap(ms, **gap):
+        producer = WRITING["shop"] | {"longest_gap": {"fault": "f1", "partition": "t/0", "ms": ms, **gap}}
+        log.add(ms, "brokers_sampled", **sample(ms, producers={"shop": producer}))
+
+    log = Log()
+    log.inject(0, "pause", 1, counts_acks=True)
+    log.lose(1_500, 1, "session_timeout")
+    log.elect(1_510, 2, [2, 3])
+    log.check(1_600)
+    add_gap(4_000, is_ongoing=True)
+    assert "so far" not in log.captions()
+    log.heal(6_000, "f1")
+    add_gap(6_400)
+    assert "Longest gap of shop: 6.40 s, on t/0." in log.captions()
+    assert "Your topics lost no acknowledged record." in log.captions()
+
+
 def test_a_consumer_has_the_same_letter_in_a_replay():
     page = Page()
     page.title(-900, members=[member("x"), member("y")])

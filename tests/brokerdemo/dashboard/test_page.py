@@ -14,7 +14,7 @@ import pytest
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.dashboard.recording import Recording, page_with
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
-from tests.brokerdemo.dashboard.conftest import CUT, Dashboard
+from tests.brokerdemo.dashboard.conftest import CUT, Dashboard, cut_texts
 from tests.brokerdemo.dashboard.test_replay import golden
 from tests.brokerdemo.observe.recorded import Log
 
@@ -213,7 +213,7 @@ def test_a_split_is_a_dividing_line(
 def test_each_topic_shows_its_own_group_and_prefers_one_with_a_silent_member(page: Any, tmp_path: Path) -> None:
     def group(topic: str, session: list[int] | None = None) -> dict[str, Any]:
         member = {"member_id": "m", "client_id": "c", "partitions": [f"{topic}/0"], "session": session}
-        state = {"coordinator": 4, "protocol": "classic", "state": "Stable", "offsets": {}}
+        state = {"coordinator": 4, "protocol": "classic", "state": "CompletingRebalance", "offsets": {}}
         return {**state, "topics": [topic], "members": [member]}
 
     log = Log()
@@ -227,8 +227,86 @@ def test_each_topic_shows_its_own_group_and_prefers_one_with_a_silent_member(pag
     assert page.locator(".topic .consumer .name").all_inner_texts() == ["billing", "mailer"]
     assert page.locator("#brokers .letter").all_inner_texts() == ["B", "C"]
     assert page.locator("#brokers .silent").all_inner_texts() == ["B"]
+    assert page.locator(".topic .state").first.evaluate("(state) => state.scrollWidth <= state.clientWidth")
+    assert page.evaluate("brokers.table.parentNode.scrollWidth <= brokers.table.parentNode.clientWidth")
     page.get_by_role("button", name="audit", exact=True).click()
     assert page.locator("#brokers .letter").all_inner_texts() == ["A", "C"]
+
+
+def draw_shop(page: Any, folder: Path, **producer: Any) -> None:
+    """Open the live view of an invented cluster. `shop` writes to t/0 and u/0, and has lost 4 records of u/0."""
+    log = Log()
+    written = {"partitions": ["u/0"], "replicas": [["u", 0, [4]]], "changes": [["u", 0, 4, 0]]}
+    log.add(-100, "assignment_written", 4, controller_epoch=1, **written)
+    log.add(-90, "leader_started", 4, topic="u", partition=0, leader_epoch=0)
+    log.inject(0, "pause", 3, counts_acks=True)
+    log.add(50, "records_lost", records=[{"partition": "u/0", "first": 5, "last": 8, "is_exact": True, "acks": ["1"]}])
+    log.lose(1_500, 3, "session_timeout")
+    log.elect(1_510, 1, [1, 2])
+    (folder / "report.html").write_text(page_with("", [Recording(log.events)]))
+    page.goto((folder / "report.html").as_uri())
+    shop = {"records_per_s": 5, "errors": {"NOT_ENOUGH_REPLICAS": 3}, "acks": "1", "partitions": ["t/0", "u/0"]}
+    page.evaluate("scheduler.interrupt()")
+    send(page, {"producer shop": shop | producer, "log t/0 1": [0, 5, 5, []], "log u/0 4": [0, 5, 5, []]})
+
+
+def send(page: Any, changes: dict[str, Any]) -> None:
+    """Apply changes as if the server had sent them, and draw the live view."""
+    page.evaluate("(changes) => (heard({ changes, now_ms: 0 }), drawPresent())", changes)
+
+
+GAP = {"fault": "f1", "partition": "t/0", "ms": 3_680}
+
+
+def test_a_partition_whose_gap_goes_on_has_no_arrow(page: Any, tmp_path: Path) -> None:
+    cell = page.locator("tr", has_text="t/0").locator("td.producer")
+    draw_shop(page, tmp_path, longest_gap=GAP | {"is_ongoing": True})
+    assert cell.inner_text().split() == ["no", "ack", "for", "3.68", "s"]
+    shop = page.evaluate("present.values['producer shop']")
+    send(page, {"producer shop": shop | {"longest_gap": GAP}})
+    assert cell.get_attribute("data-writes") == "flowing"
+    send(page, {"producer shop": shop | {"longest_gap": GAP | {"partition": "u/0"}, "ongoing_gaps": {"t/0": 900}}})
+    assert "for 900 ms" in cell.inner_text()
+
+
+def test_the_line_stays_until_a_replay_begins_unless_the_class_predicts(page: Any, tmp_path: Path) -> None:
+    draw_shop(page, tmp_path)
+    page.evaluate("scheduler.state = { name: ANNOUNCED }; drawPresent()")
+    assert "After pause broker 3" in page.locator("#answers").inner_text()
+    page.evaluate("predict.isOn = true; drawPresent()")
+    assert page.locator("#answers").inner_text() == ""
+
+
+def test_the_projector_follows_the_traffic_and_a_closed_banner_stays_closed(page: Any, tmp_path: Path) -> None:
+    page.clock.install()
+    draw_shop(page, tmp_path)
+    page.keyboard.press("f")
+    topic = page.get_by_role("combobox", name="Topic")
+    send(page, {"log t/0 1": [0, 6, 6, []], "log u/0 4": [0, 6, 6, []]})
+    assert topic.input_value() == "u"  # both have traffic, and it has the loss
+    assert cut_texts(page) == []
+    page.get_by_role("button", name="Close the banner").click()
+    assert topic.input_value() == "t"
+    page.clock.fast_forward(10_000)
+    send(page, {"log u/0 4": [0, 7, 7, []]})
+    assert topic.input_value() == "u"
+    draw_shop(page, tmp_path)
+    assert page.locator("#harm").is_hidden()
+
+
+def test_states_and_counts_are_labelled(page: Any, tmp_path: Path) -> None:
+    draw_shop(page, tmp_path)
+    assert page.locator(".errors").inner_text() == "errors in total: 3 × NOT_ENOUGH_REPLICAS"
+    assert {"acked", "lost"} <= set(page.locator("#brokers .legend span:visible").all_inner_texts())
+    send(page, {"server coordination": {"state": "paused"}})
+    colours = page.locator("th.paused .state, .server .state").evaluate_all(
+        "(states) => states.map((state) => getComputedStyle(state).color)"
+    )
+    assert colours == [colours[0]] * 2
+    page.evaluate("delete present.values['znode /workers/2']; drawPresent({ 'znode /workers/2': 'session_closed' })")
+    assert page.locator(".cause").inner_text() == "session closed"
+    page.keyboard.press("f")
+    assert page.locator("#harm button, #projector").all_inner_texts() == ["Exit", "Close"]
 
 
 def test_kill_a_broker_and_see_it_in_slow_motion(page: Any, dashboard: Dashboard, tmp_path: Path) -> None:
