@@ -60,7 +60,10 @@ class PendingResponse:
         self.intercept: Callable[[Any], None] | None = None
         """If set by an injected request fault, called once with the response instead of sending it to the client."""
         self.on_answer: Callable[[Any], None] | None = None
-        """If set, called with the response that the client gets, which a request fault may have changed."""
+        """If set, called with the response that the client gets, which a request fault may have changed.
+
+        It is not called if the connection has closed meanwhile, because the client then gets no response.
+        """
 
     @property
     def client_host(self) -> str:
@@ -76,7 +79,8 @@ class PendingResponse:
         assert self.request is not None
         if self.intercept is None:
             frame = self.request.frame(response)
-            if self.on_answer is not None:  # first, because the broker may be killed once the client has the response
+            # This comes first, because the broker may be killed once the client has the response.
+            if self.on_answer is not None and self.connection.is_open:
                 on_answer, self.on_answer = self.on_answer, None
                 on_answer(response)
             self.complete(frame)

@@ -103,6 +103,18 @@ async def test_requests_of_a_connection_keep_their_order_whatever_task_runs_firs
     assert served == [0, 1, 2, 3, 4, 5]
 
 
+@pytest.mark.parametrize("is_open", [True, False])
+def test_a_response_is_counted_only_if_its_connection_is_open(is_open: bool) -> None:
+    """A fenced broker closes a connection, and serves the requests that it has held once it is no longer fenced."""
+    connection: Any = SimpleNamespace(is_open=is_open, send_ready=lambda: None)
+    body = ProduceRequest(acks=-1, timeout_ms=1000, topic_data=[])
+    pending = PendingResponse(connection, Request(PRODUCE, 9, 1, "shop", body))
+    counted: list[ProduceResponse] = []
+    pending.on_answer = counted.append
+    pending.answer(ProduceResponse(responses=[]))
+    assert bool(counted) is is_open
+
+
 def batch(sequence: int, producer_id: int = 7) -> bytes:
     return build([Record(b"value")], producer_id=producer_id, producer_epoch=0, base_sequence=sequence)
 
