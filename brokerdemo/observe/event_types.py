@@ -768,7 +768,7 @@ class GroupStoodStill(Attributable):
     group: str
     protocol: str
     ms: int
-    """How long those partitions had no consumer."""
+    """How long that lasted. It omits the time before the rebalance, such as a dead member's session timeout."""
 
 
 class ConfigApplied(Attributable):

@@ -39,7 +39,7 @@ class GroupImpact(TypedDict):
     resumed_ms: float | None
     """When the first member could commit offsets again; null if the group kept its coordinator."""
     still_ms: int | None
-    """The longest time for which some of the group's partitions had no consumer."""
+    """The longest time for which a rebalance left some of the group's partitions without a consumer."""
     group: str
     protocol: str
     """`classic` or `consumer`."""
@@ -133,6 +133,8 @@ class UsersReport(TypedDict):
     """For each partition that was out: its ongoing outage, or else its longest. Slow writes are no such outage."""
     gaps: dict[str, Gap]
     """The longest gap of each producer that was writing, by client id."""
+    written: NotRequired[list[str]]
+    """The partitions to which producers were writing, up to 50 for each producer."""
 
 
 class Row(TypedDict):

@@ -63,12 +63,13 @@ def _between(model: ClusterModel, begin_ns: int, end_ns: int | None) -> list[Ent
 
 def rows_of(model: ClusterModel, changes: list[Observed], charted: Fault | None = None) -> list[Row]:
     """Word these changes, and mark those that the chart of the fault `charted` shows too."""
+    written = set[str]().union(*(fault.impact.written for fault in (charted.incident if charted else model.latest)))
     rows = []
     for one in changes:
         name = one.statement.injected["fault"] if isinstance(one.statement, t.FaultBegan) else ""
         # A deleted znode becomes a fault only after its first effects. The model has dated it back to before them.
         t_ns = model.faults[name].t0_ns if name in model.faults else one.t_ns
-        row = Row(t_ns=t_ns, fault=name, text=say(one.statement))
+        row = Row(t_ns=t_ns, fault=name, text=say(one.statement, written=written))
         if charted and _is_in_chart(one, charted):
             row["is_in_chart"] = True
         rows.append(row)

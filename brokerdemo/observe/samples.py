@@ -79,6 +79,8 @@ class ProducerSample(TypedDict):
     """`0`, `1` or `all`, as in its last request."""
     partitions: NotRequired[list[str]]
     """The first 50 partitions that have acknowledged its writes."""
+    ongoing_gaps: NotRequired[dict[str, float]]
+    """The length in ms of each gap that has not ended, for up to 50 partitions. Absent if there is none."""
 
 
 class Sample(TypedDict):

@@ -167,17 +167,19 @@ class ClusterModel:
             case "records_lost" if self.latest:
                 update.touch_incident(self.latest[0])
             case "brokers_sampled":
-                self._note_gaps(event, update)
+                self._note_producers(event, update)
             case "group_resumed" | "group_stood_still":
                 for fault in self.latest:
                     recovery.note_group(fault, event, self.state)
 
-    def _note_gaps(self, sample: BrokersSampled, update: Update) -> None:
+    def _note_producers(self, sample: BrokersSampled, update: Update) -> None:
         gaps = {name: gap for name, producer in sample["producers"].items() if (gap := producer["longest_gap"])}
         for fault in self.latest:
             own = {name: gap for name, gap in gaps.items() if gap["fault"] == self.latest[0].id}
-            if own != fault.impact.gaps:
-                fault.impact.gaps = own
+            active = (one for name, one in sample["producers"].items() if name in own or one["records_per_s"])
+            written = fault.impact.written.union(*(one.get("partitions", ()) for one in active))
+            if (own, written) != (fault.impact.gaps, fault.impact.written):
+                fault.impact.gaps, fault.impact.written = own, written
                 update.touch_incident(fault)
 
     def _end_command(self, injected: FaultInjected, update: Update) -> None:

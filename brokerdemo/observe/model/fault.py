@@ -45,6 +45,8 @@ class Impact:
     groups: dict[str, GroupImpact] = field(default_factory=dict)
     gaps: dict[str, Gap] = field(default_factory=dict)
     """The longest gap of each producer, by client id, as of the latest sample."""
+    written: set[str] = field(default_factory=set)
+    """The partitions of the producers that some sample has shown writing or waiting."""
     check: RecordsChecked | None = None
     """The prober's check of this fault. Once it is complete, a check that covers a later fault does not replace it."""
     latest_check: RecordsChecked | None = None

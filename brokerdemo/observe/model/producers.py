@@ -6,7 +6,7 @@ nothing to write. A gap that an earlier fault has begun counts whole.
 """
 
 from collections import Counter, deque
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
@@ -164,28 +164,32 @@ class Producers:
             elif is_slowed and now_ns - pace.acked_ns > STALL_NS:
                 yield {**_gap(fault, partition, pace.acked_ns, now_ns), "is_ongoing": True}
 
-    def _longest_gap(self, producer: _Producer, now_ns: int) -> "Gap | None":
-        """Return the longest gap, ended or ongoing. It names the other partitions in which the producer has stalled."""
-        ongoing = list(self._ongoing_gaps(producer, now_ns))
-        if (longest := _longest([producer.longest_gap, *ongoing])) is None:
-            return None
-        others = (producer.stalled | _stalled(ongoing)) - {longest["partition"]}
-        return {**longest, "others": _first(others)} if others else longest
+    def _sample_of(self, producer: _Producer, now_ns: int) -> "ProducerSample":
+        ongoing = {gap["partition"]: gap for gap in self._ongoing_gaps(producer, now_ns)}
+        gaps = [gap for gap in (producer.longest_gap, *ongoing.values()) if gap]
+        sample: ProducerSample = {
+            "records_per_s": producer.rate_per_s(now_ns),
+            "errors": dict(producer.errors),
+            "longest_gap": longest_with_others(gaps, producer.stalled) if gaps else None,
+            "acks": producer.acks,
+            "partitions": _first(producer.paces),
+        }
+        if ongoing:
+            sample["ongoing_gaps"] = {name: ongoing[name]["ms"] for name in _first(ongoing)}
+        return sample
 
     def sample(self, now_ns: int) -> dict[str, "ProducerSample"]:
         """Return the producers that were active most recently, and forget the others."""
         latest = sorted(self._producers.items(), key=lambda item: item[1].answered_ns)[-PRODUCERS_MAX:]
         self._producers = {name: one for name, one in latest if now_ns - one.answered_ns < FORGET_AFTER_NS}
-        return {
-            name: {
-                "records_per_s": one.rate_per_s(now_ns),
-                "errors": dict(one.errors),
-                "longest_gap": self._longest_gap(one, now_ns),
-                "acks": one.acks,
-                "partitions": _first(one.paces),
-            }
-            for name, one in self._producers.items()
-        }
+        return {name: self._sample_of(one, now_ns) for name, one in self._producers.items()}
+
+
+def longest_with_others(gaps: Sequence["Gap"], stalled: Iterable[str] = ()) -> "Gap":
+    """Return the longest of a producer's gaps. It names every other partition that had one of more than a second."""
+    longest = max(gaps, key=lambda gap: gap["ms"])
+    others = _stalled(gaps).union(stalled, *(gap.get("others", ()) for gap in gaps)) - {longest["partition"]}
+    return {**longest, "others": _first(others)} if others else longest
 
 
 def _is_over(fault: Fault, t_ns: int) -> bool:

@@ -7,10 +7,11 @@ from typing import Final
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.event_types import Lost
-from brokerdemo.observe.events import is_internal
+from brokerdemo.observe.events import in_display_order, is_internal
 from brokerdemo.observe.fault_report import MovedCoordinator, PartitionOutage, UsersReport
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.outages import BRIEF_NS, Cause, Outages
+from brokerdemo.observe.model.producers import longest_with_others
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.samples import Gap
 
@@ -28,6 +29,7 @@ def users_report(fault: Fault, state: State, outages: Outages, now_ns: int) -> U
         "lost": lost if fault.counts_acks else lost + _given_up(fault, lost),
         "outages": _longest_outages(fault, outages, until_ns, now_ns),
         "gaps": {producer: _whole_gap(fault, producer) for producer in sorted(fault.impact.gaps)},
+        "written": in_display_order(fault.impact.written),
     }
 
 
@@ -87,6 +89,5 @@ def _whole_gap(fault: Fault, producer: str) -> Gap:
     gap = fault.impact.gaps[producer]
     while gap.get("is_ongoing") and fault.next_faults:
         fault = fault.next_faults[0]
-        later = fault.impact.gaps.get(producer, gap)
-        gap = later if later["ms"] > gap["ms"] else gap
+        gap = longest_with_others([gap, fault.impact.gaps.get(producer, gap)])
     return gap

@@ -12,6 +12,7 @@ from typing import Final
 from brokerdemo.observe.event_types import Lost
 from brokerdemo.observe.events import in_display_order
 from brokerdemo.observe.fault_report import PartitionOutage
+from brokerdemo.observe.model.producers import longest_with_others
 from brokerdemo.observe.statements import measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.conditions import grouped
@@ -80,8 +81,11 @@ def partitions_out(reports: Reports) -> list[t.PartitionsOut]:
     is_slowed = _has_slow_fault(reports)
     total = max((report["users"]["partitions"] for report in reports if "users" in report), default=0)
     led = {name for report in reports for name in report.get("led", ())}
+    written = {name for report in reports if "users" in report for name in report["users"].get("written", ())}
     return [
-        t.PartitionsOut(_important_first(names, led), one["ms"], one["is_ongoing"], len(names) == total, is_slowed)
+        t.PartitionsOut(
+            _important_first(names, led, written), one["ms"], one["is_ongoing"], len(names) == total, is_slowed
+        )
         for one, names in groups
     ]
 
@@ -110,16 +114,17 @@ def _similar_outages(outages: Mapping[str, PartitionOutage]) -> list[tuple[Parti
     return groups
 
 
-def _important_first(longest_first: list[str], led: set[str]) -> t.Names:
-    """Order partitions so that a shortened list names one that a fault's target `led`, and the longest outage.
+def _important_first(longest_first: list[str], led: set[str], written: set[str]) -> t.Names:
+    """Order partitions for a shortened list. Those that are `written` to precede all idle ones.
 
+    Apart from that, the list begins with one that a fault's target `led`, and with the longest outage.
     Example: of t/0 to t/9, the target led t/8 and t/9, and t/7 was out longest. The order is t/8, t/7, t/9, t/0, ...
     """
     names = in_display_order(longest_first)
     of_target = [name for name in names if name in led]
     longest = longest_first[0]
     first = [longest] if longest in led else [*of_target[:1], longest]
-    return tuple(dict.fromkeys([*first, *of_target, *names]))
+    return tuple(sorted(dict.fromkeys([*first, *of_target, *names]), key=lambda name: name not in written))
 
 
 def _severity(outage: PartitionOutage) -> tuple[bool, float]:
@@ -150,16 +155,13 @@ def gaps(reports: Reports) -> list[t.ProducerGap]:
     """Return the longest gap of each of the users' producers, the longest first. There is none if none was writing."""
     # While a partition is out, no gap is final: the producer's next write to it may not be due yet.
     may_grow = any(out.is_ongoing for out in partitions_out(reports))
-    # Only the gaps show which partitions a slow link or disk has held up. Otherwise `partitions_out` names them.
-    names_others = _has_slow_fault(reports)
-    longest: dict[str, t.ProducerGap] = {}
-    for users in (report["users"] for report in reports if "users" in report):
-        for producer, gap in users["gaps"].items():
-            if producer not in longest or gap["ms"] >= longest[producer].ms:
-                others = tuple(gap.get("others", ())) if names_others else ()
-                is_ongoing = may_grow or gap.get("is_ongoing", False)
-                longest[producer] = t.ProducerGap(producer, gap["partition"], gap["ms"], is_ongoing, others)
-    return sorted(longest.values(), key=lambda gap: (-gap.ms, gap.producer))
+    latest_first = [report["users"]["gaps"] for report in reversed(reports) if "users" in report]
+    longest = []
+    for producer in set[str]().union(*latest_first):
+        gap = longest_with_others([of_fault[producer] for of_fault in latest_first if producer in of_fault])
+        is_ongoing, others = may_grow or gap.get("is_ongoing", False), tuple(gap.get("others", ()))
+        longest.append(t.ProducerGap(producer, gap["partition"], gap["ms"], is_ongoing, others))
+    return sorted(longest, key=lambda gap: (-gap.ms, gap.producer))
 
 
 def new_coordinators(reports: Reports) -> list[t.CoordinatorChanged]:

@@ -146,7 +146,10 @@ class OwnerChanged(NamedTuple):
 
 
 class Rebalanced(NamedTuple):
-    """By the group's coordinator: for how long some partitions had no consumer."""
+    """By the group's coordinator: for how long a rebalance left some partitions without a consumer.
+
+    That omits the time before the rebalance, in which a dead member's session had yet to expire.
+    """
 
     subjects: Names
     ms: float
@@ -201,7 +204,7 @@ class ProducerGap(NamedTuple):
     ms: float
     is_ongoing: bool
     others: Names = ()
-    """After a slow link or disk: its other partitions with a gap of more than a second."""
+    """Its other partitions with a gap of more than a second."""
 
 
 class OutageLasted(NamedTuple):

@@ -141,10 +141,13 @@ _TERMS: Final[Mapping[object, str]] = {
 }
 
 
-def say(statement: t.Statement, most: int = 3) -> str:
-    """Word a statement, without a capital or a full stop. A long list names only `most` partitions."""
+def say(statement: t.Statement, most: int = 3, written: Collection[str] = ()) -> str:
+    """Word a statement, without a capital or a full stop. A long list names only `most` partitions.
+
+    In a change, such a list begins with the partitions that are `written` to.
+    """
     if isinstance(statement, t.Change):
-        return _change(statement, most)
+        return _change(statement, most, written)
     if isinstance(statement, t.Measurement):
         return _measurement(statement, most)
     return _condition(statement, most)
@@ -183,20 +186,25 @@ def why(cause: Cause, min_isr: int) -> str:
     return _WORDS[cause].format(min_isr=min_isr)
 
 
-def partitions(names: Collection[str], most: int = 3) -> str:
-    """Name some partitions. Internal ones are only counted, unless there are no others."""
+def partitions(names: Collection[str], most: int = 3, first: Collection[str] = ()) -> str:
+    """Name some partitions. Internal ones are only counted, unless there are no others.
+
+    A list that has to be shortened begins with those among `first`.
+    """
     users = [name for name in in_display_order(names) if not is_internal(name)]
     if not users:
         return some(in_display_order(names), 1)
     internal = len(names) - len(users)
     if len(users) > most + 1:  # "and 1 more" would be no shorter than the name
+        users.sort(key=lambda name: name not in first)
         return some(users, most) + (f" (plus {internal} internal)" if internal else "")
     return ", ".join(users) + (f" and {plural(internal, 'internal partition')}" if internal else "")
 
 
-def _records_of(records: str, names: Collection[str], most: int) -> str:
+def _records_of(records: str, names: Collection[str], most: int, first: Collection[str] = ()) -> str:
     """Name the partitions of some records, so that `and 3 more` cannot be taken for a number of records."""
-    return re.sub(r" and (\d+) more", r" and \1 more partitions", f"{records} of {partitions(names, most)}", count=1)
+    named = partitions(names, most, first)
+    return re.sub(r" and (\d+) more", r" and \1 more partitions", f"{records} of {named}", count=1)
 
 
 def _inflect(template: str, subjects: Collection[object]) -> str:
@@ -204,7 +212,7 @@ def _inflect(template: str, subjects: Collection[object]) -> str:
     return re.sub(r"\[(.*?)\|(.*?)]", r"\1" if len(subjects) == 1 else r"\2", template)
 
 
-def _change(change: t.Change, most: int) -> str:
+def _change(change: t.Change, most: int, written: Collection[str]) -> str:
     """Word an observed change. Each case is the sentence of one type of statement."""
     match change:
         case t.FaultBegan():
@@ -234,27 +242,27 @@ def _change(change: t.Change, most: int) -> str:
             voter, chosen = (str(name).partition(":")[2] for name in (servers[0], candidate))
             return f"server {voter} votes for {chosen}, which has {votes} of {voters} votes"
         case t.LeaderChanged(names, old, new, epoch):
-            changed = f"{partitions(names, most)}: leader {_succession(old, new)}"
+            changed = f"{partitions(names, most, written)}: leader {_succession(old, new)}"
             if new == NO_LEADER:
                 return f"{changed} (offline)"
             return changed if epoch is None else f"{changed}, epoch {epoch}"
         case t.ReplicaChanged(names, broker, replica_step):
-            return _WORDS[replica_step].format(broker=broker, partitions=partitions(names, most))
+            return _WORDS[replica_step].format(broker=broker, partitions=partitions(names, most, written))
         case t.Reassigned():
-            return f"{partitions(change.subjects, most)}: {_moves(change)}"
+            return f"{partitions(change.subjects, most, written)}: {_moves(change)}"
         case t.CoordinatorChanged(groups, old, new):
             return f"{noun_for(len(groups), 'group')} {some(groups, most)}: coordinator {_succession(old, new)}"
         case t.Truncated(names, broker, records, acknowledged):
             kind = "unacknowledged record" if acknowledged == 0 else "record"
-            return f"broker {broker} truncates {_records_of(plural(records, kind), names, most)}"
+            return f"broker {broker} truncates {_records_of(plural(records, kind), names, most, written)}"
         case t.RecordsGivenUp(given_up):
             return "; ".join(describe_given_up(given_up))
         case t.WritesChanged(names, writes_step):
-            return _inflect(_WORDS[writes_step], names).format(partitions=partitions(names, most))
+            return _inflect(_WORDS[writes_step], names).format(partitions=partitions(names, most, written))
         case t.MemberExpired(members, group, timeout_ms):
             return f"the session of consumer {members[0]} of {group} has expired after {timeout_ms / 1000:g} s"
         case t.OwnerChanged(names, member, group):
-            taken = partitions(names, most) if len(names) <= most else plural(len(names), "partition")
+            taken = partitions(names, most, written) if len(names) <= most else plural(len(names), "partition")
             return f"consumer {member} of {group} takes over {taken}"
 
 
@@ -298,7 +306,8 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
     """Word a measurement. Each case is the sentence of one type of statement."""
     match measurement:
         case t.Rebalanced(groups, ms):
-            return f"group {some(groups, most)} has rebalanced: some partitions had no consumer for {readable_ms(ms)}"
+            held_up = f"the rebalance itself held up some partitions for {readable_ms(ms)}"
+            return f"group {some(groups, most)} has rebalanced: {held_up}"
         case t.SlowWrites(names, longest_ms, lasted_ms):
             # A period that is hardly longer than its longest wait is that wait, and needs no second figure.
             period = f", during the next {readable_ms(lasted_ms)}" if lasted_ms > 1.5 * longest_ms else ""

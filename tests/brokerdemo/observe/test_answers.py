@@ -227,6 +227,51 @@ def test_a_shortened_list_of_outages_begins_with_the_targets_partition_and_the_l
     assert say(out, most=9).startswith("t/0, t/1, t/2, ")
 
 
+def pause_of_all(**producers):
+    """Return a cluster whose partitions idle/0 to idle/4, t/0 and t/1 were all out, with a sample of the producers."""
+    log, keys = Log(), [*(("idle", number) for number in range(5)), ("t", 1)]
+    replicas = [[topic, number, [1, 2, 3]] for topic, number in keys]
+    log.add(-900, "assignment_written", 4, controller_epoch=1, partitions=[], replicas=replicas)
+    for topic, number in keys:
+        log.add(-900, "leader_started", 1, topic=topic, partition=number, leader_epoch=0, isr=[1, 2, 3])
+    log.inject(0, "cut", 1, peers=["clients"], **COUNTED)
+    log.heal(2_000, "f1")
+    log.check(2_100)
+    log.add(2_200, "brokers_sampled", logs=[], groups={}, producers=producers)
+    return log
+
+
+def test_a_shortened_list_of_outages_begins_with_the_partitions_that_a_producer_writes_to():
+    gap = {"fault": "f1", "partition": "t/1", "ms": 2_050}
+    log = pause_of_all(
+        shop={"records_per_s": 0, "errors": {}, "longest_gap": gap, "partitions": ["t/0", "t/1"]},
+        exited={"records_per_s": 0, "errors": {}, "longest_gap": None, "partitions": ["idle/0", "idle/1"]},
+    )
+    assert "record t/0, t/1, idle/0, " in results(log, brief=True)
+    assert "t/0, t/1, idle/0 and 4 more take no writes" in log.text()
+    assert "t/0 and 6 more took no writes" in log.captions()
+    assert say(answers.worst_of({1: [log.report()]})[1][1]).startswith("t/0, t/1, idle/0 and 4 more took no writes")
+
+
+def test_a_gap_names_the_other_partitions_that_kept_the_producer_waiting():
+    log = killed_leader()
+    sample(log, 21_000, shop={"fault": "f1", "partition": "t/0", "ms": 20_500, "others": ["t/2"]})
+    assert "longest gap of shop: 20.5 s, on t/0; over 1 s also on t/2" in results(log)
+    assert "on t/0; over 1 s also on t/2." in log.captions()
+
+
+@pytest.mark.parametrize(("is_ongoing", "faults"), [(True, ["f1"]), (False, ["f1", "f2"])])
+def test_a_gap_names_the_partitions_of_all_overlapping_faults(is_ongoing, faults):
+    log = Log()
+    log.inject(0, "cut", 1, peers=["clients"], **COUNTED)
+    first = {"fault": "f1", "partition": "t/1", "ms": 3_000, "others": ["t/2"], "is_ongoing": is_ongoing}
+    sample(log, 3_000, shop=first)
+    log.inject(3_100, "kill", 4, **COUNTED)
+    sample(log, 9_000, shop={"fault": "f2", "partition": "t/0", "ms": 5_000})
+    [gap] = answers.gaps([log.report(fault) for fault in faults])
+    assert gap.others == ("t/1", "t/2")
+
+
 @pytest.mark.parametrize("time", ["146 ms", "9.40 s"])
 def test_no_line_ends_between_a_number_and_its_unit(time):
     line = Line("", "", f"demo/1, demo/2 took no writes with acks=all for up to {time} so far")

@@ -69,6 +69,13 @@ def test_a_gap_counts_while_it_lasts_unless_the_producer_may_have_exited(report)
     assert gaps == [None, {"fault": "f1", "partition": "t/0", "ms": 4_000, "is_ongoing": True}, None]
 
 
+def test_a_sample_has_the_gaps_that_have_not_ended(report):
+    producers = after_a_failover(report(*STEADY) + report(*STEADY, partition=1))
+    assert producers.sample(t_ns(4_000))["shop"]["ongoing_gaps"] == {"t/0": 4_000}
+    producers.add(report(4_100))
+    assert "ongoing_gaps" not in producers.sample(t_ns(4_100))["shop"]
+
+
 def test_a_producer_that_had_closed_its_connection_does_not_wait(report):
     assert gap_at(4_000, after_a_failover(report(*STEADY), connected=())) is None
 

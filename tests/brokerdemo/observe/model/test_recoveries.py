@@ -484,4 +484,4 @@ def test_stalls_of_consumer_groups_are_reported() -> None:
         {"group": "audit", "protocol": "consumer", "resumed_ms": 900.0, "still_ms": None},
         {"group": "shop", "protocol": "classic", "resumed_ms": 500.0, "still_ms": 2100},
     ]
-    assert report["notes"] == ["group shop has rebalanced: some partitions had no consumer for 2.10 s"]
+    assert report["notes"] == ["group shop has rebalanced: the rebalance itself held up some partitions for 2.10 s"]
