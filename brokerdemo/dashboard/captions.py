@@ -141,7 +141,7 @@ def _has_gap(sample: BrokersSampled, gap: t.ProducerGap) -> bool:
 
 def _is_prober_without_loss(statement: t.Statement) -> bool:
     match statement:
-        case t.FirstAck() | t.RecordsChecked(lost=0, unreadable=0, acks=None):
+        case t.FirstAck() | t.RecordsChecked(lost=0, acks=None):
             return True
     return False
 

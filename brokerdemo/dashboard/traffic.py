@@ -34,7 +34,7 @@ def has_writers(values: Mapping[str, Any]) -> bool:
 def longest_gap(producers: Mapping[str, ProducerSample], fault: str) -> t.ProducerGap | None:
     """Return the longest gap that any producer of a sample has had after this fault, or None."""
     gaps = (
-        t.ProducerGap(name, gap["partition"], gap["ms"], gap.get("is_ongoing", False))
+        t.ProducerGap(name, gap["partition"], gap["ms"], gap.get("is_ongoing", False), tuple(gap.get("others", ())))
         for name, producer in producers.items()
         if (gap := producer["longest_gap"]) and gap["fault"] == fault
     )

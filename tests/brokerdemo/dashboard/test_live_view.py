@@ -4,7 +4,9 @@ import pytest
 
 from brokerdemo.dashboard.live_view import LiveView
 from brokerdemo.dashboard.recording import Recording
+from brokerdemo.dashboard.traffic import longest_gap
 from brokerdemo.durations import readable_ms
+from brokerdemo.observe.statements.wording import say
 from tests.brokerdemo.dashboard.test_headline import status
 from tests.brokerdemo.dashboard.test_sample_values import truncation
 from tests.brokerdemo.observe.recorded import START_MS, Log, t_ns
@@ -147,6 +149,11 @@ def test_an_outage_that_lasts_keeps_growing_without_events():
         assert f"{readable_ms(seconds * 1_000)} so far" in page.view.values["fault f1"]["answers"][1][0]
 
 
+def test_a_gap_that_grows_names_the_other_stalled_partitions():
+    gap = {"fault": "f1", "partition": "t/0", "ms": 2_000, "is_ongoing": True, "others": ["t/1"]}
+    assert "t/1" in say(longest_gap({"shop": {"longest_gap": gap}}, "f1"))
+
+
 def test_a_replay_shows_the_high_watermark_that_waits_for_a_slow_follower():
     log = Log()
     log.inject(0, "slow", 1, peers=[2], delay_ms=3_000)
@@ -177,7 +184,7 @@ def test_a_replay_measures_the_producer_instead_of_the_prober():
     assert "Longest gap of shop: 350 ms, on t/0." in log.captions()
 
 
-@pytest.mark.parametrize("unreadable", [0])
+@pytest.mark.parametrize("unreadable", [0, 2])
 def test_a_replay_leaves_out_the_prober_also_before_a_gap_is_sampled(unreadable):
     log = Log()
     log.add(-5, "brokers_sampled", **sample(-5))
