@@ -34,6 +34,6 @@ async def test_only_a_large_cluster_is_left_alone_while_it_changes(
     nursery.start_soon(checks.run)
     while trio.current_time() < changes_for_s:
         log.emit({"event": "isr_changed", "topic": "t", "partition": log.last_seq, "isr": [2, 3], "leader_epoch": 0})
-        await trio.sleep(0.1)
-    await trio.sleep(10)
+        await trio.sleep(0.1)  # the pace of the changes, on the mock clock
+    await trio.sleep(10)  # on the mock clock, beyond the latest time at which the first read is due
     assert earliest_s <= reader.reads_s[0] <= latest_s
