@@ -21,7 +21,7 @@ from brokerdemo.judge.findings import Findings, records_were
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.suggestion import Advice as Advice
 from brokerdemo.judge.suggestion import for_their_libraries
-from brokerdemo.judge.unsent_records import Downtime, explain_expiry
+from brokerdemo.judge.unsent_records import Downtime, explain_expiry, has_committed_without_waiting
 
 KAFKA_SESSION_TIMEOUT_MS_MIN = 6_000
 KAFKA_TIMESTAMP_AFTER_MS_MAX = 3_600_000
@@ -31,7 +31,9 @@ KAFKA_TIMESTAMP_AFTER_MS_MAX = 3_600_000
 def advise(findings: Findings, history: ProgramHistory, events: Iterable[Event]) -> list[Advice]:
     """Return advice for the findings of one fault. `events` are the cluster's events since the fault began."""
     events = list(events)
-    advice = _on_missing_records(findings, history) or _on_unsent_records(findings, history, events)
+    advice = _on_unsent_records(findings, history, events)
+    if not advice or any(has_committed_without_waiting(one, history) for one in findings.comparisons):
+        advice += _on_missing_records(findings, history)
     advice += _on_duplicates(findings)
     advice += on_repeated_input(findings.activity.read_twice, history)
     wait = findings.activity.longest_wait

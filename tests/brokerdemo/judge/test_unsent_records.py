@@ -30,6 +30,17 @@ class Billing(Clients):
         self.read(1, 2)
         self.commit(2)
 
+    def commit_order_2_while_its_output_waits(self, after_ms):
+        """Send an invoice, which the broker acknowledges only after the outage."""
+        self.read(2, 3)
+        self.write("invoices", *invoices([2]), error=None, stored=True, connection="waiting")
+        request = self._requests
+        self.now_ms += after_ms
+        self.commit(3)
+        self.replace_broker()
+        produced = [{"topic": "invoices", "partition": 0, "error": 0, "offset": 1}]
+        self.ask("Produce", produced=produced, connection="waiting", correlation_id=request)
+
     def replace_broker(self, after_ms=10_000):
         self.now_ms += after_ms
         self.event("registration_ended")
@@ -69,6 +80,23 @@ def test_the_outage_of_an_exploration_gets_that_advice_unless_the_program_has_ex
     )  # fmt: skip
     advice = advise_on_outage(outage)
     assert (advice and advice.setting) == setting
+
+
+def test_a_commit_after_the_timeout_of_a_sent_output_is_not_called_early(billing):
+    billing.kill_broker()
+    billing.drop_order_1()
+    billing.commit_order_2_while_its_output_waits(after_ms=2000)
+    assert billing.findings().at_risk
+    assert billing.settings == ["delivery.timeout.ms"]
+
+
+def test_a_program_that_also_commits_without_waiting_gets_advice_on_both(billing):
+    billing.kill_broker()
+    billing.drop_order_1()
+    billing.commit_order_2_while_its_output_waits(after_ms=5)
+    billing.findings()
+    assert billing.settings == ["delivery.timeout.ms", ""]
+    assert "commit an offset only after" in billing.advice
 
 
 def test_nothing_expires_in_a_fast_failover(billing):
