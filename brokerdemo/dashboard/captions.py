@@ -1,6 +1,6 @@
 """Selects the captions of a replay. The title is a statement, and the detail explains its term."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import zip_longest
 from typing import Final, NamedTuple, TypeAlias
 
@@ -54,9 +54,9 @@ class Caption(NamedTuple):
     stands_s: float
 
 
-def title_of(statement: t.Statement) -> str:
-    """Word a statement as a title, with as many names of partitions as fit."""
-    titles = [sentence(say(statement, most)) for most in (3, 2, 1)]
+def title_of(statement: t.Statement, written: Collection[str] = ()) -> str:
+    """Word a statement as a title, with as many names of partitions as fit. Those that are `written` to come first."""
+    titles = [sentence(say(statement, most, written)) for most in (3, 2, 1)]
     return next((title for title in titles if len(title) <= TITLE_MAX), titles[-1])
 
 
@@ -89,12 +89,13 @@ def captions_of(
     position = {id(event): number for number, event in enumerate(events)}
     captions: dict[int, list[Caption]] = {}
     shown: set[object] = set()
+    written = answers.written_partitions(reports)
     for event, statement in sorted(selected, key=lambda pair: position[id(pair[0])]):
         kind = t.variant_of(statement)
         is_repeated = kind in shown and isinstance(statement, _FREQUENT)
         shown.add(kind)
         label, stands_s = ("", GLANCE_S) if is_repeated else (_LABELS.get(kind, ""), READING_S)
-        title, detail = title_of(statement), _detail(statement, reports)
+        title, detail = title_of(statement, written), _detail(statement, reports)
         if isinstance(statement, t.RecordsGivenUp):  # its list of offsets is too long for a title
             title, detail = "Records are given up.", title
         captions.setdefault(id(event), []).append(Caption(statement, title, detail, label, stands_s))

@@ -81,7 +81,7 @@ def partitions_out(reports: Reports) -> list[t.PartitionsOut]:
     is_slowed = _has_slow_fault(reports)
     total = max((report["users"]["partitions"] for report in reports if "users" in report), default=0)
     led = {name for report in reports for name in report.get("led", ())}
-    written = {name for report in reports if "users" in report for name in report["users"].get("written", ())}
+    written = written_partitions(reports)
     return [
         t.PartitionsOut(
             _important_first(names, led, written), one["ms"], one["is_ongoing"], len(names) == total, is_slowed
@@ -112,6 +112,11 @@ def _similar_outages(outages: Mapping[str, PartitionOutage]) -> list[tuple[Parti
             groups.append((outage, []))
         groups[-1][1].append(name)
     return groups
+
+
+def written_partitions(reports: Reports) -> set[str]:
+    """Return the partitions that users' producers wrote to during these faults."""
+    return {name for report in reports if "users" in report for name in report["users"].get("written", ())}
 
 
 def _important_first(longest_first: list[str], led: set[str], written: set[str]) -> t.Names:

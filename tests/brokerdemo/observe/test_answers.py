@@ -253,6 +253,23 @@ def test_a_shortened_list_of_outages_begins_with_the_partitions_that_a_producer_
     assert say(answers.worst_of({1: [log.report()]})[1][1]).startswith("t/0, t/1, idle/0 and 4 more took no writes")
 
 
+def test_the_caption_of_an_election_names_a_partition_that_a_producer_writes_to_before_idle_ones():
+    log, keys = Log(), [("idle", number) for number in range(5)]
+    replicas = [[topic, number, [1, 2, 3]] for topic, number in keys]
+    log.add(-900, "assignment_written", 4, controller_epoch=1, partitions=[], replicas=replicas)
+    for topic, number in keys:
+        log.add(-900, "leader_started", 1, topic=topic, partition=number, leader_epoch=0, isr=[1, 2, 3])
+    log.inject(0, "kill", 1, **COUNTED)
+    log.lose(10, 1)
+    for topic, number in [*keys, ("t", 0)]:
+        log.add(20, "leader_started", 2, topic=topic, partition=number, leader_epoch=1, isr=[2, 3])
+    log.check(80)
+    gap = {"fault": "f1", "partition": "t/0", "ms": 700}
+    shop = {"records_per_s": 0, "errors": {}, "longest_gap": gap, "partitions": ["t/0"]}
+    log.add(900, "brokers_sampled", logs=[], groups={}, producers={"shop": shop})
+    assert "Broker 2 leads t/0, idle/0" in log.captions()
+
+
 def test_a_gap_names_the_other_partitions_that_kept_the_producer_waiting():
     log = killed_leader()
     sample(log, 21_000, shop={"fault": "f1", "partition": "t/0", "ms": 20_500, "others": ["t/2"]})
