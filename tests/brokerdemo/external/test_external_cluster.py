@@ -7,7 +7,10 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import redirect_stdout
+from io import StringIO
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -47,33 +50,58 @@ def elsewhere(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Contro
             )
 
 
+def as_words(options: dict[str, str]) -> list[str]:
+    return [word for name, value in options.items() for word in (f"--{name}", value)]
+
+
 def run(capsys: pytest.CaptureFixture[str], options: dict[str, str], *words: str) -> tuple[int, dict[str, Any]]:
-    where = [word for name, value in options.items() for word in (f"--{name}", value)]
-    code = main(["scenario", "run", *words, *where, "--json"])
+    code = main(["scenario", "run", *words, *as_words(options), "--json"])
     return code, json.loads(capsys.readouterr().out)
 
 
-def test_scenarios(elsewhere: tuple[ControlClient, dict[str, str]], capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.fixture(scope="module")
+def scenario_run(elsewhere):
+    """Run a scenario once. Return its exit code, its report, and the cluster's status before and after it."""
     client, options = elsewhere
-    leaders = client.call("status")["topics"]
-    code, found = run(capsys, options, "kill_leader_under_load", "--repeat", "1")
-    assert (code, found["status"]) == (0, "passed"), found
-    assert {row["metric"] for row in found["thresholds"]} == {"writable_ms", "acked_lost", "duplicates"}
-    (skipped,) = found["skipped_thresholds"]
-    assert (skipped["expr"], skipped["value"]) == ("min<500", found["metrics"]["first_ack_ms"]["min"])
-    assert f"measured {skipped['value']:.1f}".removesuffix(".0") in (Path(found["directory"]) / "junit.xml").read_text()
-    assert found["environment"]["not_applied"] == ["brokers=5 (it has 3)"]
-    (fault,) = found["runs"][0]["faults"]
+    before = client.call("status")
+    with redirect_stdout(StringIO()) as output:
+        code = main(["scenario", "run", "kill_leader_under_load", "--repeat", "1", *as_words(options), "--json"])
+    return SimpleNamespace(code=code, report=json.loads(output.getvalue()), before=before, after=client.call("status"))
+
+
+def test_a_scenario_passes_on_its_external_thresholds(scenario_run):
+    assert scenario_run.code == 0, scenario_run.report
+    assert scenario_run.report["status"] == "passed"
+    assert {row["metric"] for row in scenario_run.report["thresholds"]} == {"writable_ms", "acked_lost", "duplicates"}
+
+
+def test_a_threshold_for_our_own_timing_is_measured_and_not_judged(scenario_run):
+    (skipped,) = scenario_run.report["skipped_thresholds"]
+    assert skipped["expr"] == "min<500"
+    assert skipped["value"] == scenario_run.report["metrics"]["first_ack_ms"]["min"]
+    junit = Path(scenario_run.report["directory"], "junit.xml").read_text()
+    assert f"measured {skipped['value']:.1f}".removesuffix(".0") in junit
+
+
+def test_the_report_names_the_settings_that_were_not_applied(scenario_run):
+    assert scenario_run.report["environment"]["not_applied"] == ["brokers=5 (it has 3)"]
+
+
+def test_the_report_has_the_recovery_from_the_fault(scenario_run):
+    (fault,) = scenario_run.report["runs"][0]["faults"]
     assert fault["recovered"]
     assert fault["acked"] > 0
     assert fault["stages_ms"]["first_ack"] >= fault["stages_ms"]["serving"] > 0
-    assert "kill_leader_under_load" in (Path(found["directory"]) / "report.html").read_text()
-    left = client.call("status")
-    assert [topic["name"] for topic in left["topics"]] == ["demo"], "a topic that was there stays"
-    assert [[row["leader"] for row in topic["partitions"]] for topic in left["topics"]] == [
-        [row["leader"] for row in topic["partitions"]] for topic in leaders
-    ]
-    assert left["internal_topics"] == [], "the prober's topic does not"
+    assert "kill_leader_under_load" in Path(scenario_run.report["directory"], "report.html").read_text()
+
+
+def test_a_scenario_leaves_the_topics_and_leaders_that_it_found(scenario_run):
+    def leaders(status):
+        return {topic["name"]: [row["leader"] for row in topic["partitions"]] for topic in status["topics"]}
+
+    assert list(leaders(scenario_run.after)) == ["demo"]
+    assert leaders(scenario_run.after) == leaders(scenario_run.before)
+    assert scenario_run.after["internal_topics"] == [], "the prober's topic must be deleted"
 
 
 def test_a_rolling_restart_with_a_controlled_shutdown(elsewhere, capfd):
