@@ -18,6 +18,7 @@ from brokerdemo.judge.findings import records_were
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.outages import Outage, OutageWarning, Reaction, advise_on_outage
 from brokerdemo.judge.reference import Difference
+from brokerdemo.judge.unsent_records import Downtime
 from brokerdemo.kafka.request_faults import INPUT, Action
 from brokerdemo.observe.events import some
 from brokerdemo.observe.visible_text import visible_line
@@ -277,13 +278,16 @@ def _on_reproduction(outcome: Outcome[Run]) -> Lines:
 def advice(outcome: Outcome[Run]) -> list[Advice]:
     """Return the advice on a run's symptoms or, if there is none and it has failed in an outage, on its timeouts."""
     run, kafka, strike = outcome.run, outcome.run.kafka, outcome.run.kafka.history.strike
-    on_symptoms = advise_on_symptoms(kafka.output.findings, kafka.history, outcome.evidence.failures)
-    if on_symptoms or not outcome.evidence.failures or not kafka.outage.is_planned or strike is None:
+    findings, failures = kafka.output.findings, outcome.evidence.failures
+    if not failures or not kafka.outage.is_planned or strike is None:
+        return advise_on_symptoms(findings, kafka.history, failures)
+    # An exit loses the records in the producer's queue without any timeout.
+    downtimes = [] if run.crashes else [Downtime(strike.broker, strike.t_ns, kafka.outage.ended_ns)]
+    if on_symptoms := advise_on_symptoms(findings, kafka.history, failures, downtimes):
         return on_symptoms
     outage = Outage(
         history=kafka.history, broker=strike.broker, began_ns=strike.t_ns, ended_ns=kafka.outage.ended_ns,
         exited_ns=run.crashes[0].t_ns if run.crashes else None, output=run.last_output,
-        comparisons=kafka.output.findings.comparisons,
     )  # fmt: skip
     return list(filter(None, [advise_on_outage(outage)]))
 

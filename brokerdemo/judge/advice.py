@@ -31,9 +31,7 @@ KAFKA_TIMESTAMP_AFTER_MS_MAX = 3_600_000
 def advise(findings: Findings, history: ProgramHistory, events: Iterable[Event]) -> list[Advice]:
     """Return advice for the findings of one fault. `events` are the cluster's events since the fault began."""
     events = list(events)
-    advice = _on_unsent_records(findings, history, events)
-    if not advice or any(has_committed_without_waiting(one, history) for one in findings.comparisons):
-        advice += _on_missing_records(findings, history)
+    advice = _on_losses(findings, history, _downtimes(events))
     advice += _on_duplicates(findings)
     advice += on_repeated_input(findings.activity.read_twice, history)
     wait = findings.activity.longest_wait
@@ -42,16 +40,26 @@ def advise(findings: Findings, history: ProgramHistory, events: Iterable[Event])
     return for_their_libraries(advice, history)
 
 
-def advise_on_symptoms(findings: Findings, history: ProgramHistory, symptoms: Sequence[str]) -> list[Advice]:
+def advise_on_symptoms(
+    findings: Findings, history: ProgramHistory, symptoms: Sequence[str], downtimes: Iterable[Downtime] = ()
+) -> list[Advice]:
     """Return only the advice that explains one of the symptoms of a failed run, as `verdict.py` names them."""
     advice = []
     if "lost" in symptoms:
-        advice += _on_missing_records(findings, history)
+        advice += _on_losses(findings, history, downtimes)
     if "changed" in symptoms:
         advice += _on_wrong_results(findings, history)
     if "twice" in symptoms:
         advice += _on_duplicates(findings)
     return for_their_libraries(advice, history)
+
+
+def _on_losses(findings: Findings, history: ProgramHistory, downtimes: Iterable[Downtime]) -> list[Advice]:
+    """Return advice on lost records. If a timeout explains them, the commits that followed it are not blamed."""
+    advice = _on_unsent_records(findings, history, downtimes)
+    if not advice or any(has_committed_without_waiting(one, history) for one in findings.comparisons):
+        advice += _on_missing_records(findings, history)
+    return advice
 
 
 def _on_missing_records(findings: Findings, history: ProgramHistory) -> list[Advice]:
@@ -69,11 +77,11 @@ def _on_missing_records(findings: Findings, history: ProgramHistory) -> list[Adv
     return advice
 
 
-def _on_unsent_records(findings: Findings, history: ProgramHistory, events: Sequence[Event]) -> list[Advice]:
+def _on_unsent_records(findings: Findings, history: ProgramHistory, downtimes: Iterable[Downtime]) -> list[Advice]:
     """Blame `delivery.timeout.ms` if one outage explains all missing outputs of an expectation."""
     if findings.lost or findings.given_up:
         return []  # these outputs were sent
-    for downtime in _downtimes(events):
+    for downtime in downtimes:
         for comparison in findings.comparisons:
             if why := explain_expiry(comparison, history, downtime):
                 return [Advice("delivery.timeout.ms", why)]

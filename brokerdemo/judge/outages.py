@@ -6,18 +6,16 @@ decides. If none applies, no setting is named.
 """
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S, format_ms
 from brokerdemo.judge.advice_on_writes import TIMEOUT_NS_MIN
-from brokerdemo.judge.expectations import Comparison
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.records import RETRY_NS, SentBatch
 from brokerdemo.judge.suggestion import Advice, for_their_libraries
-from brokerdemo.judge.unsent_records import Downtime, explain_expiry
 from brokerdemo.kafka.request_faults import KAFKA_OUTAGE_MS
 
 _BUFFER_ERROR: Final = re.compile(r"BufferError|_QUEUE_FULL|ErrQueueFull|BufferExhaustedException|ErrMaxBuffered")
@@ -53,8 +51,6 @@ class Outage:
     """When the program exited, or None if it kept running."""
     output: str
     """The end of the program's output."""
-    comparisons: Sequence[Comparison] = ()
-    """The comparisons of the program's commits with its outputs, which name the inputs that it has lost."""
 
 
 def headline(warnings: Iterable[OutageWarning]) -> str:
@@ -138,20 +134,6 @@ def _missed_acknowledgement(batch: SentBatch, exited_ns: int | None) -> bool:
     return exited_ns is not None and batch.acked_ns >= exited_ns
 
 
-def _output_expired_unsent(outage: Outage) -> Advice | None:
-    """Blame `delivery.timeout.ms` if the program kept running, and never sent the outputs of the inputs that it held.
-
-    `unsent_records.py` has the example.
-    """
-    if outage.exited_ns is not None:
-        return None
-    downtime = Downtime(outage.broker, outage.began_ns, outage.ended_ns)
-    for comparison in outage.comparisons:
-        if why := explain_expiry(comparison, outage.history, downtime):
-            return Advice("delivery.timeout.ms", why)
-    return None
-
-
 def _session_timeout_is_shorter(outage: Outage) -> Advice | None:
     """Blame `session.timeout.ms` if the group's coordinator was dead for longer, and the program lasted that long.
 
@@ -171,9 +153,4 @@ def _session_timeout_is_shorter(outage: Outage) -> Advice | None:
     return Advice("session.timeout.ms", f"{why}: raise it, or handle a failed commit and lost partitions")
 
 
-_RULES: Final = (
-    _transaction_timeout_is_shorter,
-    _write_was_abandoned,
-    _output_expired_unsent,
-    _session_timeout_is_shorter,
-)
+_RULES: Final = (_transaction_timeout_is_shorter, _write_was_abandoned, _session_timeout_is_shorter)

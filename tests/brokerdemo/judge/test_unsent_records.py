@@ -2,7 +2,8 @@
 
 import pytest
 
-from brokerdemo.judge.outages import Outage, advise_on_outage
+from brokerdemo.judge.advice import advise_on_symptoms
+from brokerdemo.judge.unsent_records import Downtime
 from tests.brokerdemo.judge.clients import Clients
 from tests.brokerdemo.judge.test_judge import invoices
 
@@ -67,19 +68,13 @@ def test_an_output_that_expired_without_a_leader_blames_the_delivery_timeout(bil
     )
 
 
-@pytest.mark.parametrize(("has_exited", "setting"), [(False, "delivery.timeout.ms"), (True, None)])
-def test_the_outage_of_an_exploration_gets_that_advice_unless_the_program_has_exited(billing, has_exited, setting):
-    billing.now_ms += 1000
+def test_the_failed_run_of_an_exploration_gets_the_same_advice(billing):
     billing.kill_broker()
     billing.drop_order_1()
-    billing.replace_broker()
-    began_ns, ended_ns = (event["t_ns"] for event in billing.events)
-    outage = Outage(
-        history=billing.history, broker=1, began_ns=began_ns, ended_ns=ended_ns, output="",
-        exited_ns=ended_ns if has_exited else None, comparisons=billing.findings().comparisons,
-    )  # fmt: skip
-    advice = advise_on_outage(outage)
-    assert (advice and advice.setting) == setting
+    billing.commit_order_2_while_its_output_waits(after_ms=2000)
+    downtime = Downtime(1, *(event["t_ns"] for event in billing.events))
+    advice = advise_on_symptoms(billing.findings(), billing.history, ["lost"], [downtime])
+    assert [one.setting for one in advice] == ["delivery.timeout.ms"]
 
 
 def test_a_commit_after_the_timeout_of_a_sent_output_is_not_called_early(billing):
