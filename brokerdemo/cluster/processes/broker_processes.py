@@ -258,14 +258,24 @@ class LocalBroker(Process):
 
     def note_loss(self) -> LostBy:
         """Record that a controller has reported this broker as lost, and return what ended its session."""
-        if self.alive and not self.paused and self._previous is not None:
-            previous, self._previous = self._previous, None
-            return previous.lost_by()  # the broker was restarted, so the report is about its previous incarnation
         if self._run is None:
             return "unknown"
-        if not self.alive:
+        if self._previous is not None and not self._may_have_lost_session(self._run):
+            previous, self._previous = self._previous, None
+            return previous.lost_by()  # the broker was restarted, so the report is about its previous incarnation
+        if not self.alive or self._run.shuts_down:
             self._run.loss_reported = True
         return self._run.lost_by()
+
+    def _may_have_lost_session(self, run: _Run) -> bool:
+        """Return True if a loss can be that of the current incarnation, although that of the previous is unreported.
+
+        Example: the controller is killed, which no controller reports. It is restarted, and a minute later cut off.
+        """
+        if not self.alive:
+            return True
+        is_leaving = run.shuts_down or self._brokers.log.model.may_be_silent(self.broker_id)
+        return self.registered_ns is not None and is_leaving
 
     # --- the broker's event channel
 

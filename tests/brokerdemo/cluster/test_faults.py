@@ -36,6 +36,16 @@ def test_without_certificates_the_session_timeout_detects(cluster: Cluster) -> N
     check_stages(fault, 5_000)
 
 
+def test_a_cut_is_not_blamed_on_the_shutdown_before_it(cluster: Cluster) -> None:
+    controller = cluster.call("status")["controller"]["id"]  # no controller reports its own loss
+    cluster.call("restart", targets=[controller])
+    since = cluster.call("status")["last_seq"]
+    cluster.call("cut", targets=[controller], peers=["coordination"])
+    lost = cluster.call("await", event={"event": "broker_lost", "broker": controller}, since=since)["event"]
+    cluster.call("heal")
+    assert lost["by"] == "session_timeout"
+
+
 def test_pause_is_detected_by_timeout_and_the_zombie_is_fenced(cluster: Cluster) -> None:
     (fault,) = cluster.call("pause", targets="controller", wait=True)["faults"]
     paused = fault["target"]
