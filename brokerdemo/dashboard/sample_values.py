@@ -13,7 +13,6 @@
 An offset that was not observed has no value.
 """
 
-import math
 from collections.abc import Iterator, Mapping, Sequence
 from copy import copy
 from itertools import count, product
@@ -189,5 +188,7 @@ def _writes_of(brokers: Sequence[BrokerLogs]) -> Iterator[tuple[str, Values]]:
 def _common_end(log: LogSample, other: LogSample) -> int:
     """Return the offset up to which `other` has the records of `log`. A later leader epoch has other records."""
     (*_, epochs), (_, other_end, _, other_epochs) = log, other
-    last_epoch = epochs[-1][0] if epochs else math.inf
-    return min([other_end, *(start for epoch, start in other_epochs if epoch > last_epoch)])
+    if not epochs or not other_epochs:
+        return other_end
+    last_common_epoch = min(epochs[-1][0], other_epochs[-1][0])
+    return min([other_end, *(start for epoch, start in (*epochs, *other_epochs) if epoch > last_common_epoch)])

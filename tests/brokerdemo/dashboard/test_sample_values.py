@@ -57,6 +57,12 @@ def test_a_member_keeps_its_letter_and_a_new_member_does_not_inherit_one():
         assert "".join(member["letter"] for member in values.values["group g"]["members"]) == letters
 
 
+def test_the_records_of_a_former_leader_are_no_copies_of_those_after_an_unclean_election():
+    values, one = SampleValues(), sample(0, {1: 9, 2: 8})
+    one["logs"][0] |= {"acked": {"t/0": 9}, "partitions": {"t/0": [0, 9, 5, [[0, 0], [1, 5]]]}}
+    assert values.replace(one, t_ns(0))["writes t/0 1"]["only_here"] == 4
+
+
 def test_members_of_two_groups_have_different_letters():
     values, one = SampleValues(), sample(0, {}, ["x"])
     values.replace({**one, "groups": dict.fromkeys(["billing", "mailer"], one["groups"]["g"])}, 0)
