@@ -20,7 +20,7 @@ from brokerdemo.observe.events import some
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import BrokerChange
 from brokerdemo.observe.model.producers import Producers
-from brokerdemo.observe.samples import BrokerLogs, BrokerSample, GroupSample, Sample, Writes
+from brokerdemo.observe.samples import BrokerLogs, BrokerSample, GroupSample, Sample, Writes, is_final
 from brokerdemo.topic_partition import TopicPartition
 
 ANSWER_WITHIN_S: Final = 0.25
@@ -191,7 +191,7 @@ class Sampler:
         sample = _shortened(await self.take(RECORDED_PARTITIONS_MAX))
         self._lost_acks.check_stale_leaders()
         gaps = [gap for producer in sample["producers"].values() if (gap := producer["longest_gap"])]
-        self._has_ongoing_gap = any(gap.get("is_ongoing") for gap in gaps)
+        self._has_ongoing_gap = not all(map(is_final, gaps))
         has_content = gaps or any(logs["partitions"] for logs in sample["logs"])
         content = [{**logs, "t_ns": 0} for logs in sample["logs"]], sample["groups"], sample["producers"]
         if has_content and (even_if_unchanged or content != self._recorded):

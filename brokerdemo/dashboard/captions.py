@@ -127,7 +127,8 @@ def _final_answers(reports: Sequence[FaultReport], events: Sequence[Event]) -> I
     if last["t_ns"] + BURST_NS < final_ns:
         return  # the replay ends with the next fault, and the outage goes on in the replay of that one
     event = next((sample for sample in later if _has_gap(sample, gap)), last)
-    yield from ((event, one) for one in answers.partitions_out(reports)[:1] if not one.is_ongoing)
+    longest = answers.partitions_out(reports)[:1]
+    yield from ((event, one) for one in longest if not one.is_ongoing and not one.is_after_fault)
     if not gap.is_ongoing:
         yield event, gap
     if lost is not None and lost is not t.NoLoss.SO_FAR:

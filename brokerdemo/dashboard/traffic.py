@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from brokerdemo.dashboard.page_state import Values
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.observe.samples import ProducerSample
+from brokerdemo.observe.samples import ProducerSample, is_final
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.conditions import grouped
 
@@ -34,7 +34,7 @@ def has_writers(values: Mapping[str, Any]) -> bool:
 def longest_gap(producers: Mapping[str, ProducerSample], fault: str) -> t.ProducerGap | None:
     """Return the longest gap that any producer of a sample has had after this fault, or None."""
     gaps = (
-        t.ProducerGap(name, gap["partition"], gap["ms"], gap.get("is_ongoing", False), tuple(gap.get("others", ())))
+        t.ProducerGap(name, gap["partition"], gap["ms"], not is_final(gap), tuple(gap.get("others", ())))
         for name, producer in producers.items()
         if (gap := producer["longest_gap"]) and gap["fault"] == fault
     )

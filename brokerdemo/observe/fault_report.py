@@ -131,6 +131,8 @@ class UsersReport(TypedDict):
     """The acknowledged records that are lost."""
     outages: dict[str, PartitionOutage]
     """For each partition that was out: its ongoing outage, or else its longest. Slow writes are no such outage."""
+    outages_after: dict[str, PartitionOutage]
+    """The same for the outages that began after the fault was over, such as those of a rolling restart."""
     gaps: dict[str, Gap]
     """The longest gap of each producer that was writing, by client id."""
     written: NotRequired[list[str]]

@@ -62,8 +62,15 @@ class Gap(TypedDict):
     partition: str
     ms: float
     is_ongoing: NotRequired[bool]
+    may_grow: NotRequired[bool]
+    """True if this gap has ended, but the producer has yet to write again to a partition that was out."""
     others: NotRequired[list[str]]
     """Up to 50 other partitions in which the producer has had a gap of more than a second during this fault."""
+
+
+def is_final(gap: Gap) -> bool:
+    """Return True if a producer's longest gap has ended, and no longer one is to be expected."""
+    return not gap.get("is_ongoing") and not gap.get("may_grow")
 
 
 class ProducerSample(TypedDict):

@@ -211,8 +211,10 @@ class Brokers {
     this.drawProducers([...new Set(topics.flatMap((topic) => writers.get(topic) ?? []))]);
   }
 
-  /** Draw the head of the producers' column. */
-  drawProducers(names) {
+  /** Draw the head of the producers' column. A producer that has stopped is named only if no other is writing. */
+  drawProducers(known) {
+    const writing = known.filter((name) => isWriting(this.values[`producer ${name}`]));
+    const names = writing.length ? writing : known;
     const producers = names.map((name) => this.values[`producer ${name}`]);
     const acks = [...new Set(producers.map((producer) => producer.acks))].filter(Boolean).sort();
     const rates = producers.map((producer) => producer.records_per_s);

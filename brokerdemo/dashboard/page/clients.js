@@ -105,7 +105,7 @@ class Clients {
     this.drawClient(row, name, facts.filter(Boolean).join(", "), values);
     if (!row.gap)
       row.append((row.gap = element("p", { class: "gap" })), (row.errors = element("p", { class: "errors" })));
-    const length = gap && `${duration(gap.ms)}${gap.is_ongoing ? " so far" : ""}`;
+    const length = gap && `${duration(gap.ms)}${gap.is_ongoing || gap.may_grow ? " so far" : ""}`;
     setText(row.gap, gap ? `longest gap after ${faultName(gap.fault)}: ${length} on ${gap.partition}` : "");
     const counts = Object.entries(errors).map(([error, count]) => `${count} × ${error}`);
     setText(row.errors, counts.length ? `errors in total: ${counts.join(", ")}` : "");
@@ -180,6 +180,9 @@ function writersByTopic(values) {
       writers.set(topic, [...(writers.get(topic) ?? []), name]);
   return writers;
 }
+
+/** Return whether a producer gets acknowledgements, or waits for one. */
+const isWriting = (producer) => producer.records_per_s !== 0 || Boolean(producer.longest_gap?.is_ongoing);
 
 /** Return the longest gap that has not ended, in ms, of each partition that has one. */
 function ongoingGaps(producers) {

@@ -43,6 +43,11 @@ class _Pace:
     def is_overdue(self, now_ns: int) -> bool:
         return self.interval_ns is not None and now_ns - self.acked_ns > OVERDUE_INTERVALS * self.interval_ns
 
+    @property
+    def due_ns(self) -> int:
+        """When the next write is expected."""
+        return self.acked_ns + (self.interval_ns or 0)
+
     def add(self, first_ns: int, last_ns: int, batches: int) -> None:
         """Add a report of this many acknowledgements, with the times of the first and the last one."""
         if batches > 1:
@@ -110,8 +115,9 @@ class Producers:
             producer.answered_ns, producer.acks = max(producer.answered_ns, writes["answered_ns"]), writes["acks"]
             producer.records += writes["records"]
             producer.errors.update(writes["errors"])
-            if self._fault is not None and writes["answered_ns"] > self._fault.t0_ns:
+            if producer.may_have_exited and self._fault is not None and writes["answered_ns"] > self._fault.t0_ns:
                 producer.may_have_exited = False
+                producer.paces.clear()  # they were those of an earlier process
             if writes["acks_ns"]:
                 self._add_acks(producer, writes)
 
@@ -119,15 +125,15 @@ class Producers:
         """Measure the gap before a report's first acknowledgement, and the longest gap within the report."""
         partition, (first_ns, last_ns) = writes["partition"], writes["acks_ns"]
         pace = producer.paces.setdefault(partition, _Pace(0))
-        gaps = [self._ended_gap(partition, pace.acked_ns, first_ns, writes["first_age_ns"])]
+        gaps = [self._ended_gap(partition, pace, first_ns, writes["first_age_ns"])]
         if writes["gap_ns"]:
             from_ns, to_ns = writes["gap_ns"]
-            gaps.append(self._ended_gap(partition, from_ns, to_ns, writes["gap_age_ns"]))
+            gaps.append(self._ended_gap(partition, _Pace(from_ns, pace.interval_ns), to_ns, writes["gap_age_ns"]))
         producer.longest_gap = _longest([producer.longest_gap, *gaps])
         producer.stalled |= _stalled(gaps)
         pace.add(first_ns, last_ns, writes["batches"])
 
-    def _ended_gap(self, partition: str, previous_ns: int, acked_ns: int, age_ns: int) -> "Gap | None":
+    def _ended_gap(self, partition: str, before: _Pace, acked_ns: int, age_ns: int) -> "Gap | None":
         """Return the gap between two acknowledgements. `age_ns` is the age of the record that got the second.
 
         The producer has waited since it created that record. Example: it writes to a partition every 6 s, and a
@@ -135,12 +141,15 @@ class Producers:
         """
         if self._fault is None or acked_ns <= self._fault.t0_ns:
             return None
-        waiting_ns, outage = acked_ns - age_ns, self._outage_between(partition, previous_ns, acked_ns)
-        if outage is not None and previous_ns and waiting_ns < outage.ended_ns + RETRIES_WITHIN_NS:
-            waiting_ns = min(waiting_ns, outage.began_ns)  # it may have given up on earlier records meanwhile
-        from_ns = max(previous_ns, waiting_ns)
-        if outage is None and _is_over(self._fault, from_ns):
-            return None  # the wait has nothing to do with the fault
+        waiting_ns, outage = acked_ns - age_ns, self._outage_between(partition, before.acked_ns, acked_ns)
+        if outage is not None and before.is_overdue(waiting_ns) and waiting_ns < outage.ended_ns + RETRIES_WITHIN_NS:
+            # It has given up on earlier records. Example: it writes every 20 ms, but after an outage of 9 s its first
+            # record is only 1 s old.
+            waiting_ns = min(waiting_ns, max(before.due_ns, outage.began_ns))
+        from_ns = max(before.acked_ns, waiting_ns)
+        is_first_since_outage = outage is not None and before.acked_ns != 0
+        if _is_over(self._fault, from_ns) and not is_first_since_outage:
+            return None  # the wait has nothing to do with the fault, such as that of a producer that was started later
         return _gap(self._fault, partition, from_ns, acked_ns)
 
     def _outage_between(self, partition: str, from_ns: int, to_ns: int) -> Interval | None:
@@ -150,27 +159,42 @@ class Producers:
         from_ns = max(from_ns, self._fault.incident[0].t0_ns)
         return outage if outage is not None and outage.began_ns < to_ns and outage.ended_ns > from_ns else None
 
-    def _ongoing_gaps(self, producer: _Producer, now_ns: int) -> Iterator["Gap"]:
-        """Yield the gaps that no acknowledgement has ended yet, where the producer would have written by now."""
+    def _active_paces(self, producer: _Producer, now_ns: int) -> dict[str, _Pace]:
+        """Return the partitions to which a producer was writing regularly before the fault, unless it has exited."""
         fault = self._fault
         if fault is None or producer.may_have_exited or _is_over(fault, now_ns - RETURNS_WITHIN_NS):
+            return {}
+        regular = {name: pace for name, pace in producer.paces.items() if pace.interval_ns is not None}
+        return {name: pace for name, pace in regular.items() if not pace.is_overdue(fault.incident[0].t0_ns - STALL_NS)}
+
+    def _has_yet_to_return(self, producer: _Producer, now_ns: int) -> bool:
+        """Return True if a partition has been out since the producer's last write to it, so a longer gap may follow."""
+        paces = self._active_paces(producer, now_ns)
+        return any(self._outage_between(partition, pace.acked_ns, now_ns) for partition, pace in paces.items())
+
+    def _ongoing_gaps(self, producer: _Producer, now_ns: int) -> Iterator["Gap"]:
+        """Yield the gaps that no acknowledgement has ended yet, where the producer would have written by now."""
+        if (fault := self._fault) is None:
             return
         is_slowed = any(one.is_lasting and slows_records(one.injected) for one in fault.incident)
-        for partition, pace in producer.paces.items():
-            if not pace.is_overdue(now_ns) or pace.is_overdue(fault.incident[0].t0_ns - STALL_NS):
-                continue  # its next write is not due yet, or it had stopped writing before the fault
+        for partition, pace in self._active_paces(producer, now_ns).items():
+            if not pace.is_overdue(now_ns):
+                continue
             if (outage := self._outage_between(partition, pace.acked_ns, now_ns)) is not None:
-                yield {**_gap(fault, partition, max(pace.acked_ns, outage.began_ns), now_ns), "is_ongoing": True}
+                yield {**_gap(fault, partition, max(pace.due_ns, outage.began_ns), now_ns), "is_ongoing": True}
             elif is_slowed and now_ns - pace.acked_ns > STALL_NS:
                 yield {**_gap(fault, partition, pace.acked_ns, now_ns), "is_ongoing": True}
 
     def _sample_of(self, producer: _Producer, now_ns: int) -> "ProducerSample":
         ongoing = {gap["partition"]: gap for gap in self._ongoing_gaps(producer, now_ns)}
         gaps = [gap for gap in (producer.longest_gap, *ongoing.values()) if gap]
+        longest = longest_with_others(gaps, producer.stalled) if gaps else None
+        if longest and not longest.get("is_ongoing") and self._has_yet_to_return(producer, now_ns):
+            longest = {**longest, "may_grow": True}
         sample: ProducerSample = {
             "records_per_s": producer.rate_per_s(now_ns),
             "errors": dict(producer.errors),
-            "longest_gap": longest_with_others(gaps, producer.stalled) if gaps else None,
+            "longest_gap": longest,
             "acks": producer.acks,
             "partitions": _first(producer.paces),
         }

@@ -23,11 +23,13 @@ def users_report(fault: Fault, state: State, outages: Outages, now_ns: int) -> U
     """Return the field `users` of a fault's report."""
     until_ns = _end_of_period(fault)
     lost = [one for t_ns, one in state.losses if fault.t0_ns <= t_ns < until_ns]
+    during, after = _longest_outages(fault, outages, until_ns, now_ns)
     return {
         "partitions": sum(key.topic not in OWN_TOPICS for key in state.partitions),
         "counts_acks": fault.counts_acks,
         "lost": lost if fault.counts_acks else lost + _given_up(fault, lost),
-        "outages": _longest_outages(fault, outages, until_ns, now_ns),
+        "outages": during,
+        "outages_after": after,
         "gaps": {producer: _whole_gap(fault, producer) for producer in sorted(fault.impact.gaps)},
         "written": in_display_order(fault.impact.written),
     }
@@ -62,12 +64,19 @@ def _given_up(fault: Fault, counted: list[Lost]) -> list[Lost]:
     ]
 
 
-def _longest_outages(fault: Fault, outages: Outages, until_ns: float, now_ns: int) -> dict[str, PartitionOutage]:
-    """Return the longest outage of each user partition, or its ongoing one. One that began earlier counts whole."""
+def _longest_outages(
+    fault: Fault, outages: Outages, until_ns: float, now_ns: int
+) -> tuple[dict[str, PartitionOutage], dict[str, PartitionOutage]]:
+    """Return the longest or the ongoing outage of each user partition: during the fault, and after it was over.
+
+    One that began before the fault counts whole. One after it has another cause, such as a rolling restart.
+    """
     recent = takewhile(lambda item: item[1].ended_ns > fault.t0_ns - LATE_NS, reversed(outages.ended))
     intervals = [(key, one, one.ended_ns, False) for key, one in recent if one.ended_ns > fault.t0_ns]
     intervals += [(key, one, max(now_ns, one.ended_ns), True) for key, one in outages.ongoing()]
-    longest: dict[str, PartitionOutage] = {}
+    over_ns = _over_ns(fault)
+    during: dict[str, PartitionOutage] = {}
+    after: dict[str, PartitionOutage] = {}
     for key, interval, ended_ns, is_ongoing in intervals:
         if key.topic in OWN_TOPICS or interval.cause is Cause.STALLED or interval.began_ns >= until_ns:
             continue
@@ -76,9 +85,17 @@ def _longest_outages(fault: Fault, outages: Outages, until_ns: float, now_ns: in
         if is_later_handover and ended_ns - interval.began_ns < BRIEF_NS:
             continue
         ms = round((ended_ns - interval.began_ns) / NS_PER_MS, 3)
+        longest = after if interval.began_ns > over_ns + LATE_NS else during
         if is_ongoing or str(key) not in longest or ms > longest[str(key)]["ms"]:
             longest[str(key)] = {"began_ms": fault.ms(interval.began_ns), "ms": ms, "is_ongoing": is_ongoing}
-    return dict(sorted(longest.items()))
+    return dict(sorted(during.items())), dict(sorted(after.items()))
+
+
+def _over_ns(fault: Fault) -> float:
+    """Return when the fault had ended and clients could write again, or infinity if that is not so yet."""
+    if fault.moments.writable_ns is None or any(one.is_lasting for one in fault.incident):
+        return inf
+    return max(fault.moments.writable_ns, *(one.failover.seen.healed or 0 for one in fault.incident))
 
 
 def _whole_gap(fault: Fault, producer: str) -> Gap:

@@ -13,6 +13,7 @@ from brokerdemo.observe.event_types import Lost
 from brokerdemo.observe.events import in_display_order
 from brokerdemo.observe.fault_report import PartitionOutage
 from brokerdemo.observe.model.producers import longest_with_others
+from brokerdemo.observe.samples import is_final
 from brokerdemo.observe.statements import measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.conditions import grouped
@@ -74,10 +75,20 @@ def total_of(lost: Iterable[Lost]) -> t.RecordsLost:
 
 
 def partitions_out(reports: Reports) -> list[t.PartitionsOut]:
-    """Return the users' partitions that took no writes, in groups of similar outages, the longest first."""
-    groups = _similar_outages(_longest_outages(reports))
-    if not groups and _has_spared_users(reports):
-        return [t.PartitionsOut((), 0.0, is_ongoing=False)]
+    """Return the users' partitions that took no writes, in groups of similar outages, the longest first.
+
+    The outages that began after the faults were over come last.
+    """
+    users = [report["users"] for report in reports if "users" in report]
+    during = _statements_of(_worst_of_each(one["outages"] for one in users), reports)
+    if not during and _has_spared_users(reports):
+        during = [t.PartitionsOut((), 0.0, is_ongoing=False)]
+    after = _statements_of(_worst_of_each(one["outages_after"] for one in users), reports)
+    return [*during, *(one._replace(omits_slow_writes=False, is_after_fault=True) for one in after)]
+
+
+def _statements_of(outages: Mapping[str, PartitionOutage], reports: Reports) -> list[t.PartitionsOut]:
+    """Return a statement for each group of similar outages."""
     is_slowed = _has_slow_fault(reports)
     total = max((report["users"]["partitions"] for report in reports if "users" in report), default=0)
     led = {name for report in reports for name in report.get("led", ())}
@@ -86,17 +97,17 @@ def partitions_out(reports: Reports) -> list[t.PartitionsOut]:
         t.PartitionsOut(
             _important_first(names, led, written), one["ms"], one["is_ongoing"], len(names) == total, is_slowed
         )
-        for one, names in groups
+        for one, names in _similar_outages(outages)
     ]
 
 
-def _longest_outages(reports: Reports) -> dict[str, PartitionOutage]:
-    """Return the worst outage of each partition in any of these reports."""
-    longest: dict[str, PartitionOutage] = {}
-    for users in (report["users"] for report in reports if "users" in report):
-        for name, outage in users["outages"].items():
-            longest[name] = max(longest.get(name, outage), outage, key=_severity)
-    return longest
+def _worst_of_each(of_faults: Iterable[Mapping[str, PartitionOutage]]) -> dict[str, PartitionOutage]:
+    """Return the worst outage of each partition in any of several faults."""
+    worst: dict[str, PartitionOutage] = {}
+    for outages in of_faults:
+        for name, outage in outages.items():
+            worst[name] = max(worst.get(name, outage), outage, key=_severity)
+    return worst
 
 
 def _similar_outages(outages: Mapping[str, PartitionOutage]) -> list[tuple[PartitionOutage, list[str]]]:
@@ -163,8 +174,10 @@ def gaps(reports: Reports) -> list[t.ProducerGap]:
     latest_first = [report["users"]["gaps"] for report in reversed(reports) if "users" in report]
     longest = []
     for producer in set[str]().union(*latest_first):
-        gap = longest_with_others([of_fault[producer] for of_fault in latest_first if producer in of_fault])
-        is_ongoing, others = may_grow or gap.get("is_ongoing", False), tuple(gap.get("others", ()))
+        of_faults = [of_fault[producer] for of_fault in latest_first if producer in of_fault]
+        gap = longest_with_others(of_faults)
+        is_ongoing = may_grow or gap.get("is_ongoing", False) or not is_final(of_faults[0])
+        others = tuple(gap.get("others", ()))
         longest.append(t.ProducerGap(producer, gap["partition"], gap["ms"], is_ongoing, others))
     return sorted(longest, key=lambda gap: (-gap.ms, gap.producer))
 

@@ -194,6 +194,8 @@ class PartitionsOut(NamedTuple):
     """True if there is no other partition of a user."""
     omits_slow_writes: bool = False
     """True if a slow link or disk can have held up writes for longer. The state does not show that."""
+    is_after_fault: bool = False
+    """True if the outages began after the fault was over, so that they have another cause."""
 
 
 class ProducerGap(NamedTuple):

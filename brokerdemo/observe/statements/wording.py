@@ -44,7 +44,7 @@ _WORDS: Final[Mapping[object, str]] = {
     ReplicaStep.DISCARDED: "broker {broker} discards its log of {partitions}",
     ReplicaStep.ELECTED_UNCLEANLY: "unclean election of broker {broker} for {partitions}",
     WritesStep.STOPPED: "{partitions} take[s|] no writes with acks=all",
-    WritesStep.TOO_FEW_IN_SYNC: "{partitions} reject[s|] writes: ISR too small",
+    WritesStep.TOO_FEW_IN_SYNC: "{partitions} reject[s|] writes with acks=all: ISR too small",
     WritesStep.RESUMED: "{partitions} take[s|] writes again",
     WritesStep.ALL_RESUMED: "all partitions take writes",
     Verdict.RECOVERED: "recovered in {time}",
@@ -102,7 +102,7 @@ _VOTE_ORDER: Final = {
 _STATES: Final = {"unregistered": "not registered", "draining": "being drained, and receive[s|] no replicas"}
 _EFFECTS: Final = {
     "offline": "[is|are] offline",
-    "rejecting": "reject[s|] writes",
+    "rejecting": "reject[s|] writes with acks=all",
     "waiting": "take[s|] no writes with acks=all",
 }
 
@@ -316,6 +316,8 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
             lost = f"{_records_of(plural(count, 'acknowledged record'), names, most)} {noun_for(count, 'is', 'are')}"
             written = f" (acks={' and '.join(settings)})" if settings else ""
             return f"{'' if is_exact else 'up to '}{lost} lost{written}"
+        case t.PartitionsOut(is_after_fault=True):
+            return f"after the fault was over, {_partitions_out(measurement, most)}"
         case t.PartitionsOut():
             return _partitions_out(measurement, most)
         case t.ProducerGap(producer, partition, ms, is_ongoing, others):

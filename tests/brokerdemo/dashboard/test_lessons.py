@@ -86,7 +86,8 @@ def test_the_replay_continues_with_the_reassignment(start):
     wait_for(cluster, "partitions_checked", outages=[[]])
     recording = recording_of(cluster)
     replay = recording.replay("f1")
-    outage = ["t/0 rejects writes: ISR too small.", "All partitions take writes."]  # one replica is too few
+    # One replica is too few.
+    outage = ["t/0 rejects writes with acks=all: ISR too small.", "All partitions take writes."]
     assert [title for title in titles_of(replay) if title in outage] == outage
     titles = [title for title in titles_of(replay) if title not in outage]
     assert titles[-7:-2] == [
@@ -163,7 +164,7 @@ def test_the_headline_says_why_clients_cannot_write(start):
     cluster.call("kill", targets=2)
     detail = headline_when(cluster, "1 of 1 partition is not writable with acks=all.")["detail"]
     reason = "fewer replicas than min.insync.replicas=2 are in sync"
-    assert detail.startswith(f"t/0 rejects writes: {reason}")
+    assert detail.startswith(f"t/0 rejects writes with acks=all: {reason}")
     cluster.call("config_set", scope="topic:t", settings={"min.insync.replicas": "1"})
     assert health.problems(cluster.call("status")) == ["broker 2 is dead"]
 

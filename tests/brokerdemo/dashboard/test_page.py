@@ -269,6 +269,12 @@ def test_a_partition_whose_gap_goes_on_has_no_arrow(page: Any, tmp_path: Path) -
     assert "for 900 ms" in cell.inner_text()
 
 
+def test_a_producer_that_has_stopped_does_not_label_the_column_of_one_that_writes(page: Any, tmp_path: Path) -> None:
+    draw_shop(page, tmp_path)
+    send(page, {"producer old": {"records_per_s": 0, "errors": {}, "acks": "all", "partitions": ["t/0", "u/0"]}})
+    assert page.locator("th.producer").inner_text().split() == ["shop", "acks=1", "5", "records/s"]
+
+
 def test_the_line_stays_until_a_replay_begins_unless_the_class_predicts(page: Any, tmp_path: Path) -> None:
     draw_shop(page, tmp_path)
     page.evaluate("scheduler.state = { name: ANNOUNCED }; drawPresent()")

@@ -128,6 +128,22 @@ def test_a_scenario_reports_the_worst_run():
     assert lost.records == 10
 
 
+def test_an_outage_after_the_fault_was_over_is_not_blamed_on_it():
+    log = killed_leader()
+    log.set_isr(50_000, [2])
+    log.set_isr(51_500, [2, 3])
+    assert (
+        "t/0 took no writes with acks=all for 30.0 ms "
+        "after the fault was over, t/0 took no writes with acks=all for 1.50 s"
+    ) in results(log, brief=True)
+
+
+def test_a_gap_that_may_still_be_exceeded_is_not_final():
+    log = killed_leader()
+    sample(log, 900, shop={"fault": "f1", "partition": "t/0", "ms": 700, "may_grow": True})
+    assert "longest gap of shop: 700 ms so far" in results(log)
+
+
 def test_a_group_is_named_with_its_new_coordinator():
     log, offsets = Log(), {"topic": "__consumer_offsets", "partition": 0}
     written = {"controller_epoch": 1, "partitions": [], "replicas": [["__consumer_offsets", 0, [1, 3]]]}

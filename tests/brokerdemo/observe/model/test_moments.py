@@ -34,7 +34,8 @@ def test_new_leaders_that_reject_writes_are_no_recovery() -> None:
     log.fail_over(0, 1, leader=2, isr=[2])
     log.add(40, "replica_moves_scheduled", 4, broker=1, reason="broker_lost", in_ms=8_040)
     log.check(80)
-    assert "t/0 rejects writes: fewer replicas than min.insync.replicas=2 are in sync" in log.text()
+    unwrapped = " ".join(log.text().split())
+    assert "t/0 rejects writes with acks=all: fewer replicas than min.insync.replicas=2 are in sync" in unwrapped
     assert "replicas of broker 1 move to other brokers in 8 s, unless it returns" in log.text()
     assert log.summary("f2")["verdict"]["title"] == "Not recovered yet (overlapping faults: f1, f2)."
     assert "t/0" in of_moments(log.report())["writable_ms"]

@@ -53,7 +53,7 @@ def test_a_gap_spans_two_leaders_although_another_partition_is_written_meanwhile
     producers = after_a_failover(report(-20) + report(-20, partition=1))
     producers.add(report(10, 20, 30, partition=1) + report(700, 710, created_ms=5))
     producers.add(report(60_000, partition=1, client="another") + report(60_000))  # long after the recovery
-    assert gap_at(60_000, producers) == {"fault": "f1", "partition": "t/0", "ms": 700}
+    assert gap_at(60_000, producers) == {"fault": "f1", "partition": "t/0", "ms": 695}
 
 
 def test_a_gap_names_the_other_partitions_that_kept_the_producer_waiting(report):
@@ -96,6 +96,27 @@ def test_the_time_in_which_a_producer_had_nothing_to_write_is_no_gap(before_ms, 
     assert gap_at(2_000, producers) is None
     producers.add(report(3_000, created_ms=2_995))
     assert gap_at(3_000, producers)["ms"] == 5
+
+
+def test_a_rare_writer_waits_from_its_write_and_not_from_the_fault(report):
+    producers = after_a_failover(report(-7_980, -3_980))
+    producers.add(report(520, created_ms=20))
+    assert gap_at(520, producers)["ms"] == 500
+
+
+def test_a_gap_is_not_final_while_the_producer_has_yet_to_write_to_a_partition_that_was_out(report):
+    producers = after_a_failover(report(-7_000, -3_000))
+    producers.add(report(25, partition=1, created_ms=5))
+    assert gap_at(500, producers) == {"fault": "f1", "partition": "t/1", "ms": 20, "may_grow": True}
+    producers.add(report(1_005, created_ms=1_000))
+    assert gap_at(1_005, producers) == {"fault": "f1", "partition": "t/1", "ms": 20}
+
+
+@pytest.mark.parametrize("before_ms", [(), STEADY])
+def test_a_producer_that_is_started_after_the_recovery_has_no_gap(before_ms, report):
+    producers = after_a_failover(report(*before_ms), connected=())
+    producers.add(report(52_500, created_ms=52_000))
+    assert gap_at(53_000, producers) is None
 
 
 def test_a_gap_that_an_earlier_fault_has_begun_counts_whole(report):
