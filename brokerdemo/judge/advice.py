@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.judge.advice_on_commits import (
+    has_waited_before_commits,
     on_late_or_missing_outputs,
     on_late_outputs,
     on_repeated_input,
@@ -21,7 +22,7 @@ from brokerdemo.judge.findings import Findings, records_were
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.suggestion import Advice as Advice
 from brokerdemo.judge.suggestion import for_their_libraries
-from brokerdemo.judge.unsent_records import Downtime, explain_expiry, has_committed_without_waiting
+from brokerdemo.judge.unsent_records import Downtime, explain_expiry
 
 KAFKA_SESSION_TIMEOUT_MS_MIN = 6_000
 KAFKA_TIMESTAMP_AFTER_MS_MAX = 3_600_000
@@ -31,7 +32,7 @@ KAFKA_TIMESTAMP_AFTER_MS_MAX = 3_600_000
 def advise(findings: Findings, history: ProgramHistory, events: Iterable[Event]) -> list[Advice]:
     """Return advice for the findings of one fault. `events` are the cluster's events since the fault began."""
     events = list(events)
-    advice = _on_losses(findings, history, _downtimes(events))
+    advice = _on_missing_records(findings, history, _downtimes(events))
     advice += _on_duplicates(findings)
     advice += on_repeated_input(findings.activity.read_twice, history)
     wait = findings.activity.longest_wait
@@ -46,7 +47,7 @@ def advise_on_symptoms(
     """Return only the advice that explains one of the symptoms of a failed run, as `verdict.py` names them."""
     advice = []
     if "lost" in symptoms:
-        advice += _on_losses(findings, history, downtimes)
+        advice += _on_missing_records(findings, history, downtimes)
     if "changed" in symptoms:
         advice += _on_wrong_results(findings, history)
     if "twice" in symptoms:
@@ -54,22 +55,13 @@ def advise_on_symptoms(
     return for_their_libraries(advice, history)
 
 
-def _on_losses(findings: Findings, history: ProgramHistory, downtimes: Iterable[Downtime]) -> list[Advice]:
-    """Return advice on lost records. If a timeout explains them, the commits that followed it are not blamed."""
-    advice = _on_unsent_records(findings, history, downtimes)
-    if not advice or any(has_committed_without_waiting(one, history) for one in findings.comparisons):
-        advice += _on_missing_records(findings, history)
-    return advice
-
-
-def _on_missing_records(findings: Findings, history: ProgramHistory) -> list[Advice]:
+def _on_missing_records(findings: Findings, history: ProgramHistory, downtimes: Iterable[Downtime]) -> list[Advice]:
     """Return advice on lost writes and skipped input, and then on the commits that those do not explain."""
-    advice = [
-        *on_lost_batches(findings.lost, history),
-        *on_abandoned_batches(findings.given_up, history),
-        *on_skipped_input(findings, history),
-    ]
+    given_up = [*on_abandoned_batches(findings.given_up, history), *_on_unsent_records(findings, history, downtimes)]
+    advice = [*on_lost_batches(findings.lost, history), *given_up, *on_skipped_input(findings, history)]
     for comparison in findings.comparisons:
+        if given_up and has_waited_before_commits(comparison, history):
+            continue  # the producer has given those outputs up too, and the broker acknowledged them all the same
         # An output that was lost with acks=1 also leaves a commit without an output. That commit is not to blame.
         on_commits = on_late_outputs if advice else on_late_or_missing_outputs
         if cause := on_commits(comparison, history):

@@ -12,6 +12,7 @@ from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reads import Group
 from brokerdemo.judge.records import AT_ONCE_NS, SentBatch
 from brokerdemo.judge.suggestion import Advice
+from brokerdemo.judge.unsent_records import QUEUED_NS_MIN
 from brokerdemo.topic_partition import PartitionKey
 
 AUTO_COMMIT_S = 5.0
@@ -103,6 +104,19 @@ def on_late_or_missing_outputs(comparison: Comparison, history: ProgramHistory) 
 def on_late_outputs(comparison: Comparison, history: ProgramHistory) -> Advice | None:
     """Return advice on early commits if the missing outputs already have a known cause, such as `acks=1`."""
     return _on_commits_of(comparison.at_risk, comparison, history)
+
+
+def has_waited_before_commits(comparison: Comparison, history: ProgramHistory) -> bool:
+    """Return whether each early commit came so long after its output that the output may have timed out.
+
+    Example: a service flushes before each commit. An output waits for a dead follower until `delivery.timeout.ms` ends
+    the flush after 2 s. The broker acknowledges it after the commit, when the follower has left the ISR.
+    """
+    for violation in comparison.at_risk:
+        batch = violation.output.batch if violation.output else None
+        if batch is None or violation.committed_ns - history.wanted_ns(batch) < QUEUED_NS_MIN:
+            return False
+    return True
 
 
 def _on_commits_of(violations: list[Violation], comparison: Comparison, history: ProgramHistory) -> Advice | None:

@@ -55,19 +55,6 @@ def explain_expiry(comparison: Comparison, history: ProgramHistory, downtime: Do
     )
 
 
-def has_committed_without_waiting(comparison: Comparison, history: ProgramHistory) -> bool:
-    """Return whether an input was committed before its output could have timed out, which is a bug of its own.
-
-    Example of the opposite: a service flushes before each commit. Its output waits for a dead follower until
-    `delivery.timeout.ms` ends the flush. The broker acknowledges it after the commit, but the timeout is to blame.
-    """
-    for violation in comparison.at_risk:
-        batch = violation.output.batch if violation.output else None
-        if batch is None or violation.committed_ns - history.wanted_ns(batch) < QUEUED_NS_MIN:
-            return True
-    return False
-
-
 def _first_fetched_ns(record: TopicRecord, history: ProgramHistory) -> int | None:
     """Return when a Fetch response first contained a record, or None if none has."""
     for entry in history.requests:

@@ -85,6 +85,19 @@ def test_a_commit_after_the_timeout_of_a_sent_output_is_not_called_early(billing
     assert billing.settings == ["delivery.timeout.ms"]
 
 
+def test_nor_is_it_if_another_output_was_sent_and_given_up(billing):
+    billing.kill_broker()
+    billing.read(1, 2)
+    billing.write("invoices", *invoices([1]), error=None)
+    billing.now_ms += 2000
+    billing.commit(2)
+    billing.commit_order_2_while_its_output_waits(after_ms=2000)
+    findings = billing.findings()
+    assert findings.given_up
+    assert findings.at_risk
+    assert "commit an offset only after" not in billing.advice
+
+
 def test_a_program_that_also_commits_without_waiting_gets_advice_on_both(billing):
     billing.kill_broker()
     billing.drop_order_1()
