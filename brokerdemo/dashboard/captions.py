@@ -74,7 +74,7 @@ def captions_of(
     """
     assert events[0]["event"] == "fault_injected", "a replay begins with its fault"
     changes = [one for one in observed_in(history, state) if one.evidence["t_ns"] >= reports[0]["t_ns"]]
-    selected = [
+    selected: list[_Captioned] = [
         (events[0], opening(reports)),
         *_of_changes(reports, changes, state),
         *_timers(events, state),

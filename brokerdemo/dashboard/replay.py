@@ -53,6 +53,13 @@ class Frame(NamedTuple):
     caption: Caption | None = None
 
 
+class _Sampled(NamedTuple):
+    """A condition of the cluster, and the sample that shows it."""
+
+    event: Event
+    condition: t.Statement
+
+
 def frames_of(
     faults: Sequence[Fault],
     reports: Sequence[FaultReport],
@@ -65,7 +72,8 @@ def frames_of(
     page, outages, had_writers = PageState(state), Outages(state), has_writers(sampled.values)
     history: list[Entry] = []
     frames: list[Frame] = []
-    traffic, sampled_conditions = Traffic(), list[tuple[Event, t.Statement]]()
+    traffic = Traffic()
+    sampled_conditions: list[_Sampled] = []
     # First apply the events to copies of the state and the sample, and note what each changes on the page.
     for t_ns, event in ordered:
         is_expiring = any(broker.silence for broker in state.brokers.values())
@@ -78,7 +86,7 @@ def frames_of(
         frames.append(Frame(t_ns, event, changes, is_expiring))
         if event["event"] == "brokers_sampled":
             traffic.observe(page.values | sampled.values, t_ns)
-            sampled_conditions += [(event, condition) for condition in traffic.conditions]
+            sampled_conditions += [_Sampled(event, condition) for condition in traffic.conditions]
     # Then add the captions. An event gets a frame for each, and none if it neither has one nor changes anything.
     captions = captions_of(reports, [event for _, event in ordered], history, state, had_writers)
     for event_id, caption in _key_moments(sampled_conditions).items():
@@ -90,13 +98,13 @@ def frames_of(
             yield frame
 
 
-def _key_moments(conditions: Sequence[tuple[Event, t.Statement]]) -> dict[int, Caption]:
+def _key_moments(conditions: Sequence[_Sampled]) -> dict[int, Caption]:
     """Return a caption for each kind of key moment, by the `id` of the sample that shows it best. A sample gets one."""
     captions: dict[int, Caption] = {}
     for kind, label in _KEY_MOMENTS.items():
-        if candidates := [pair for pair in conditions if t.variant_of(pair[1]) == kind]:
+        if candidates := [one for one in conditions if t.variant_of(one.condition) == kind]:
             # That is the last sample with the most records, such as the one before a slow follower leaves the ISR.
-            event, condition = max(reversed(candidates), key=lambda pair: getattr(pair[1], "records", 0))
+            event, condition = max(reversed(candidates), key=lambda one: getattr(one.condition, "records", 0))
             caption = Caption(condition, title_of(condition), explain(condition), label, READING_S)
             captions.setdefault(id(event), caption)
     return captions
@@ -153,10 +161,10 @@ def _in_order(events: Iterable[Event], faults: Sequence[Fault]) -> Iterator[tupl
     known = list(events)
     ids = {fault.id for fault in faults}
     serving_ns = max(fault.failover.stages.serving or 0 for fault in faults)
-    checked_ns = min((e["t_ns"] for e in known if e["event"] == "records_checked" and e.get("fault") in ids), default=0)
-    moved_ns = min((e["t_ns"] for e in known if e["event"] == "assignment_planned" and e["moves"]), default=0)
+    checks_ns = [one["t_ns"] for one in known if one["event"] == "records_checked" and one.get("fault") in ids]
+    moves_ns = [one["t_ns"] for one in known if one["event"] == "assignment_planned" and one["moves"]]
     # The delay is shown once the failover is over and checked, or with the moves. Without moves, it keeps its time.
-    delay_ns = min(max(serving_ns, checked_ns), moved_ns)
+    delay_ns = min(max(serving_ns, min(checks_ns, default=0)), min(moves_ns, default=0))
     acted, followed_ns = _first_acted_ns(known), _first_followed_ns(known)
 
     def happened_ns(event: Event) -> int:

@@ -23,13 +23,18 @@ class Occurrence(NamedTuple):
 Entry: TypeAlias = Change | OutageChange | Stall | Occurrence
 
 
+def evidence_of(entry: Entry) -> Event:
+    """Return an entry's event. mypy needs seconds for each `entry.evidence`, because both types are large unions."""
+    return entry.evidence
+
+
 def time_of(entry: Entry) -> int:
     """Return the time of an entry's event."""
-    evidence: Event = entry.evidence  # indexing the union of all event types is slow in mypy, so it is done only here
-    return evidence["t_ns"]
+    return evidence_of(entry)["t_ns"]
 
 
 def entries_of(event: Event, changes: Sequence[Change], outages: Sequence[OutageChange | Stall]) -> list[Entry]:
     """Return what an event adds to the history, given what it has changed in the state and in the outages."""
-    occurrences = [Occurrence(event)] if event["event"] in _OCCURRENCES else []
+    name: str = event["event"]
+    occurrences = [Occurrence(event)] if name in _OCCURRENCES else []
     return [*occurrences, *changes, *outages]

@@ -13,7 +13,7 @@ from brokerdemo.observe.events import is_internal, partition_of
 from brokerdemo.observe.model import entities
 from brokerdemo.observe.model.entities import BrokerChange, ControllerChange, PartitionChange, Process, ServerChange
 from brokerdemo.observe.model.failover import vacant_ns
-from brokerdemo.observe.model.history import Entry, Occurrence, time_of
+from brokerdemo.observe.model.history import Entry, Occurrence, evidence_of, time_of
 from brokerdemo.observe.model.outages import BRIEF_NS, Cause, OutageChange, Stall
 from brokerdemo.observe.model.state import TOPIC_CONFIGS, State
 from brokerdemo.observe.statements import types as t
@@ -240,14 +240,14 @@ def _dated(history: Sequence[Entry], state: State) -> Iterator[Observed]:
                 # Several processes report a deletion, and the report that arrives first need not be the earliest. A
                 # much earlier report is about an earlier registration.
                 t_ns = min([t_ns, *(seen_ns for seen_ns in missed_ns[_owner(entry)] if t_ns - seen_ns < BURST_NS)])
-            yield Observed(t_ns, statement, entry.evidence)
+            yield Observed(t_ns, statement, evidence_of(entry))
 
 
 def _times_missed(history: Sequence[Entry]) -> defaultdict[int | None, list[int]]:
     """Return for each broker the times at which some process saw that one of its ephemeral znodes was gone."""
     missed_ns = defaultdict[int | None, list[int]](list)
     for entry in history:
-        event = entry.evidence
+        event = evidence_of(entry)
         if event["event"] == "broker_lost" or event["event"] == "registration_ended":
             missed_ns[event["broker"]].append(event["t_ns"])
         elif event["event"] == "controller_elected" and isinstance(entry, ControllerChange) and entry.before:
