@@ -9,7 +9,6 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.judge.advice_on_commits import (
-    has_waited_before_commits,
     on_late_or_missing_outputs,
     on_late_outputs,
     on_repeated_input,
@@ -57,11 +56,13 @@ def advise_on_symptoms(
 
 def _on_missing_records(findings: Findings, history: ProgramHistory, downtimes: Iterable[Downtime]) -> list[Advice]:
     """Return advice on lost writes and skipped input, and then on the commits that those do not explain."""
-    given_up = [*on_abandoned_batches(findings.given_up, history), *_on_unsent_records(findings, history, downtimes)]
-    advice = [*on_lost_batches(findings.lost, history), *given_up, *on_skipped_input(findings, history)]
+    advice = [
+        *on_lost_batches(findings.lost, history),
+        *on_abandoned_batches(findings.given_up, history),
+        *_on_unsent_records(findings, history, downtimes),
+        *on_skipped_input(findings, history),
+    ]
     for comparison in findings.comparisons:
-        if given_up and has_waited_before_commits(comparison, history):
-            continue  # the producer has given those outputs up too, and the broker acknowledged them all the same
         # An output that was lost with acks=1 also leaves a commit without an output. That commit is not to blame.
         on_commits = on_late_outputs if advice else on_late_or_missing_outputs
         if cause := on_commits(comparison, history):

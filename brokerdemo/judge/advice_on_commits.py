@@ -12,12 +12,13 @@ from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reads import Group
 from brokerdemo.judge.records import AT_ONCE_NS, SentBatch
 from brokerdemo.judge.suggestion import Advice
-from brokerdemo.judge.unsent_records import QUEUED_NS_MIN
 from brokerdemo.topic_partition import PartitionKey
 
 AUTO_COMMIT_S = 5.0
 """The default auto-commit interval of most clients. Any other interval may be the program's own timer."""
 AUTO_COMMIT_JITTER_S = 0.2
+TIMED_OUT_NS_MIN = NS_PER_S
+"""A commit this long after an unacknowledged write may follow a timeout of that write."""
 CAUSED_WITHIN_NS = NS_PER_S // 2
 """A commit is attributed to a shutdown or a rebalance if the consumer leaves or rejoins its group within this time.
 
@@ -106,19 +107,6 @@ def on_late_outputs(comparison: Comparison, history: ProgramHistory) -> Advice |
     return _on_commits_of(comparison.at_risk, comparison, history)
 
 
-def has_waited_before_commits(comparison: Comparison, history: ProgramHistory) -> bool:
-    """Return whether each early commit came so long after its output that the output may have timed out.
-
-    Example: a service flushes before each commit. An output waits for a dead follower until `delivery.timeout.ms` ends
-    the flush after 2 s. The broker acknowledges it after the commit, when the follower has left the ISR.
-    """
-    for violation in comparison.at_risk:
-        batch = violation.output.batch if violation.output else None
-        if batch is None or violation.committed_ns - history.wanted_ns(batch) < QUEUED_NS_MIN:
-            return False
-    return True
-
-
 def _on_commits_of(violations: list[Violation], comparison: Comparison, history: ProgramHistory) -> Advice | None:
     """Name the occasion that all early commits share, or else quote one commit that came before its output."""
     group = comparison.group
@@ -195,6 +183,9 @@ def _on_early_commit(violation: Violation, output: SentBatch, group: Group) -> A
     if _commits_automatically(group):
         why = f"the group commits every {AUTO_COMMIT_S:.0f} s, whatever the producer has delivered"
         return Advice("enable.auto.commit=false", f"{why}; {evidence}")
+    # Example: a service flushes before each commit, but a write waits for a dead follower until the flush gives up.
+    if (waited_ns := committed_ns - sent_ns) >= TIMED_OUT_NS_MIN:
+        evidence += f", after a wait of {waited_ns / NS_PER_S:.1f} s, as when delivery.timeout.ms or a flush() runs out"
     return Advice("", f"{evidence}: commit an offset only after the producer has reported its output as delivered")
 
 
