@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from itertools import chain
 from typing import Final, NamedTuple
 
 from brokerdemo import znodes
@@ -17,7 +18,7 @@ from brokerdemo.observe.statements.conditions import grouped
 from brokerdemo.observe.statements.types import ProcessStep, ReplicaStep, WritesStep
 
 ONE_PLAN_NS: Final = 2 * NS_PER_S
-"""Reassignments that begin within this time of each other may share a row."""
+"""Reassignments that begin and end within this time of each other may share a row."""
 REGISTERS_WITHIN_NS: Final = 2 * NS_PER_S
 """A registration within this time of the broker's start is routine."""
 
@@ -147,7 +148,7 @@ def _reassignments(moves: Sequence[_Move]) -> Iterator[Observed]:
     Example: "replicas move from broker 2 to brokers 1,3,4,5". If a broker both lost and gained replicas, that sentence
     would name it on both sides. Only moves with the same old and new replicas then share a statement.
     """
-    for plan in _plans(moves):
+    for plan in chain.from_iterable(map(_split_by_end, _plans(moves))):
         left = {broker for move in plan for broker in move.old if broker not in move.new}
         is_one_way = left.isdisjoint(broker for move in plan for broker in move.new if broker not in move.old)
         rows = [plan] if is_one_way else [same for _, same in grouped(((one.old, one.new), one) for one in plan)]
@@ -166,3 +167,16 @@ def _plans(moves: Sequence[_Move]) -> list[tuple[_Move, ...]]:
             plans.append({})
         plans[-1][move.partition], previous_ns = move, move.began_ns
     return [tuple(plan.values()) for plan in plans]
+
+
+def _split_by_end(plan: Sequence[_Move]) -> list[tuple[_Move, ...]]:
+    """Group the moves of a plan that ended together, because a row has the time of its last move.
+
+    Example: demo/0 moves within 200 ms, but demo/2 waits 12 s for a broker that is cut off. These are two rows.
+    """
+    parts: list[list[_Move]] = []
+    for move in sorted(plan, key=_end_ns):
+        if not parts or _end_ns(move) - _end_ns(parts[-1][-1]) > ONE_PLAN_NS:
+            parts.append([])
+        parts[-1].append(move)
+    return [tuple(sorted(part, key=lambda move: move.began_ns)) for part in parts]

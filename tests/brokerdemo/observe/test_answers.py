@@ -167,6 +167,20 @@ def test_a_reassignment_is_one_row():
     assert "broker 4 joins the ISR of t/0" in log.text(verbose=True)
 
 
+def test_moves_that_begin_together_share_no_row_if_one_ends_much_later():
+    def assign_both(ms, first, second):
+        replicas = [["t", 0, first], ["t", 1, second]]
+        log.add(ms, "assignment_written", 4, controller_epoch=1, partitions=["t/0", "t/1"], replicas=replicas)
+
+    log = killed_leader()
+    assign_both(5_000, [1, 2, 3], [1, 2, 3])
+    assign_both(10_000, [4, 2, 3, 1], [4, 2, 3, 1])
+    assign_both(10_200, [4, 2, 3], [4, 2, 3, 1])
+    assign_both(22_000, [4, 2, 3], [4, 2, 3])
+    assert "+10.2 s      t/0: replicas 1,2,3 -> 4,2,3" in log.text()
+    assert "+22.0 s      t/1: replicas 1,2,3 -> 4,2,3" in log.text()
+
+
 def test_a_failover_during_a_reassignment_is_listed():
     log = Log()
     assign(log, -1_000, [4, 2, 3, 1])
