@@ -629,7 +629,10 @@ def _(condition, seen):
 
 @checks(t.AwaitingAck)
 def _(condition, seen):
-    return seen.may_be_stalled(condition.subjects)
+    # A killed follower holds writes up for as long as it is registered, which only the witness's own gaps show.
+    gaps = (gap for name in seen.own(condition.subjects) for gap in seen.sequence.witness.gaps(name, LATE_S))
+    has_waited = any(began <= seen.ended and seen.began <= ended for began, ended in gaps)
+    return has_waited or seen.may_be_stalled(condition.subjects)
 
 
 @checks(t.Copying)
