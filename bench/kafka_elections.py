@@ -15,6 +15,7 @@ from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 from bench import kafka_peer
 from bench.cluster_scale import answer_to
 from bench.failover import TOPIC
+from bench.load import cpu_s
 from brokerdemo.kafka.api.list_offsets import LIST_OFFSETS, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
 from brokerdemo.kafka.client_connection import ClientConnection
 
@@ -24,6 +25,8 @@ EARLIEST = -2
 PARTITIONS_PER_CREATION = 2000
 TIMEOUT_S = 600
 POLL_S = 0.05
+IDLE_FOR_S = 10
+IDLE_CORES_MAX = 1.0
 
 
 def leaders_after_kill_ms(brokers: int, partitions: int) -> float:
@@ -31,7 +34,7 @@ def leaders_after_kill_ms(brokers: int, partitions: int) -> float:
     with kafka_peer.with_kraft(separate_controller=True, count=brokers, jvm=kafka_peer.JVM) as kafka:
         admin = AdminClient({"bootstrap.servers": kafka.bootstrap, "log_level": 0})
         addresses = {id_: (one.host, one.port) for id_, one in admin.list_topics(timeout=TIMEOUT_S).brokers.items()}
-        replicas = _create_topic(admin, addresses, partitions)
+        replicas = _create_topic(kafka, admin, addresses, partitions)
         kafka.nodes[VICTIM].kill()
         began_s = time.perf_counter()
         _unregister(next(address for broker, address in addresses.items() if broker != VICTIM))
@@ -40,7 +43,7 @@ def leaders_after_kill_ms(brokers: int, partitions: int) -> float:
 
 
 def _create_topic(
-    admin: AdminClient, addresses: Mapping[int, tuple[str, int]], partitions: int
+    kafka: kafka_peer.Kafka, admin: AdminClient, addresses: Mapping[int, tuple[str, int]], partitions: int
 ) -> dict[int, list[int]]:
     """Create the topic in steps, because Kafka limits each request. Return its replicas once all are in sync."""
     first, *later = [*range(PARTITIONS_PER_CREATION, partitions, PARTITIONS_PER_CREATION), partitions]
@@ -50,11 +53,22 @@ def _create_topic(
     while True:
         listed = admin.list_topics(TOPIC, timeout=TIMEOUT_S).topics[TOPIC].partitions
         _wait_until_led(addresses, {number: one.leader for number, one in listed.items()})
-        time.sleep(min(40, partitions / 250))  # a follower that lags stays in the ISR for 30 s
+        _wait_until_idle([node.pid for node in kafka.nodes.values()])
         listed = admin.list_topics(TOPIC, timeout=TIMEOUT_S).topics[TOPIC].partitions
         is_settled = all(one.leader == one.replicas[0] and len(one.isrs) == 3 for one in listed.values())
         if len(listed) == partitions and is_settled:
             return {number: one.replicas for number, one in listed.items()}
+
+
+def _wait_until_idle(pids: list[int]) -> None:
+    """Wait until Kafka uses little CPU time. A follower is in the ISR of an empty partition before it has its log."""
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while time.monotonic() < deadline_s:
+        before_s = sum(map(cpu_s, pids))
+        time.sleep(IDLE_FOR_S)
+        if sum(map(cpu_s, pids)) - before_s < IDLE_CORES_MAX * IDLE_FOR_S:
+            return
+    raise TimeoutError(f"Kafka is still busy {TIMEOUT_S} s after the topic was created")
 
 
 def _unregister(address: tuple[str, int]) -> None:
