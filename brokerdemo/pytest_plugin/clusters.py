@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
+from types import EllipsisType
 from typing import TYPE_CHECKING, Any, cast
 
 import pytest
@@ -81,7 +82,7 @@ class Clusters:
         n: int = 5,
         session_timeout: str | None = None,
         topics: Mapping[str, tuple[int, int]] | None = None,
-        certificates: bool | None = None,
+        certificates: bool | EllipsisType = ...,
         seed: int = 42,
         tls: bool = False,
         sasl: str = "",
@@ -132,9 +133,9 @@ class Clusters:
         if n == 0 and not more.get("broker_ids"):
             raise ValueError("0 brokers cannot be started; the `zookeeper` fixture has an ensemble without brokers")
         described = options_of({
-            "n": n, "session_timeout": session_timeout, "topics": topics, "certificates": certificates, "seed": seed,
-            "tls": tls, "sasl": sasl, "host": host, "advertise": advertise, "kafka_version": kafka_version,
-            "like_kafka": like_kafka, **more,
+            "n": n, "session_timeout": session_timeout, "topics": topics, "seed": seed, "tls": tls, "sasl": sasl,
+            "host": host, "advertise": advertise, "kafka_version": kafka_version, "like_kafka": like_kafka,
+            **({} if certificates is ... else {"certificates": certificates}), **more,
         })  # fmt: skip
         options = replace(described, name=name, certifies=True, load_per_s=0)  # each test starts the load anew
         with ExitStack() as stack:

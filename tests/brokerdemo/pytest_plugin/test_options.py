@@ -23,6 +23,7 @@ from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
         ("session_timeout", "7s", "session_timeout_ms", 7000),
         ("topics", {"t": (2, 1)}, "topics", (TopicSpec(name="t", partitions=2, rf=1),)),
         ("certificates", False, "certificates", False),
+        ("certificates", None, "certificates", False),
         ("seed", 7, "seed", 7),
         ("tls", True, "tls", True),
         ("sasl", "me:secret", "sasl", "me:secret"),
@@ -41,13 +42,25 @@ from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 def test_a_marker_argument_configures_the_cluster(
     argument: str, value: Any, option: str, expected: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    assert getattr(options_for({argument: value}, monkeypatch), option) == expected
+
+
+@pytest.mark.usefixtures("project")
+def test_without_arguments_a_cluster_has_the_defaults_of_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    options = options_for({}, monkeypatch)
+    assert options == UpOptions(name=options.name, base_port=0, seed=42, load_per_s=0, certifies=True)
+
+
+def options_for(arguments: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> UpOptions:
+    """Return the options with which the cluster for these arguments of the marker would be started."""
+
     def stop(options: UpOptions) -> None:
         raise InterruptedError(options)
 
     monkeypatch.setattr(fresh_cluster, "fresh_cluster", stop)
     with pytest.raises(InterruptedError) as stopped:
-        Clusters().get(**{argument: value})
-    assert getattr(stopped.value.args[0], option) == expected
+        Clusters().get(**arguments)
+    return stopped.value.args[0]
 
 
 @pytest.fixture
