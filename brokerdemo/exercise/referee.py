@@ -175,7 +175,9 @@ class Programs:
         self._trial.report(f"{name} {text}")
 
     def stop(self) -> None:
-        for process in self._processes.values():
+        """Kill all processes. Nothing that they still report affects the verdict."""
+        while self._processes:
+            _name, process = self._processes.popitem()
             process.kill()
 
     # --- waiting

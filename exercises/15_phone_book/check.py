@@ -112,4 +112,5 @@ async def check(trial: Any) -> dict[str, Any]:
         await open_shop("5")
         programs.proxy.release("customer")
         await assert_called("5")
+        programs.stop()  # the shops unregister next, and a program need not cope with an empty phone book
     return {"calls": street.total, "failed": street.failed}
