@@ -61,7 +61,10 @@ def _create_topic(
 
 
 def _wait_until_idle(pids: list[int]) -> None:
-    """Wait until Kafka uses little CPU time. A follower is in the ISR of an empty partition before it has its log."""
+    """Wait until Kafka uses little CPU time, as a sign that all followers have created their logs.
+
+    The ISR does not show that, because a follower is in the ISR of an empty partition from the start.
+    """
     deadline_s = time.monotonic() + TIMEOUT_S
     while time.monotonic() < deadline_s:
         before_s = sum(map(cpu_s, pids))

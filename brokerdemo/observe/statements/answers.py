@@ -88,7 +88,7 @@ def partitions_out(reports: Reports) -> list[t.PartitionsOut]:
 
 
 def _statements_of(outages: Mapping[str, PartitionOutage], reports: Reports) -> list[t.PartitionsOut]:
-    """Return a statement for each group of similar outages."""
+    """Return one statement for each group of partitions whose outages have a similar length."""
     is_slowed = _has_slow_fault(reports)
     total = max((report["users"]["partitions"] for report in reports if "users" in report), default=0)
     led = {name for report in reports for name in report.get("led", ())}
@@ -131,7 +131,7 @@ def written_partitions(reports: Reports) -> set[str]:
 
 
 def _important_first(longest_first: list[str], led: set[str], written: set[str]) -> t.Names:
-    """Order partitions for a shortened list. Those that are `written` to precede all idle ones.
+    """Order partitions for a sentence that names only the first few. Those in `written` precede all idle ones.
 
     Apart from that, the list begins with one that a fault's target `led`, and with the longest outage.
     Example: of t/0 to t/9, the target led t/8 and t/9, and t/7 was out longest. The order is t/8, t/7, t/9, t/0, ...

@@ -206,7 +206,7 @@ class ProducerGap(NamedTuple):
     ms: float
     is_ongoing: bool
     others: Names = ()
-    """Its other partitions with a gap of more than a second."""
+    """The other partitions for which this producer has waited more than a second."""
 
 
 class OutageLasted(NamedTuple):
