@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import socket
 import subprocess
 import sys
 import time
@@ -18,6 +19,9 @@ from brokerdemo.errors import ClusterError
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.control.selected_request import RequestFault
 from brokerdemo.harness.observation.topic_reader import committed_offsets, committed_records
+from brokerdemo.kafka import record_batch
+from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
+from brokerdemo.kafka.client_connection import ClientConnection
 from brokerdemo.kafka.request_faults import Point, Rule
 from brokerdemo.scenario import NotStruck
 
@@ -194,6 +198,24 @@ def test_a_held_request_takes_effect_when_it_is_released_and_before_its_successo
         held.release()
         assert client.flush(PATIENCE_S) == 0
     assert stored(brokers, topic) == [b"other", b"a", b"b"]
+
+
+def test_a_held_request_is_lost_if_the_broker_learns_of_the_close_and_the_release_at_once(brokers):
+    topic = brokers.topic("orders", partitions=1)
+    leader = brokers.leader(topic, 0)
+    listed = AdminClient({"bootstrap.servers": brokers.bootstrap}).list_topics(timeout=PATIENCE_S).brokers[leader]
+    batch = record_batch.build([record_batch.Record(value=b"held")])
+    data = TopicProduceData(name=topic, partition_data=[PartitionProduceData(index=0, records=memoryview(batch))])
+    request = ClientConnection("gone").request(PRODUCE, ProduceRequest(acks=1, timeout_ms=1000, topic_data=[data]), 11)
+    with brokers.on("Produce").hold(after=False) as held:
+        client = socket.create_connection((listed.host, listed.port))
+        client.sendall(request)
+        brokers.struck(held)
+        with brokers.paused(leader), client:
+            client.sendall(request)  # the broker must read this before it can read the end of the stream
+            held.release()
+    assert send(producer(brokers), topic, b"later") == [None]
+    assert stored(brokers, topic) == [b"later"]
 
 
 def test_a_late_request_takes_effect_after_its_client_has_given_up(brokers):

@@ -9,6 +9,7 @@ Kafka counterpart: KafkaChannel, RequestChannel.
 """
 
 import fcntl
+import select
 import socket
 import traceback
 from collections import deque
@@ -44,6 +45,8 @@ SENDFILE_BYTES_MAX = 1 << 20
 BROKER_FDS_FROM = 512
 # Tells the kernel that more bytes of the same response follow (Linux).
 _MORE = getattr(socket, "MSG_MORE", 0)
+# The poll event for a connection that the client has closed. Only Linux has a separate one.
+_CLOSED_BY_CLIENT = getattr(select, "POLLRDHUP", select.POLLHUP)
 
 
 class PendingResponse:
@@ -220,6 +223,15 @@ class Connection:
     def release_requests(self) -> None:
         held, self._held = self._held, None
         self._serve(held or [])
+
+    @property
+    def is_client_gone(self) -> bool:
+        """True if the connection has ended. Unlike `is_open`, this does not wait until `run` has read to the end."""
+        if not self.is_open:
+            return True
+        poll = select.poll()
+        poll.register(self._socket, _CLOSED_BY_CLIENT)
+        return bool(poll.poll(0))
 
     @property
     def is_idle(self) -> bool:

@@ -239,9 +239,10 @@ class _Strike:
 
     def _when_released(self, callback: Callable[[], None]) -> None:
         """Call back once the fault holds nothing. A request that is still held when its connection closes is lost."""
-        if not self.pending.connection.is_open:
+        is_held = self.armed.tally.holds  # read first, so that a close before the release is always seen
+        if self.pending.connection.is_client_gone:
             return
-        if self.armed.tally.holds:
+        if is_held:
             self._after(RELEASE_POLL_MS, partial(self._when_released, callback))
         else:
             callback()
