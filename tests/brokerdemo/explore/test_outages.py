@@ -19,7 +19,7 @@ from brokerdemo.explore.run_states import Step
 from brokerdemo.judge.verdict import Evidence
 from brokerdemo.kafka.request_faults import Point
 from brokerdemo.pytest_plugin.explored_run import default_points
-from tests.brokerdemo.explore.test_run import Service, faulty, healthy
+from tests.brokerdemo.explore.test_run import FIRST, Service, faulty, healthy
 
 OUTAGE, DEATH = "Produce#1:before:kill_broker=10s", "Produce#1:after:kill_broker"
 FETCH_OUTAGE = "Fetch#2:before:kill_broker=10s"
@@ -81,7 +81,8 @@ def test_input_that_the_program_refuses_after_the_death_is_noticed(feed_needs_pr
     assert [refusal.output for refusal in refusals_in_outage(service.run)] == refusals
 
 
-def test_outputs_that_expire_unsent_in_an_outage_get_advice_on_the_delivery_timeout():
+@pytest.mark.parametrize(("has_exited", "settings"), [(False, ["delivery.timeout.ms"]), (True, [])])
+def test_outputs_that_are_not_sent_in_an_outage_have_expired_unless_the_program_has_exited(has_exited, settings):
     service = Service(healthy(), FETCH_OUTAGE)
     service.join()
     service.bill(0)
@@ -91,13 +92,16 @@ def test_outputs_that_expire_unsent_in_an_outage_get_advice_on_the_delivery_time
     service.feed_next()
     service.bill(6, skip=range(12))
     service.now_ms += 10_000
+    if has_exited:
+        service.exit(1)
+        service.run.started(FIRST, service.now_ns)
     service.run.kafka.outage.ended_ns = service.now_ns
     service.now_ms += 100
     service.feed_next()
     service.work(11)
-    assert service.failures() == ["lost"]
+    assert "lost" in service.failures()
     outcome = Results().outcome(service.run.point, evidence_of(service.run, is_compared=True), service.run, "")
-    assert [one.setting for one in advice(outcome)] == ["delivery.timeout.ms"]
+    assert [one.setting for one in advice(outcome)] == settings
 
 
 def test_a_warning_is_in_the_verdicts_line_also_after_a_resumption():
