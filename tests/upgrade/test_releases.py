@@ -121,9 +121,21 @@ def project_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path
             shutil.copytree(ROOT / package, project / package)
         for further_answers in [*project.glob("exercises/*/wrong"), *project.glob("exercises/*/right")]:
             shutil.rmtree(further_answers)  # they take minutes, and use the same names as the start and the solution
+        stop_customer_before_clean_up(project / "exercises/15_phone_book/check.py")
         return project
 
     return project_of
+
+
+def stop_customer_before_clean_up(check: Path) -> None:
+    """Add the line that the released checks of exercise 15 lack.
+
+    They unregister their shops while the program still runs. On a busy machine it can see an empty phone book and
+    crash, also with the release's own packages.
+    """
+    before, result, after = check.read_text().rpartition('    return {"calls": street.total')
+    assert result
+    check.write_text(f"{before}        programs.stop()\n{result}{after}")
 
 
 def python(project: Path, *words: str) -> subprocess.CompletedProcess[str]:
