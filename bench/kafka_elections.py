@@ -26,7 +26,8 @@ PARTITIONS_PER_CREATION = 2000
 TIMEOUT_S = 600
 POLL_S = 0.05
 IDLE_FOR_S = 10
-IDLE_CORES_MAX = 1.0
+IDLE_CORES_MAX = 1.5
+"""With 10,000 partitions, the followers' empty fetches alone take about 1.1 cores."""
 
 
 def leaders_after_kill_ms(brokers: int, partitions: int) -> float:
