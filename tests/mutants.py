@@ -9,6 +9,7 @@ import ast
 import gc
 import hashlib
 import importlib
+import inspect
 import os
 import re
 import signal
@@ -26,7 +27,7 @@ from libcst.metadata import MetadataWrapper, PositionProvider
 from mutmut.mutation.mutators import mutation_operators
 
 EXPLORE_TESTS = ["baseline", "causes", "controls", "moments", "outcomes", "points", "process_faults", "run", "states"]
-EXPLORE_TESTS += ["long_waits", "shapes", "transcripts", "waits", "zookeeper*"]
+EXPLORE_TESTS += ["long_waits", "not_tried", "outages", "shapes", "timed_commit", "transcripts", "waits", "zookeeper*"]
 TESTS = ["tests/brokerdemo/judge", "tests/brokerdemo/certify/test_outcome.py"]
 TESTS += [file for name in EXPLORE_TESTS for file in sorted(glob(f"tests/brokerdemo/explore/test_{name}.py"))]
 OPTIONS = ["-xq", "--noconftest", "--assert=plain", "--tb=no", "--capture=no", "--timeout=0", "-pno:logging"]
@@ -65,7 +66,9 @@ def passes(test, *arguments):
 
 
 def without_cluster(items):
-    return [item for item in items if "explore" not in item.fixturenames]
+    """Leave out the tests that run `explore`, write files or are asynchronous."""
+    synchronous = (item for item in items if not inspect.iscoroutinefunction(item.function))
+    return [item for item in synchronous if not {"explore", "tmp_path"}.intersection(item.fixturenames)]
 
 
 def location(code):
@@ -84,6 +87,9 @@ class Mutants:
         self.covering = {str(path.resolve()): defaultdict(set) for path in paths}
         self.running = RawValue("i")
         """The index of the current test, shared with the forked process."""
+
+    def pytest_addoption(self, parser):
+        parser.addini("brokers_like_kafka", "set in pyproject.toml for our own plugin, which is not loaded")
 
     def pytest_runtestloop(self, session):
         assert not session.testsfailed, "the tests cannot be collected"

@@ -25,8 +25,8 @@ OUTAGE, DEATH = "Produce#1:before:kill_broker=10s", "Produce#1:after:kill_broker
 FETCH_OUTAGE = "Fetch#2:before:kill_broker=10s"
 
 
-@pytest.fixture(autouse=True)
-def _project(tmp_path, monkeypatch):
+@pytest.fixture
+def project(tmp_path, monkeypatch):
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
     monkeypatch.chdir(tmp_path)
 
@@ -104,7 +104,7 @@ def test_outputs_that_are_not_sent_in_an_outage_have_expired_unless_the_program_
     assert [one.setting for one in advice(outcome)] == settings
 
 
-def test_a_warning_is_in_the_verdicts_line_also_after_a_resumption():
+def test_a_warning_is_in_the_verdicts_line_also_after_a_resumption(project):
     service = faulty(OUTAGE)
     service.write("invoices", "invoice 100001", error=None)
     service.now_ms += 5000
@@ -156,7 +156,7 @@ LIKE_KAFKA = ["--like-kafka", "--session-timeout", "4s", "--set", "group.initial
         pytest.param("ignores", ["--at", OUTAGE], 10, "failed", marks=pytest.mark.long),
     ],
 )
-def test_a_short_delivery_timeout_is_named(style, options, code, status):
+def test_a_short_delivery_timeout_is_named(style, options, code, status, project):
     Path("relay.py").write_text(RELAY)
     done = subprocess.run(
         [sys.executable, "-m", "brokerdemo", "explore", f"{sys.executable} relay.py {{bootstrap}} {style}", "--json",
