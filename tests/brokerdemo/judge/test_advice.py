@@ -493,6 +493,17 @@ def test_a_record_that_never_reached_the_new_leader_is_explained_too(clients, wa
     assert [one.setting for one in found] == settings
 
 
+@pytest.mark.parametrize(
+    ("symptoms", "settings"),
+    [(["twice"], ["enable.idempotence=true"]), (["lost", "changed", "twice"], ["acks=all", "enable.idempotence=true"])],
+)
+def test_each_symptom_of_a_failed_run_gets_its_advice(clients, symptoms, settings):
+    clients.write("audit", "a", acks=1, stored=False)
+    for error in (None, 0):
+        clients.write("invoices", "a", made_ms=1, error=error, stored=True)
+    assert [one.setting for one in advise_on_symptoms(clients.findings(), clients.history, symptoms)] == settings
+
+
 # --- what Apache Kafka would reject
 
 
@@ -500,6 +511,15 @@ def test_a_record_that_never_reached_the_new_leader_is_explained_too(clients, wa
 def test_a_session_timeout_must_be_six_seconds_at_least(clients, timeout_ms, warnings):
     clients.join(session_timeout_ms=timeout_ms)
     assert len(portability_warnings(clients.history)) == warnings
+
+
+def test_a_repeated_nonce_and_a_misspelled_value_are_named(clients):
+    clients.ask("SaslAuthenticate", repeats_nonce=True)
+    clients.ask("CreateTopics", misspelled=[("compression.type", "GZIP", "gzip")])
+    assert list(map(str, portability_warnings(clients.history))) == [
+        "the client app repeats its nonce in SCRAM, which Apache Kafka 4 rejects; use librdkafka 2.6.1 or later",
+        "compression.type: Apache Kafka rejects the value GZIP; write gzip",
+    ]
 
 
 @pytest.mark.parametrize(("ahead_ms", "warnings"), [(3_600_000, 0), (3_600_001, 1)])

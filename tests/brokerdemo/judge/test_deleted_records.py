@@ -89,6 +89,28 @@ def test_an_expired_marker_or_aborted_record_is_not_lost(clients):
     assert offsets(clients.findings().gone) == [4]
 
 
+def test_each_range_of_skipped_records_is_lost(clients):
+    clients.feed(103, 104, 105, 106)
+    clients.read(4, 5)
+    clients.read(6, 7)
+    clients.commit(7)
+    assert offsets(clients.findings().gone) == [3, 5]
+
+
+@pytest.mark.parametrize(("expired", "lost"), [(1, []), (2, [1, 2])])
+def test_one_expired_offset_from_before_the_history_may_have_been_a_marker(expired, lost):
+    clients = Clients()
+    clients.join()
+    clients.read(0, 1)
+    clients.commit(1)
+    clients.log_starts["orders"] = 1 + expired
+    clients.feed(110)
+    reset(clients, 1)
+    clients.read(1 + expired, 2 + expired)
+    clients.commit(2 + expired)
+    assert offsets(clients.findings().gone) == lost
+
+
 @pytest.mark.parametrize(("is_written_in_history", "lost"), [(True, [0, 1]), (False, [])])
 def test_a_first_fetch_out_of_range_loses_only_what_was_written_since_the_history_began(is_written_in_history, lost):
     clients = Clients()

@@ -52,6 +52,13 @@ def test_each_kind_of_loss_has_a_line_that_names_up_to_three_records(billing):
     assert billing.findings().lines() == []
 
 
+@pytest.mark.parametrize("how", [{"acks": 1, "stored": False}, FAILS])
+def test_a_loss_is_found_after_an_earlier_one_has_been_reported(clients, how):
+    for value in "ab":
+        clients.write("invoices", value, **how)
+        assert len(clients.findings().gone) == 1
+
+
 def test_the_json_lists_ten_records_and_the_longest_wait(clients):
     assert clients.findings().as_json()["longest_wait_ms"] == 0
     assert clients.findings().as_json()["still_waits"] is False
@@ -461,6 +468,13 @@ def test_a_dropped_batch_with_acks_0_is_no_loss_if_its_input_is_processed_again(
     billing.write("invoices", *invoices([0]), acks=acks, stored=False)
     billing.write("invoices", *invoices(range(not is_redone, 10)))
     assert len(billing.findings().lost) == lost
+
+
+def test_a_harmless_batch_with_acks_0_does_not_hide_a_later_loss(billing):
+    billing.judge = Judge(billing.history, references=[])
+    billing.write("audit", "a", acks=0, stored=False)
+    billing.write("audit", "b", acks=1, stored=False)
+    assert [batch.acks for batch in billing.findings().lost] == [1]
 
 
 def test_missing_records_are_listed_by_offset_whether_or_not_they_have_a_key():
