@@ -2,7 +2,7 @@
 
 import pytest
 
-from brokerdemo.judge.libraries import Library
+from brokerdemo.judge.libraries import Client, Library
 
 SARAMA_IDEMPOTENCE = "Producer.Idempotent = true, Producer.RequiredAcks = WaitForAll and Net.MaxOpenRequests = 1"
 SETTINGS = f"""
@@ -18,6 +18,7 @@ enable.auto.commit=false   | Consumer.Offsets.AutoCommit.Enable   | DisableAutoC
 auto.offset.reset=earliest | Consumer.Offsets.Initial             | ConsumeResetOffset          | fromBeginning: true
 auto.commit.interval.ms    | Consumer.Offsets.AutoCommit.Interval | AutoCommitInterval          | autoCommitInterval
 session.timeout.ms         | Consumer.Group.Session.Timeout       | SessionTimeout              | sessionTimeout
+buffer.memory              | ChannelBufferSize                    | MaxBufferedRecords          |
 transaction.timeout.ms     | Producer.Transaction.Timeout         | TransactionTimeout          | transactionTimeout
 
 Java                     | librdkafka                         | aiokafka            | kafka-python
@@ -40,3 +41,20 @@ def test_advice_names_each_setting_as_the_library_does(table):
 
 def test_the_version_of_a_library_may_be_unknown():
     assert Library("sarama").version < (0, 1)
+
+
+@pytest.mark.parametrize(
+    ("software", "request_", "would"),
+    [
+        ("apache-kafka-java 4.0.0", ("EndTxn", 4), True),
+        ("apache-kafka-java 4.0.0", ("EndTxn", 5), False),
+        ("apache-kafka-java 4.0.0", ("Produce", 9), False),
+        ("apache-kafka-java 3.9.1", ("EndTxn", 4), False),
+        ("kgo 1.19.0", ("EndTxn", 4), True),
+        ("kgo 1.18.1", ("EndTxn", 4), False),
+        ("kgo unknown", ("EndTxn", 4), True),
+        ("librdkafka 2.12.0", ("EndTxn", 1), False),
+    ],
+)
+def test_a_recent_library_that_has_used_version_1_of_transactions_would_use_version_2(software, request_, would):
+    assert Client(software=software, request_versions={request_}).would_use_transactions_v2 is would

@@ -7,12 +7,16 @@ from brokerdemo.judge.outages import Outage, OutageWarning, Reaction, advise_on_
 from tests.brokerdemo.judge.clients import Clients
 
 
-def setting(clients, began_ns, exits_after_s, output="", broker=1):
+def advice_on(clients, began_ns, exits_after_s, output="", broker=1):
     outage = Outage(
         history=clients.history, broker=broker, began_ns=began_ns, ended_ns=began_ns + 10 * NS_PER_S,
         exited_ns=exits_after_s and began_ns + round(exits_after_s * NS_PER_S), output=output,
     )  # fmt: skip
-    advice = advise_on_outage(outage)
+    return advise_on_outage(outage)
+
+
+def setting(*arguments, **options):
+    advice = advice_on(*arguments, **options)
     return advice and advice.setting
 
 
@@ -65,7 +69,39 @@ def test_a_session_timeout_is_blamed_if_it_ran_out_without_a_coordinator(
     assert setting(clients, clients.now_ns + 1, exits_after_s, broker=dead_broker) == blamed
 
 
+@pytest.mark.parametrize(("timeout_ms", "blamed"), [(12_500, "session.timeout.ms"), (13_500, None)])
+def test_a_session_may_have_begun_one_heartbeat_before_the_outage(timeout_ms, blamed):
+    clients = Clients()
+    clients.ask("JoinGroup", group="billing", session_timeout_ms=timeout_ms)
+    assert setting(clients, clients.now_ns + 1, None) == blamed
+
+
+@pytest.mark.parametrize(
+    ("request_", "exits_after_s", "output", "evidence"),
+    [
+        ({}, 5, "", "it exited when a write to invoices/0 had waited for 5.0 s"),
+        ({}, None, "", "a write to invoices/0 was given up during the outage"),
+        ({}, 5, "BufferError", "the producer's buffer was full (BufferError)"),
+        ({"api": "InitProducerId", "transactional_id": "t", "transaction_timeout_ms": 5000}, 5, "", "out after 5 s"),
+        ({"api": "JoinGroup", "group": "billing", "session_timeout_ms": 6000}, 11, "", "than its session of 6 s"),
+    ],
+)
+def test_the_advice_states_its_evidence(request_, exits_after_s, output, evidence):
+    clients = Clients()
+    clients.now_ms = 60_000
+    if request_:
+        clients.ask(**request_)
+    else:
+        clients.write("invoices", 1, error=None)
+    assert evidence in advice_on(clients, clients.now_ns + 1, exits_after_s, output).why
+
+
 def test_the_headline_names_each_reaction_and_setting_once():
     warnings = [OutageWarning(Reaction.EXITS, 10_000, "delivery.timeout.ms"), OutageWarning(Reaction.STALLS, 10_000)]
     expected = "it exits or stalls if a failover takes 10s, as on Apache Kafka; check delivery.timeout.ms"
     assert headline(warnings * 2) == expected
+
+
+def test_the_headline_names_several_settings():
+    warnings = [OutageWarning(Reaction.EXITS, 4000, name) for name in ("retries", "session.timeout.ms")]
+    assert headline(warnings) == "it exits if a failover takes 4s; check retries and session.timeout.ms"
