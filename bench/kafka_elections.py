@@ -27,7 +27,7 @@ TIMEOUT_S = 600
 POLL_S = 0.05
 IDLE_FOR_S = 10
 IDLE_CORES_MAX = 1.5
-"""With 10,000 partitions, the followers' empty fetches alone take about 1.1 cores."""
+"""Kafka counts as idle if it uses fewer cores. With 10,000 partitions and no clients, it uses about 1.1."""
 
 
 def leaders_after_kill_ms(brokers: int, partitions: int) -> float:

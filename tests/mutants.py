@@ -66,7 +66,7 @@ def passes(test, *arguments):
 
 
 def without_cluster(items):
-    """Leave out the tests that run `explore`, write files or are asynchronous."""
+    """Return the tests that this runner can execute: synchronous ones that need no cluster and no `tmp_path`."""
     synchronous = (item for item in items if not inspect.iscoroutinefunction(item.function))
     return [item for item in synchronous if not {"explore", "tmp_path"}.intersection(item.fixturenames)]
 

@@ -282,7 +282,7 @@ def advice(outcome: Outcome[Run]) -> list[Advice]:
     if not failures or not kafka.outage.is_planned or strike is None:
         return advise_on_symptoms(findings, kafka.history, failures)
     # An exit loses the records in the producer's queue without any timeout. With several instances, the history does
-    # not show it.
+    # not record the exit, so it is checked here.
     downtimes = [] if run.crashes else [Downtime(strike.broker, strike.t_ns, kafka.outage.ended_ns)]
     if on_symptoms := advise_on_symptoms(findings, kafka.history, failures, downtimes):
         return on_symptoms

@@ -128,10 +128,10 @@ def project_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path
 
 
 def stop_customer_before_clean_up(check: Path) -> None:
-    """Add the line that the released checks of exercise 15 lack.
+    """Patch a released check of exercise 15, so that it stops the student's program before it cleans up.
 
-    They unregister their shops while the program still runs. On a busy machine it can see an empty phone book and
-    crash, also with the release's own packages.
+    As released, the check unregisters its shops while the program still runs. On a busy machine, the program can then
+    find no shop and crash, also with the release's own packages.
     """
     before, result, after = check.read_text().rpartition('    return {"calls": street.total')
     assert result

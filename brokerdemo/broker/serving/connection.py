@@ -226,7 +226,7 @@ class Connection:
 
     @property
     def is_client_gone(self) -> bool:
-        """True if the connection has ended. Unlike `is_open`, this does not wait until `run` has read to the end."""
+        """True if either side has closed the connection. It polls the socket, because `is_open` learns of it later."""
         if not self.is_open:
             return True
         poll = select.poll()

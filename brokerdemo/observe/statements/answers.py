@@ -131,9 +131,10 @@ def written_partitions(reports: Reports) -> set[str]:
 
 
 def _important_first(longest_first: list[str], led: set[str], written: set[str]) -> t.Names:
-    """Order partitions for a sentence that names only the first few. Those in `written` precede all idle ones.
+    """Order partitions by their importance to the user, because a report names only the first few.
 
-    Apart from that, the list begins with one that a fault's target `led`, and with the longest outage.
+    Partitions that a client has `written` to come before idle ones. Apart from that, the list begins with one that the
+    failed broker has `led`, and then the one with the longest outage.
     Example: of t/0 to t/9, the target led t/8 and t/9, and t/7 was out longest. The order is t/8, t/7, t/9, t/0, ...
     """
     names = in_display_order(longest_first)

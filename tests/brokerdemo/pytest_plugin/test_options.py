@@ -52,7 +52,7 @@ def test_without_arguments_a_cluster_has_the_defaults_of_up(monkeypatch: pytest.
 
 
 def options_for(arguments: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> UpOptions:
-    """Return the options with which the cluster for these arguments of the marker would be started."""
+    """Return the cluster options that `@pytest.mark.brokers(**arguments)` results in, without starting a cluster."""
 
     def stop(options: UpOptions) -> None:
         raise InterruptedError(options)
