@@ -10,6 +10,7 @@ from brokerdemo.judge.reads import Member
 from brokerdemo.judge.records import AT_ONCE_NS
 from brokerdemo.judge.suggestion import Advice
 from brokerdemo.kafka.request_log_entry import LogEntry
+from brokerdemo.plurals import plural
 
 SILENCE_NS = NS_PER_S
 """Delays shorter than this, such as in finding a new leader, are too small to give advice about."""
@@ -184,14 +185,15 @@ def _kept_stale_metadata(failover: _Failover, requests: Sequence[LogEntry]) -> A
 
     Example: a write gets NOT_LEADER_OR_FOLLOWER. The client sends Metadata after 3.95 s, and succeeds 50 ms later.
     """
-    if failover.delay_ns <= SILENCE_NS:
-        return None
     during = failover.requests_during(requests)
     rejected = [entry for entry in during if any(one.error for one in entry.produced)]
-    has_asked_earlier = any(one.api == "Metadata" and one.t_ns <= failover.end_ns - AT_ONCE_NS for one in during)
-    if not rejected or has_asked_earlier:
+    # Example: a client takes 3 s to reconnect to the old leader. It is rejected there, and asks for metadata at once.
+    if not rejected or failover.end_ns - rejected[0].t_ns <= SILENCE_NS:
         return None
-    return Advice("metadata.max.age.ms", f"{len(rejected)} writes were rejected, and it did not ask for metadata")
+    if any(one.api == "Metadata" and one.t_ns <= failover.end_ns - AT_ONCE_NS for one in during):
+        return None
+    writes = plural(len(rejected), "write was", "writes were")
+    return Advice("metadata.max.age.ms", f"{writes} rejected, and it did not ask for metadata")
 
 
 def _reconnected_late(failover: _Failover, requests: Sequence[LogEntry], events: Sequence[Event]) -> Advice | None:

@@ -22,6 +22,8 @@ RECORDS_FOR_A_PATTERN = 20
 
 Fewer records may just have been written at about the same time, so that they also timed out together.
 """
+AGE_RATIO_MAX = 1.5
+"""Ages within this ratio count as similar, because clients vary each backoff by 20% in either direction."""
 
 
 def on_lost_batches(lost: list[SentBatch], history: ProgramHistory) -> Iterator[Advice]:
@@ -44,7 +46,7 @@ def on_abandoned_batches(batches: list[SentBatch], history: ProgramHistory) -> I
     if not batches:
         return
     abandoned = _Abandoned(batches, history)
-    if abandoned.error and not abandoned.error.retriable:
+    if _is_fatal(abandoned):
         yield _on_fatal_error(abandoned)
     elif history.stopped_ns:
         return  # after SIGTERM, the program may have exited before its retries or its timeout ran out
@@ -89,6 +91,25 @@ class _Abandoned:
         if self.error and (was_retried or self.failed_after_ns < PROMPT_NS):
             return self.error.name
         return "no response in time"
+
+
+def _is_fatal(abandoned: _Abandoned) -> bool:
+    """Return whether the last error is one that the producer cannot overcome by retrying."""
+    if abandoned.error == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER:
+        return not _has_bumped_epoch(abandoned)
+    return bool(abandoned.error) and not abandoned.error.retriable
+
+
+def _has_bumped_epoch(abandoned: _Abandoned) -> bool:
+    """Return whether the producer went on to deliver records in a higher epoch, which restarts its sequence (KIP-360).
+
+    Example: records time out in librdkafka's queue, which leaves a gap in the sequence. The next batch is rejected, and
+    the producer retries it in a new epoch, but without the records that have timed out meanwhile.
+    """
+    rejected = abandoned.most_sent.fields
+    delivered = (batch.fields for batch in abandoned.history.writes.batches if batch.is_delivered)
+    own_epochs = (batch.producer_epoch for batch in delivered if batch.producer_id == rejected.producer_id)
+    return any(epoch > rejected.producer_epoch for epoch in own_epochs)
 
 
 def _on_fatal_error(abandoned: _Abandoned) -> Advice:
@@ -145,7 +166,7 @@ def _on_retries_or_timeout(abandoned: _Abandoned) -> Advice:
     # Example: two batches are each rejected twice within 1.2 s. So few can have equal attempts by chance.
     if len(abandoned.batches) <= 2:
         return hedged("delivery.timeout.ms", "retries")
-    if abandoned.records_by_attempts.total() < RECORDS_FOR_A_PATTERN:
+    if abandoned.records_by_attempts.total() < RECORDS_FOR_A_PATTERN or _have_similar_ages(abandoned):
         return hedged("retries", "delivery.timeout.ms")
     return Advice("retries", why)
 
@@ -157,6 +178,17 @@ def _have_equal_attempts(abandoned: _Abandoned) -> bool:
     """
     records = abandoned.records_by_attempts
     return records[abandoned.most_attempts] > 0.8 * records.total()
+
+
+def _have_similar_ages(abandoned: _Abandoned) -> bool:
+    """Return whether the batches were about equally old when they last failed, so that one timeout fits them all.
+
+    Example: a program flushes three batches, with `delivery.timeout.ms=2000`. The backoff leaves time for five attempts
+    at each, and the last ones fail after 1.4 to 1.7 s.
+    """
+    answered = (batch for batch in abandoned.batches if batch.answered_ns)
+    ages_ns = [batch.answered_ns - abandoned.history.wanted_ns(batch) for batch in answered]
+    return max(ages_ns) < AGE_RATIO_MAX * min(ages_ns)
 
 
 def _had_retries_left(abandoned: _Abandoned) -> bool:

@@ -13,7 +13,7 @@ from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.record_batch import Record
 from brokerdemo.kafka.request_log_entry import LogEntry
 
-NOT_LEADER, MESSAGE_TOO_LARGE, NOT_ENOUGH_REPLICAS = 6, 10, 19
+NOT_LEADER, MESSAGE_TOO_LARGE, NOT_ENOUGH_REPLICAS, OUT_OF_ORDER = 6, 10, 19, 45
 TRANSACTION = {"producer_id": 7, "producer_epoch": 0, "base_sequence": 0, "is_transactional": True}
 
 

@@ -8,7 +8,14 @@ from brokerdemo.judge.findings import Findings
 from brokerdemo.judge.history import Activity, Wait
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reference import Difference
-from tests.brokerdemo.judge.clients import MESSAGE_TOO_LARGE, NOT_ENOUGH_REPLICAS, NOT_LEADER, TRANSACTION, Clients
+from tests.brokerdemo.judge.clients import (
+    MESSAGE_TOO_LARGE,
+    NOT_ENOUGH_REPLICAS,
+    NOT_LEADER,
+    OUT_OF_ORDER,
+    TRANSACTION,
+    Clients,
+)
 from tests.brokerdemo.judge.test_judge import invoices
 
 IDEMPOTENT = TRANSACTION | {"is_transactional": False}
@@ -149,14 +156,48 @@ def test_only_the_records_with_an_error_are_said_to_be_rejected_with_it(clients)
     assert clients.advice.startswith("1 record was rejected with MESSAGE_TOO_LARGE")
 
 
-@pytest.mark.parametrize(("batches", "is_ambiguous"), [(2, True), (3, False)])
-def test_equally_many_attempts_prove_a_limit_on_retries_only_in_more_than_two_batches(clients, batches, is_ambiguous):
-    for batch in range(batches):
+@pytest.mark.parametrize(
+    ("queued_ms", "is_ambiguous"),
+    [
+        pytest.param([0, 1200], True, id="two batches"),
+        pytest.param([0, 0, 0], True, id="three batches of one age"),
+        pytest.param([0, 0, 550], True, id="three batches of about one age"),
+        pytest.param([0, 0, 650], False, id="three batches, of which one is much older"),
+    ],
+)
+def test_equal_attempts_prove_a_limit_on_retries_only_in_three_batches_of_different_ages(
+    clients, queued_ms, is_ambiguous
+):
+    for batch, wait_ms in enumerate(queued_ms):
         made_ms = clients.now_ms
+        clients.now_ms += wait_ms
         for _ in range(2):
             clients.now_ms += 600
             clients.write("invoices", *range(10 * batch, 10 * batch + 10), made_ms=made_ms, error=NOT_LEADER)
     assert ("same effect" in advice(clients)) is is_ambiguous
+
+
+@pytest.mark.parametrize(
+    ("next_header", "next_error", "expected"),
+    [
+        pytest.param({"producer_epoch": 1}, 0, "delivery.timeout.ms: 1 record was given up", id="a new epoch"),
+        pytest.param({"producer_epoch": 1}, OUT_OF_ORDER, "2 records were rejected with OUT_OF", id="it fails too"),
+        pytest.param({"base_sequence": 1}, 0, "1 record was rejected with OUT_OF", id="the same epoch"),
+        pytest.param({"producer_id": 8, "producer_epoch": 1}, 0, "1 record was rejected", id="another producer"),
+    ],
+)
+def test_a_gap_in_the_sequence_is_not_fatal_for_a_producer_that_bumps_its_epoch(
+    clients, next_header, next_error, expected
+):
+    abandon(clients, [OUT_OF_ORDER], pause_ms=2000, header=IDEMPOTENT | {"base_sequence": 37})
+    clients.write("invoices", "b", error=next_error, header=IDEMPOTENT | next_header)
+    assert advice(clients).startswith(expected)
+
+
+def test_another_fatal_error_stays_fatal_after_a_new_epoch(clients):
+    abandon(clients, [MESSAGE_TOO_LARGE], header=IDEMPOTENT)
+    clients.write("invoices", "b", header=IDEMPOTENT | {"producer_epoch": 1})
+    assert advice(clients).startswith("1 record was rejected with MESSAGE_TOO_LARGE")
 
 
 # --- lost writes
@@ -432,6 +473,20 @@ def test_stale_metadata_is_blamed_only_if_the_client_did_not_ask_until_the_end(c
     clients.ask("Metadata")
     arrives(clients, made_ms, end_ms)
     assert clients.settings == settings
+
+
+@pytest.mark.parametrize(
+    ("rejected_ms", "expected"),
+    [(3900, ""), (3100, ""), (2900, "1 write was rejected, and it did not ask for metadata")],
+)
+def test_stale_metadata_is_blamed_only_for_the_time_after_the_first_rejection(clients, rejected_ms, expected):
+    made_ms = failover(clients, "kill")
+    clients.now_ms += rejected_ms
+    clients.write("invoices", "late", made_ms=made_ms, error=NOT_LEADER)
+    clients.now_ms = made_ms + 3990
+    clients.ask("Metadata")
+    arrives(clients, made_ms, 4000)
+    assert clients.advice.rpartition(": ")[2] == expected
 
 
 @pytest.mark.parametrize(
