@@ -1,6 +1,6 @@
 """Lets a program keep running after it seems to have finished, and records whether more output came in that time."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from brokerdemo.explore.activity import Activity
 from brokerdemo.explore.plan import Linger
@@ -22,7 +22,7 @@ class Lingering:
     _context: RunContext
     _activity: Activity
     _output: RunOutput
-    linger: Linger = field(default_factory=Linger)
+    linger: Linger
     since_ns: int | None = None
     """The time of the last progress before the program seemed finished, or None if it does not yet."""
     output_delay_ns: int = 0

@@ -19,7 +19,7 @@ class RunInput:
     """The progress of one run through `plan.inputs`."""
 
     _context: RunContext
-    instalments: list[int] = field(default_factory=list)
+    instalments: list[int]
     """The total number of records that have been fed after each instalment.
 
     For example, `[6, 11, 12]` feeds six records, then five, and then the last one.

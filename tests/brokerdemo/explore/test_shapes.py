@@ -2,7 +2,7 @@
 
 import pytest
 
-from brokerdemo.durations import NS_PER_S
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.explore import failure_details
 from brokerdemo.explore.clean_run_problems import problem_of
 from brokerdemo.explore.clean_runs import CleanRuns
@@ -140,6 +140,40 @@ def test_only_a_record_that_was_offered_again_may_appear_twice(is_refused, resul
     assert service.failures() == result
 
 
+class ApiWithAnonymousOutputs(Api):
+    """A service that writes two equal records for each input, so that no output can be tied to its input."""
+
+    def store(self, index):
+        self.write("events", "accepted", "accepted")
+
+
+@pytest.mark.parametrize(("surplus", "result"), [(2, "passed"), (3, ["twice"])])
+def test_a_repeated_offer_excuses_only_as_many_anonymous_outputs_as_one_input_has(surplus, result):
+    service = api(DROPPED, ApiWithAnonymousOutputs, once=True)
+    service.strike(DROPPED)
+    service.write("events", *["accepted"] * surplus)
+    service.run.kafka.input.offers.refuse("503")
+    service.work()
+    assert service.failures() == result
+
+
+def test_an_input_without_a_topic_is_confirmed_when_it_is_accepted():
+    service = api(DROPPED)
+    kafka = service.run.kafka
+    kafka.accepted(service.now_ns)
+    assert kafka.input.confirmed_ns(0) == service.now_ns
+    assert kafka.input.confirmed_ns(1) == 0
+
+
+def test_a_feed_command_needs_the_program_if_it_has_delivered_nothing_before_the_start():
+    service = Api(CleanRuns(Plan(within_ns=NS_PER_S, inputs=OFFERED, has_feed_command=True)), sample=0)
+    service.now_ms = service.starts_ns[0] // NS_PER_MS + 700
+    service.run.kafka.accepted(service.now_ns)
+    baseline = service.run.kafka.finished(service.now_ns)
+    assert baseline.feed_needs_program
+    assert baseline.startup_ns == 700 * NS_PER_MS
+
+
 def test_a_running_number_may_skip_one_for_an_offer_that_failed():
     service = api(DROPPED)
     service.strike(DROPPED)
@@ -208,6 +242,24 @@ def test_a_topic_is_the_input_if_the_feed_command_writes_it_and_the_program_read
     assert service.clean.baseline.input_topics == {"orders"}
     assert service.clean.doubt == ""
     assert list(map(str, service.run.kafka.output.findings.gone)) == ["orders/0 offset 7"]
+
+
+def test_input_that_the_feed_command_writes_to_a_topic_must_be_read_and_committed():
+    service = api(DROPPED, FedThroughKafka, topics=["invoices", "orders"])
+    kafka = service.run.kafka
+    while kafka.input.is_offering:
+        assert not kafka.input.is_read
+        assert not kafka.input.is_committed
+        service.feed(NUMBERS[service.fed])
+        service.fed += 1
+        kafka.accepted(service.now_ns)
+    service.join()
+    assert not kafka.input.is_read
+    service.bill(0, commits=False)
+    assert kafka.input.is_read
+    assert not kafka.input.is_committed
+    service.commit(service.fed)
+    assert kafka.input.is_committed
 
 
 # --- a destination
