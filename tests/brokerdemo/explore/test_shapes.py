@@ -1,5 +1,7 @@
 """The decisions of a run for sources, for input from a feed command, and for faults of a destination."""
 
+from math import inf
+
 import pytest
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
@@ -9,9 +11,10 @@ from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.destination import parse_point
 from brokerdemo.explore.evidence import evidence_of
 from brokerdemo.explore.failure_diagram import diagram
+from brokerdemo.explore.feeding import reaction_wait_ns, wants_input_before_fault
 from brokerdemo.explore.offers import offered_records
 from brokerdemo.explore.outcomes import Results
-from brokerdemo.explore.plan import Kind, Plan
+from brokerdemo.explore.plan import Baseline, Kind, Plan
 from brokerdemo.explore.points import destination_points, early_commit_points_at_destination, mid_batch_points
 from brokerdemo.explore.run_states import State, Step
 from tests.brokerdemo.explore.test_run import DROPPED, KILLED, ORDERS, Service, clean_runs
@@ -120,6 +123,12 @@ def api(point, program=Api, **plan):
     return program(learned(program, program.work, inputs=OFFERED, has_feed_command=True, **plan)[0], point)
 
 
+def first_run(**baseline):
+    """Return a service in its first clean run, whose feed command has yet to deliver a record."""
+    plan = Plan(within_ns=15 * NS_PER_S, inputs=OFFERED, has_feed_command=True)
+    return Api(CleanRuns(plan, baseline=Baseline(**baseline)), sample=0)
+
+
 def test_an_accepted_record_must_not_be_lost():
     service = api(KILLED)
     service.accept(skip=[5])
@@ -166,12 +175,42 @@ def test_an_input_without_a_topic_is_confirmed_when_it_is_accepted():
 
 
 def test_a_feed_command_needs_the_program_if_it_has_delivered_nothing_before_the_start():
-    service = Api(CleanRuns(Plan(within_ns=NS_PER_S, inputs=OFFERED, has_feed_command=True)), sample=0)
+    service = first_run()
     service.now_ms = service.starts_ns[0] // NS_PER_MS + 700
     service.run.kafka.accepted(service.now_ns)
     baseline = service.run.kafka.finished(service.now_ns)
     assert baseline.feed_needs_program
     assert baseline.startup_ns == 700 * NS_PER_MS
+
+
+@pytest.mark.parametrize(
+    ("events", "seconds"),
+    [
+        pytest.param([], inf, id="it has not started"),
+        pytest.param(["connect"], 14.6, id="it has not reacted"),
+        pytest.param(["write"], 1, id="it has reacted"),
+        pytest.param(["feed", "write"], 14.6, id="it may still read the topic of the feed command"),
+    ],
+)
+def test_the_wait_for_the_reaction_to_an_input(events, seconds):
+    service = first_run()
+    if "connect" in events:
+        service.ask("Metadata")
+    if "feed" in events:
+        service.feed(NUMBERS[0])
+    if "write" in events:
+        service.store(0)
+    assert reaction_wait_ns(service.run.kafka, usual_ns=NS_PER_S) / NS_PER_S == seconds
+
+
+@pytest.mark.parametrize(
+    ("has_fetched", "idle_ms", "is_due"), [(False, 5000, False), (True, 900, False), (True, 1100, True)]
+)
+def test_a_consumer_that_starts_at_the_end_is_fed_once_it_has_fetched_for_a_second(has_fetched, idle_ms, is_due):
+    service = first_run(starts_at_end=True, input_topics=frozenset({"orders"}))
+    if has_fetched:
+        service.read(0, 0)
+    assert wants_input_before_fault(service.run.kafka, service.now_ns + idle_ms * NS_PER_MS) is is_due
 
 
 def test_a_running_number_may_skip_one_for_an_offer_that_failed():

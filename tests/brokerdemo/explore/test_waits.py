@@ -8,7 +8,7 @@ from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.explore import failure_details
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.finishing import needs_comparison
-from brokerdemo.explore.plan import Baseline, Kind, Plan
+from brokerdemo.explore.plan import Baseline, Kind, Linger, Plan
 from brokerdemo.explore.run_states import Step
 from tests.brokerdemo.explore.test_run import DROPPED, KILLED, ORDERS, REJECTED, Service, faulty, with_baseline
 
@@ -261,3 +261,15 @@ def test_a_write_after_the_logs_were_read_is_not_lost_in_a_later_comparison():
     assert service.run.kafka.output.findings.lost  # the logs are out of date
     service.run.compare(service.clean.references, read_ns)
     assert not service.run.kafka.output.findings.gone
+
+
+@pytest.mark.parametrize(("idle_s", "delay_s"), [(4, 2), (1, 0)])
+def test_a_write_after_the_finish_is_a_late_output_unless_the_topic_is_written_until_the_end(idle_s, delay_s):
+    service = after("write commit poll")
+    lingering = service.run.kafka.lingering
+    lingering.linger = Linger(always_ns=3 * NS_PER_S)
+    lingering.begin()
+    service.now_ms += 2000
+    service.write("audit", "late")
+    lingering.end(service.now_ns + idle_s * NS_PER_S)
+    assert round(lingering.output_delay_ns / NS_PER_S) == delay_s
