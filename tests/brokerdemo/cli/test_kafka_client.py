@@ -29,7 +29,7 @@ def authority() -> trustme.CA:
 
 @pytest.fixture
 def read(tmp_path: Path, authority: trustme.CA) -> Read:
-    """A function that parses a config file's text into a `Login`. `DIR` in the text is a directory of certificates."""
+    """A function that parses a config file's text into a `Login`. `$DIR` in the text is a directory of certificates."""
     pem = authority.cert_pem.bytes()
     (tmp_path / "ca.pem").write_bytes(pem)
     one = pkcs12.PKCS12Certificate(x509.load_pem_x509_certificate(pem), b"caroot")
@@ -48,7 +48,7 @@ def read(tmp_path: Path, authority: trustme.CA) -> Read:
 
     def read(text: str) -> Login:
         file = tmp_path / "client.properties"
-        file.write_text("bootstrap.servers=localhost:9093\n" + text.replace("DIR", str(tmp_path)))
+        file.write_text("bootstrap.servers=localhost:9093\n" + text.replace("$DIR", str(tmp_path)))
         return kafka_client.find("", str(file)).login
 
     return read
@@ -75,11 +75,11 @@ def shake_hands(login: Login, authority: trustme.CA, name: str = "localhost", *,
 
 
 TRUST = [
-    "ssl.ca.location=DIR/ca.pem",
-    "ssl.truststore.type=PEM\nssl.truststore.location=DIR/ca.pem",
-    "ssl.truststore.location=DIR/trust.p12\nssl.truststore.password=test1234",
-    "ssl.truststore.location = DIR/trust.p12\nssl.truststore.password : test1234\nssl.truststore.type = PKCS12",
-    "ssl.truststore.location=DIR/trust.p12\nssl.truststore.password=test1234\nssl.truststore.type=JKS",
+    "ssl.ca.location=$DIR/ca.pem",
+    "ssl.truststore.type=PEM\nssl.truststore.location=$DIR/ca.pem",
+    "ssl.truststore.location=$DIR/trust.p12\nssl.truststore.password=test1234",
+    "ssl.truststore.location = $DIR/trust.p12\nssl.truststore.password : test1234\nssl.truststore.type = PKCS12",
+    "ssl.truststore.location=$DIR/trust.p12\nssl.truststore.password=test1234\nssl.truststore.type=JKS",
 ]
 
 
@@ -112,9 +112,9 @@ def test_checks_can_be_turned_off(read: Read, authority: trustme.CA) -> None:
 @pytest.mark.parametrize(
     "own",
     [
-        "ssl.certificate.location=DIR/client.pem\nssl.key.location=DIR/client.key",
-        "ssl.keystore.type=PEM\nssl.keystore.location=DIR/both.pem",
-        "ssl.keystore.location=DIR/client.p12\nssl.keystore.password=test1234\nssl.key.password=test1234",
+        "ssl.certificate.location=$DIR/client.pem\nssl.key.location=$DIR/client.key",
+        "ssl.keystore.type=PEM\nssl.keystore.location=$DIR/both.pem",
+        "ssl.keystore.location=$DIR/client.p12\nssl.keystore.password=test1234\nssl.key.password=test1234",
     ],
 )
 def test_a_client_presents_its_own_certificate(own: str, read: Read, authority: trustme.CA) -> None:
@@ -153,10 +153,10 @@ def test_both_generated_client_files_can_be_read(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("settings", "says"),
     [
-        ("SSL\nssl.truststore.location=DIR/trust.p12\nssl.truststore.password=x", "ssl.truststore.password does not"),
-        ("SSL\nssl.truststore.location=DIR/none.p12", "No such file or directory"),
-        ("SSL\nssl.truststore.location=DIR/client.key", "ssl.truststore.location has no certificate"),
-        ("SSL\nssl.keystore.location=DIR/client.pem", "a certificate and its private key are needed"),
+        ("SSL\nssl.truststore.location=$DIR/trust.p12\nssl.truststore.password=x", "ssl.truststore.password does not"),
+        ("SSL\nssl.truststore.location=$DIR/none.p12", "No such file or directory"),
+        ("SSL\nssl.truststore.location=$DIR/client.key", "ssl.truststore.location has no certificate"),
+        ("SSL\nssl.keystore.location=$DIR/client.pem", "a certificate and its private key are needed"),
         ("SSL\nssl.cipher.suites=x", "ssl.cipher.suites is not supported"),
         (f"SASL_SSL\nsasl.mechanism=PLAIN\nsasl.jaas.config={PLAIN} required username=a;", "has no password"),
         (f"SASL_SSL\nsasl.mechanism=PLAIN\nsasl.jaas.config={PLAIN} username=a password=b;", "required or requisite"),
