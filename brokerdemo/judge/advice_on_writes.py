@@ -23,7 +23,10 @@ RECORDS_FOR_A_PATTERN = 20
 Fewer records may just have been written at about the same time, so that they also timed out together.
 """
 AGE_RATIO_MAX = 1.5
-"""Ages within this ratio count as similar, because clients vary each backoff by 20% in either direction."""
+"""Batches count as equally old at their last failure if the oldest is less than this many times as old as the youngest.
+
+Clients vary each retry backoff by 20% in either direction, and 1.2 / 0.8 is 1.5.
+"""
 
 
 def on_lost_batches(lost: list[SentBatch], history: ProgramHistory) -> Iterator[Advice]:
