@@ -4,10 +4,6 @@ The replica managers, the Fetch handler, the fetchers, the cleaner and the logs 
 disks and checks. The history plays the controller and the network, and calls everything directly.
 """
 
-import builtins
-import io
-import os
-import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -19,7 +15,6 @@ from unittest.mock import Mock
 import greenlet
 
 from brokerdemo.broker.config.live_settings import LiveSettings
-from brokerdemo.broker.membership import data_directory
 from brokerdemo.broker.metadata.metadata_cache import MetadataCache
 from brokerdemo.broker.replicas.log_cleaner import Cleaner
 from brokerdemo.broker.replicas.replica_fetcher import question
@@ -35,8 +30,6 @@ from brokerdemo.replication.fetch_session import NEW_SESSION
 from brokerdemo.storage import power_cuts
 from brokerdemo.storage.log_directory import remove_discarded
 from brokerdemo.znodes import PartitionState, ReplicaAssignment, topic_config_path
-from coordination import durable_file
-from coordination.faults import disk
 from tests.simulation.checks.committed_log import NAME, CommittedLog, read_log
 from tests.simulation.checks.storage_invariants import problems_of_replica
 from tests.simulation.system import file_seams
@@ -50,9 +43,7 @@ STEPS = 150
 
 @contextmanager
 def simulated_disks() -> Iterator[None]:
-    originals = {
-        module: dict(vars(module)) for module in (builtins, io, os, shutil, data_directory, durable_file, disk)
-    }
+    originals = {module: dict(vars(module)) for module in file_seams.changed_modules()}
     file_seams.install()
     try:
         yield

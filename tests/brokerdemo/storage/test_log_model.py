@@ -4,9 +4,11 @@ The second test adds replication, compaction, power cuts, and crashes between an
 """
 
 import os
+import sys
 import tempfile
 from dataclasses import dataclass, replace
 from pathlib import Path
+from types import FunctionType
 from typing import Any
 
 import pytest
@@ -20,6 +22,7 @@ from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.storage.segment import LogSlice
 from tests.brokerdemo.histories import examples, seeds
 from tests.brokerdemo.storage.replicated_log import History, simulated_disks
+from tests.simulation.system import file_seams
 
 TOPIC_ID = bytes(range(16))
 FOREVER_MS = 1 << 60
@@ -327,3 +330,16 @@ async def test_three_replicas_keep_every_committed_record(seed: int, tmp_path: P
             history.run()
         finally:
             print(*history.trace, sep="\n")
+
+
+def test_the_simulated_disks_restore_every_module() -> None:
+    """A simulated fsync that stayed would let the later tests of this process write without syncing."""
+    with simulated_disks():
+        pass
+    simulated = [
+        f"{module.__name__}.{name}"
+        for module in list(sys.modules.values())
+        for name, value in list(getattr(module, "__dict__", {}).items())
+        if type(value) is FunctionType and value.__module__ == file_seams.__name__
+    ]
+    assert [name for name in simulated if not name.startswith("tests.")] == []

@@ -7,10 +7,21 @@ import os
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from types import ModuleType
 from typing import Any, Self
 
 from .disk import Disk
 from .kernel import kernel
+
+
+def changed_modules() -> list[ModuleType]:
+    """Return the modules that `install` changes, so that a test can restore them for the tests after it."""
+    from brokerdemo.broker.membership import data_directory
+    from coordination import durable_file
+    from coordination.faults import disk
+    from coordination.storage import snapshot, txn_log
+
+    return [builtins, io, os, shutil, data_directory, durable_file, disk, snapshot, txn_log]
 
 
 def install() -> None:
