@@ -22,10 +22,23 @@ def browser() -> Iterator[Any]:
     if chromium is None:
         pytest.skip("there is no browser: apt install chromium")
     playwright.expect.set_options(timeout=50_000)
+    options = ["--no-sandbox"] if os.getuid() == 0 else []
     with playwright.sync_playwright() as running:
-        found = running.chromium.launch(executable_path=chromium, args=["--no-sandbox"] if os.getuid() == 0 else [])
-        yield found
-        found.close()
+        with running.chromium.launch(executable_path=chromium, args=options) as default:
+            options.append(option_without_address_bar_popups(default))
+        with running.chromium.launch(executable_path=chromium, args=options) as found:
+            yield found
+
+
+def option_without_address_bar_popups(default: Any) -> str:
+    """Return Playwright's `--disable-features` option, extended by the popups of Chromium's address bar.
+
+    Chromium renders two of them for each window, even a headless one, which takes more CPU time than most tests do.
+    It reads only the last such option, so the features that Playwright disables must be repeated.
+    """
+    command_line = default.new_browser_cdp_session().send("SystemInfo.getInfo")["commandLine"]
+    *_, option = (word for word in command_line.split() if word.startswith("--disable-features="))
+    return f"{option},WebUIOmniboxPopup,WebUIOmniboxAimPopup"
 
 
 @pytest.fixture
