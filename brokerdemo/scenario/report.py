@@ -12,6 +12,7 @@ import platform
 import re
 import statistics
 import traceback
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
@@ -393,9 +394,9 @@ def html(result: Result) -> str:
     """Return the HTML report, which replays each fault from the events in the result directory."""
     from brokerdemo.dashboard.recording import Recording, page_with
 
-    runs: dict[int, Recording] = {}
+    runs: defaultdict[int, Recording] = defaultdict(Recording)
     for event in _events(result):
-        runs.setdefault(event["run"], Recording()).apply(event)
+        runs[event["run"]].apply(event)
     trouble = result.trouble.message if result.trouble and result.trouble.kind != "threshold" else ""
     warnings = [f"warning: {sentence}" for sentence in result.warnings()]
     messages = dict.fromkeys([trouble, result.not_restored, *warnings, *_not_applied(result)])
