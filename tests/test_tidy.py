@@ -136,10 +136,18 @@ def parsed(module: str) -> ast.Module:
     return ast.parse(MODULES[module].read_text())
 
 
+def statements_in(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield the nodes of a tree at any depth, without its expressions, which are most of it and hold no statement."""
+    for child in ast.iter_child_nodes(node):
+        if not isinstance(child, ast.expr):
+            yield child
+            yield from statements_in(child)
+
+
 def imports_of(module: str) -> Iterator[tuple[str, int]]:
     """Every absolute module a file imports, at any depth, with its line."""
     package = module if MODULES[module].name == "__init__.py" else module.rpartition(".")[0]
-    for node in ast.walk(parsed(module)):
+    for node in statements_in(parsed(module)):
         if isinstance(node, ast.Import):
             for alias in node.names:
                 yield alias.name, node.lineno
