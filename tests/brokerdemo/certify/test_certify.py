@@ -26,12 +26,14 @@ def careful(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return program
 
 
-def certify(program: Path, *options: str) -> tuple[int, dict[str, Any]]:
-    done = subprocess.run(
-        [sys.executable, "-m", "brokerdemo", "certify", f"{sys.executable} {program} {{bootstrap}}", "--json",
-         "--topic", "orders:2", "--feed", "100/s", *options],
-        stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=110, check=False,
-    )  # fmt: skip
+def run_in_subprocess(*words: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "brokerdemo", *words]
+    return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=110, check=False)
+
+
+def certify(program: Path, *options: str, run=run_in_subprocess) -> tuple[int, dict[str, Any]]:
+    command = f"{sys.executable} {program} {{bootstrap}}"
+    done = run("certify", command, "--json", "--topic", "orders:2", "--feed", "100/s", *options)
     assert done.stdout, done.stderr
     return done.returncode, json.loads(done.stdout)
 
@@ -76,9 +78,9 @@ def test_a_static_member_that_seeks_to_the_end_and_quits_on_errors_fails_for_bot
     assert "a service must keep running" in quit_["notes"][0]
 
 
-def test_a_crash_is_reported_with_its_output_and_nothing_is_lost(careful: Path) -> None:
+def test_a_crash_is_reported_with_its_output_and_nothing_is_lost(careful: Path, run_command) -> None:
     careful.write_text(careful.read_text().replace("print(message.value())", "sys.exit('not JSON')"))
-    code, found = certify(careful, "--topic", "invoices", "--expect", "invoices=orders")
+    code, found = certify(careful, "--topic", "invoices", "--expect", "invoices=orders", run=run_command)
     (crashed,) = found["faults"]
     assert code == 10
     assert crashed["gone"] == 0
@@ -90,8 +92,9 @@ def test_a_crash_is_reported_with_its_output_and_nothing_is_lost(careful: Path) 
 @pytest.mark.parametrize(
     ("check", "code"), [pytest.param("true", 0, marks=pytest.mark.long), ("echo 'a row is missing'; false", 10)]
 )
-def test_the_check_decides_the_verdict_and_the_junit_file(careful: Path, tmp_path: Path, check: str, code: int) -> None:
-    result = certify(careful, "--fault=stop_program", "--check", check, "--junit", str(tmp_path / "junit.xml"))
+def test_the_check_decides_the_verdict_and_the_junit_file(careful, tmp_path, run_command, check, code) -> None:
+    options = ["--fault=stop_program", "--check", check, "--junit", str(tmp_path / "junit.xml")]
+    result = certify(careful, *options, run=run_command)
     assert result[0] == code
     assert result[1]["verdict"] == ("failed" if code else "passed")
     failures = [one.get("message") for one in ElementTree.parse(tmp_path / "junit.xml").iter("failure")]
