@@ -1,6 +1,7 @@
 """The arguments of the markers and the options of the plugin take effect, and its failures fail a test."""
 
 import json
+import re
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -326,14 +327,6 @@ def test_the_first_failure_ends_the_exploration_and_is_not_repeated():
     assert runs["failing"] == 2
 """
 
-
-def test_the_explore_marker_restarts_a_service_and_its_arguments_take_effect(project: Path) -> None:
-    (project / "pyproject.toml").write_text("")
-    (project / "test_shop.py").write_text(EXPLORE_ARGUMENTS)
-    _, out = run(project, *PLAIN)
-    assert ("1 failed, 4 passed" in out, "FAILED test_shop.py::test_fails" in out) == (True, True), out
-
-
 WITHOUT_EVIDENCE = """
 import pytest
 
@@ -357,8 +350,20 @@ def test_wrong_argument(brokers):
 """
 
 
-def test_an_explored_test_fails_without_evidence(project: Path) -> None:
+def test_the_arguments_of_the_explore_marker_take_effect_and_a_test_fails_without_evidence(project: Path) -> None:
     (project / "pyproject.toml").write_text("")
-    (project / "test_shop.py").write_text(WITHOUT_EVIDENCE)
+    (project / "test_arguments.py").write_text(EXPLORE_ARGUMENTS)
+    (project / "test_evidence.py").write_text(WITHOUT_EVIDENCE)
     code, out = run(project, *PLAIN)
-    assert (code, "4 failed" in out, "nothing to explore" in out, "not judged: " in out) == (1, True, True, True), out
+    assert code == 1, out
+    assert "5 failed, 4 passed" in out
+    assert re.findall(r"^FAILED (\S+)", out, re.MULTILINE) == [
+        "test_arguments.py::test_fails",
+        "test_evidence.py::test_no_requests",
+        "test_evidence.py::test_not_reached",
+        "test_evidence.py::test_no_service",
+        "test_evidence.py::test_wrong_argument",
+    ]
+    without_evidence = out[out.index("_ test_no_requests _") :]
+    assert "nothing to explore" in without_evidence
+    assert "not judged: " in without_evidence
