@@ -25,20 +25,20 @@ def browser() -> Iterator[Any]:
     options = ["--no-sandbox"] if os.getuid() == 0 else []
     with playwright.sync_playwright() as running:
         with running.chromium.launch(executable_path=chromium, args=options) as default:
-            options.append(option_without_address_bar_popups(default))
+            options.append(option_without_unused_renderers(default))
         with running.chromium.launch(executable_path=chromium, args=options) as found:
             yield found
 
 
-def option_without_address_bar_popups(default: Any) -> str:
-    """Return Playwright's `--disable-features` option, extended by the popups of Chromium's address bar.
+def option_without_unused_renderers(default: Any) -> str:
+    """Return Playwright's `--disable-features` option, extended by the renderers that no test uses.
 
-    Chromium renders two of them for each window, even a headless one, which takes more CPU time than most tests do.
-    It reads only the last such option, so the features that Playwright disables must be repeated.
+    For each window, even a headless one, Chromium renders two popups of the address bar and starts a spare renderer.
+    That takes more CPU time than most tests do. It reads only the last such option, so Playwright's must be repeated.
     """
     command_line = default.new_browser_cdp_session().send("SystemInfo.getInfo")["commandLine"]
     *_, option = (word for word in command_line.split() if word.startswith("--disable-features="))
-    return f"{option},WebUIOmniboxPopup,WebUIOmniboxAimPopup"
+    return f"{option},WebUIOmniboxPopup,WebUIOmniboxAimPopup,SpareRendererForSitePerProcess"
 
 
 @pytest.fixture
