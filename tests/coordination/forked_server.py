@@ -11,6 +11,7 @@ import os
 import signal
 import subprocess
 import sys
+import tempfile
 import threading
 import traceback
 from collections.abc import Iterator, Sequence
@@ -19,30 +20,32 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from coordination.__main__ import main, preload
-from coordination.testing.process import ServerDied
+from coordination.testing.process import QUOTED_BYTES, ServerDied
 from coordination.testing.server import SESSION_TIMEOUT_MAX_MS, SESSION_TIMEOUT_MIN_MS
 
 _helper_lock = threading.Lock()
 
 
 class ForkedServer:
-    """A stand-in for `coordination.testing.server.Server`."""
+    """A stand-in for `coordination.testing.server.Server`, which appends its output to the file `output`."""
 
-    def __init__(self, data_dir: Path | None, options: Sequence[str]) -> None:
+    def __init__(self, data_dir: Path | None, output: Path, options: Sequence[str]) -> None:
         self.port = 0
+        self.output = output
         self._pid = 0
-        self._options = ["--in-memory"] if data_dir is None else ["--data", str(data_dir)]
-        self._options += ["--min-session-timeout", str(SESSION_TIMEOUT_MIN_MS)]
-        self._options += ["--max-session-timeout", str(SESSION_TIMEOUT_MAX_MS), "--log-level", "error", *options]
+        self.options = ["--in-memory"] if data_dir is None else ["--data", str(data_dir)]
+        self.options += ["--min-session-timeout", str(SESSION_TIMEOUT_MIN_MS)]
+        self.options += ["--max-session-timeout", str(SESSION_TIMEOUT_MAX_MS), *options]
 
     @property
     def connect(self) -> str:
         return f"127.0.0.1:{self.port}"
 
     def serve(self) -> None:
-        self._pid, ready_line = _call_helper(serve=["--host", "127.0.0.1", "--port", str(self.port), *self._options])
+        options = ["--host", "127.0.0.1", "--port", str(self.port), *self.options]
+        self._pid, ready_line = _call_helper(serve=options, output=str(self.output))
         if not ready_line:
-            raise ServerDied(f"the server exited before it was ready: {self._options}")
+            raise ServerDied(f"the server exited before it was ready: {self.options}\n{self.output.read_text()}")
         self.port = int(ready_line.removeprefix("ready "))
 
     def kill(self) -> None:
@@ -66,12 +69,16 @@ class ForkedServer:
 @contextmanager
 def serve(data_dir: Path | None = None, *, options: Sequence[str] = ()) -> Iterator[ForkedServer]:
     """Run a server for the block, like `coordination.testing.server.serve`, and kill it afterwards."""
-    server = ForkedServer(data_dir, options)
-    try:
-        server.serve()
-        yield server
-    finally:
-        server.kill()
+    with tempfile.TemporaryDirectory(prefix="coordination-") as scratch:
+        server = ForkedServer(data_dir, Path(scratch, "output"), options)
+        try:
+            server.serve()
+            yield server
+        except Exception as error:
+            error.add_note(f"The server's output ends with:\n{server.output.read_text()[-QUOTED_BYTES:]}")
+            raise
+        finally:
+            server.kill()
 
 
 @functools.cache
@@ -109,7 +116,7 @@ def _run_helper() -> None:
                 print("null", flush=True)
                 continue
             read_fd, write_fd = os.pipe()
-            pid = os.fork() or _run_server([*request["serve"], "--ready-fd", str(write_fd)])
+            pid = os.fork() or _run_server([*request["serve"], "--ready-fd", str(write_fd)], request["output"])
             servers.add(pid)
             os.close(write_fd)
             with open(read_fd) as ready:
@@ -119,10 +126,11 @@ def _run_helper() -> None:
             _kill(pid)
 
 
-def _run_server(options: list[str]) -> NoReturn:
+def _run_server(options: list[str], output: str) -> NoReturn:
     try:
-        for fd in (0, 1):  # the helper's pipes to the tests
-            os.dup2(os.open(os.devnull, os.O_RDWR), fd)
+        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+        for fd in (1, 2):
+            os.dup2(os.open(output, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o666), fd)
         os._exit(main(["serve", *options]))
     except BaseException:
         traceback.print_exc()

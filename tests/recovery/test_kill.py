@@ -24,7 +24,6 @@ import pytest
 
 from coordination.storage import TxnSnapLog
 from coordination.testing.raw_client import create
-from coordination.testing.server import Server
 from coordination.tree import txn
 from coordination.tree.data_tree import DataTree
 from coordination.tree.txn import CreateTtlTxn, CreateTxn, MultiTxn
@@ -32,6 +31,7 @@ from coordination.wire import opcodes, replies
 from coordination.wire.client_connection import ClientConnection, Event, Reply
 from coordination.wire.records import OPEN_ACL, ConnectRequest, ConnectResponse
 from coordination.wire.requests import CloseSession, CreateTtl, GetData, Multi, Request
+from tests.coordination.forked_server import ForkedServer
 
 KILLS = int(os.environ.get("RECOVERY_KILLS", "8"))
 SEED = int(os.environ.get("RECOVERY_SEED", "0")) or random.SystemRandom().randrange(1, 1 << 32)
@@ -233,8 +233,8 @@ def test_kill_at_random_moments(tmp_path: Path, part: int) -> None:
     kept: list[str] = []
     closed: list[tuple[Session, str]] = []
     numbers: list[int] = []
-    server = Server(None, tmp_path / "output", ["--config", str(config), "--log-level", "warning"])
-    server.command.remove("--in-memory")
+    server = ForkedServer(None, tmp_path / "output", ["--config", str(config), "--log-level", "warning"])
+    server.options.remove("--in-memory")
     try:
         server.serve()
         for session in (keeper, *(writer.session for writer in writers)):
@@ -274,11 +274,11 @@ def test_kill_at_random_moments(tmp_path: Path, part: int) -> None:
         assert len(history.path_of) > KILLS_EACH * 2
         print(f"{KILLS_EACH} kills, {len(history.path_of)} acknowledged writes, highest zxid 0x{history.highest:x}")
     finally:
-        server.stop()
+        server.kill()
         print(server.output.read_text())  # warnings and errors only
 
 
-def short_session(server: Server, kill: int, history: History) -> tuple[Session, str]:
+def short_session(server: ForkedServer, kill: int, history: History) -> tuple[Session, str]:
     """Open a session, create an ephemeral znode, and close the session. Return the session and the znode's path."""
     session, path = Session(), f"/short-{kill}"
     assert session.connect(server.port)

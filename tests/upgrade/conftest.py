@@ -5,11 +5,11 @@ from collections.abc import AsyncIterator
 import pytest
 
 import coordination
-from coordination.testing import server
+from tests.coordination import forked_server
 
 
 @pytest.fixture
 async def zk() -> AsyncIterator[coordination.Client]:
-    with server.serve() as running:
+    with forked_server.serve() as running:
         async with coordination.connect(running.connect) as client:
             yield client

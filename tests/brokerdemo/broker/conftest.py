@@ -27,8 +27,7 @@ from brokerdemo.observe import event_line
 from brokerdemo.observe.events import matches, problems
 from brokerdemo.settings.startup import StartSettings
 from brokerdemo.znodes import PartitionState, ReplicaAssignment, Topic
-from coordination.testing import server
-from tests.coordination import apache_server
+from tests.coordination import apache_server, forked_server
 
 SESSION_TIMEOUT_MS = 1500
 PATIENCE_S = 40.0
@@ -196,7 +195,7 @@ class Cluster:
 
 def _start(name: str, data_dir: Path | None) -> Any:
     if name == "ours":
-        return server.serve(data_dir)
+        return forked_server.serve(data_dir)
     return apache_server.serve(restartable=data_dir is not None)
 
 

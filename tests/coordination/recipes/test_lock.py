@@ -12,7 +12,7 @@ from coordination.recipes.election import Election, Stage
 from coordination.recipes.lease import Lease, LeaseExpiredError, free_in_ms, lease_value
 from coordination.recipes.lock import Lock, ReadWriteLock, Semaphore, SimpleLock, last_writer_before, lock_prefix
 from coordination.testing.apache import ask
-from coordination.testing.server import serve
+from tests.coordination.forked_server import serve
 from tests.coordination.recipes.conftest import ends_with_the_session, grants, until_children
 
 

@@ -18,7 +18,7 @@ from coordination.recipes import (
     ReadWriteLock,
 )
 from coordination.recipes.base import OwnZnode
-from coordination.testing.server import serve
+from tests.coordination.forked_server import serve
 from tests.coordination.recipes.test_master_worker import read_until
 
 

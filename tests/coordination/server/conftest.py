@@ -22,6 +22,7 @@ from coordination.testing.server import Server, serve
 from coordination.tls import TlsSettings, settings_from
 from coordination.wire import opcodes, requests
 from coordination.wire.records import OPEN_ACL
+from tests.coordination.forked_server import ForkedServer
 
 # A client counts as unaffected if it gets its replies within this time. The limit allows for a loaded machine.
 UNHARMED_S = 5.0
@@ -36,7 +37,7 @@ def options(tmp_path: Path, **values: str) -> list[str]:
     return ["--config", str(config)]
 
 
-def server_log(running: Server) -> list[dict[str, Any]]:
+def server_log(running: Server | ForkedServer) -> list[dict[str, Any]]:
     lines = running.output.read_text().splitlines()
     return [json.loads(line) for line in lines if line.startswith("{")]
 

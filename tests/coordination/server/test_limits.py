@@ -13,7 +13,6 @@ import pytest
 from coordination.auth.acl import generate_digest
 from coordination.auth.sasl import client_response
 from coordination.secret import Secret
-from coordination.testing import server
 from coordination.testing.apache import ask
 from coordination.testing.raw_client import RawClient
 from coordination.testing.server import Server
@@ -22,6 +21,8 @@ from coordination.wire.client_connection import Reply
 from coordination.wire.jute import get_buffer
 from coordination.wire.records import OPEN_ACL, ConnectRequest
 from coordination.wire.replies import decode_header, frame
+from tests.coordination import forked_server
+from tests.coordination.forked_server import ForkedServer
 
 from .conftest import assert_unharmed, options, plain, rss_bytes, server_log, to_the_end
 
@@ -30,7 +31,7 @@ QUOTA_EXCEEDED = -125
 
 @pytest.mark.parametrize("key", ["maxClientCnxns", "maxCnxns"])
 def test_a_connection_beyond_the_limit_is_closed_and_logged(tmp_path: Path, key: str) -> None:
-    with server.serve(options=options(tmp_path, **{key: "2"})) as running:
+    with forked_server.serve(options=options(tmp_path, **{key: "2"})) as running:
         with RawClient(running.port) as one, RawClient(running.port) as two, RawClient(running.port) as three:
             assert one.session is not None
             assert two.session is not None
@@ -54,10 +55,10 @@ def has_ipv6() -> bool:
 
 
 @pytest.fixture(scope="module")
-def dual_stack(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+def dual_stack(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ForkedServer]:
     """A server that listens on IPv4 and IPv6, and allows two connections per host."""
     settings = options(tmp_path_factory.mktemp("dual"), maxClientCnxns="2")
-    with server.serve(options=[*settings, "--host", "::", "--4lw", "cons"]) as running:
+    with forked_server.serve(options=[*settings, "--host", "::", "--4lw", "cons"]) as running:
         yield running
 
 
@@ -67,7 +68,7 @@ def dual_stack(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     [("127.0.0.1", "::1", "/127.0.0.1:"), ("::1", "127.0.0.1", "/[0:0:0:0:0:0:0:1]:")],
 )
 def test_connections_are_counted_by_address_in_any_spelling(
-    dual_stack: Server, host: str, other: str, shown: str
+    dual_stack: ForkedServer, host: str, other: str, shown: str
 ) -> None:
     """An IPv6 socket reports 127.0.0.1 as ::ffff:127.0.0.1, and Java formats ::1 as 0:0:0:0:0:0:0:1."""
     with (
@@ -87,14 +88,14 @@ def test_connections_are_counted_by_address_in_any_spelling(
 
 
 @pytest.fixture(scope="module")
-def strict(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+def strict(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ForkedServer]:
     """A server that enforces quotas, and pauses reading when more than one txn is in flight."""
     settings = options(tmp_path_factory.mktemp("strict"), globalOutstandingLimit="1", enforceQuota="true")
-    with server.serve(options=[*settings, "--4lw", "all"]) as running:
+    with forked_server.serve(options=[*settings, "--4lw", "all"]) as running:
         yield running
 
 
-def test_a_small_outstanding_limit_loses_no_request(strict: Server) -> None:
+def test_a_small_outstanding_limit_loses_no_request(strict: ForkedServer) -> None:
     with RawClient(strict.port) as one, RawClient(strict.port) as two:
         many = [requests.Create(n, opcodes.CREATE, f"/n{n}", b"", OPEN_ACL, 0) for n in range(300)]
         for client in (one, two):
@@ -107,7 +108,7 @@ def test_a_small_outstanding_limit_loses_no_request(strict: Server) -> None:
         assert one.error_codes(requests.Ping(opcodes.XID_PING)) == [0]
 
 
-def test_a_write_beyond_a_hard_quota_is_rejected(strict: Server) -> None:
+def test_a_write_beyond_a_hard_quota_is_rejected(strict: ForkedServer) -> None:
     with RawClient(strict.port) as client:
 
         def create(path: str, data: bytes = b"") -> int:
@@ -139,7 +140,7 @@ def test_no_secret_is_written_anywhere(tmp_path: Path) -> None:
     )
     sasl = "org.apache.zookeeper.server.auth.SASLAuthenticationProvider"
     more = ["--props", str(tmp_path / "props"), "--4lw", "all"]
-    with server.serve(options=[*options(tmp_path, authProvider__1=sasl), *more]) as running:
+    with forked_server.serve(options=[*options(tmp_path, authProvider__1=sasl), *more]) as running:
         passwords = []
         for scheme, credential in (
             ("digest", b"super:planted-super"),
