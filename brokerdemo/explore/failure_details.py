@@ -209,7 +209,8 @@ def committed_in_outage(run: Run) -> list[TopicRecord]:
         # The fault is within the write of the probe. Any other input may have been written before the fault.
         is_probe = destination.probe > 0 and index == destination.probe
         since_ns = 0 if is_probe else written_ns
-        if since_ns < kafka.input.confirmed_ns(index) <= destination.ended_ns:
+        confirmed_ns = kafka.input.confirmed_ns(index)
+        if confirmed_ns is not None and since_ns < confirmed_ns <= destination.ended_ns:
             records.append(record)
     return records
 

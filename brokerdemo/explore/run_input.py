@@ -140,18 +140,18 @@ class RunInput:
         has_read_a_record = not self.topics.isdisjoint(context.history.reads.topics)
         return is_past_a_record and not has_read_a_record
 
-    def confirmed_ns(self, index: int) -> int:
-        """Return when the program committed an input or, if it reads no input topic, accepted it; or else 0."""
+    def confirmed_ns(self, index: int) -> int | None:
+        """Return when the program committed an input or, if it reads no input topic, accepted it; or else None."""
         if not self.topics:
             accepted = self.offers.accepted
-            return accepted[index].accepted_ns if index < len(accepted) else 0
+            return accepted[index].accepted_ns if index < len(accepted) else None
         record = self.records[index]
         commits_ns = []
         for group in self._context.history.reads.groups.values():
             cursor = group.cursors.get((record.topic, record.partition))
             if cursor and (commit := cursor.commit_of(record.offset)):
                 commits_ns.append(commit.t_ns)
-        return min(commits_ns, default=0)
+        return min(commits_ns, default=None)
 
     @property
     def late_write_ns(self) -> int:

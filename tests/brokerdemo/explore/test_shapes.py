@@ -171,7 +171,7 @@ def test_an_input_without_a_topic_is_confirmed_when_it_is_accepted():
     kafka = service.run.kafka
     kafka.accepted(service.now_ns)
     assert kafka.input.confirmed_ns(0) == service.now_ns
-    assert kafka.input.confirmed_ns(1) == 0
+    assert kafka.input.confirmed_ns(1) is None
 
 
 def test_a_feed_command_needs_the_program_if_it_has_delivered_nothing_before_the_start():
