@@ -23,7 +23,7 @@ RECORDS_FOR_A_PATTERN = 20
 Fewer records may just have been written at about the same time, so that they also timed out together.
 """
 AGE_RATIO_MAX = 1.5
-"""Batches count as equally old at their last failure if the oldest is less than this many times as old as the youngest.
+"""The ratio of the highest to the lowest age, at their last failure, below which batches count as equally old.
 
 Clients vary each retry backoff by 20% in either direction, and 1.2 / 0.8 is 1.5.
 """
