@@ -3,7 +3,7 @@ PYTHON ?= python3
 N ?= 5
 SEEDS ?= 1-200
 # The number of pytest workers: one more than there are cores, because many tests wait for subprocesses. Further ones
-# only add CPU time: each collects all tests, and a cluster that waits for a core runs longer.
+# only add CPU time. Each worker collects all tests, so more than eight do not pay off.
 cores_plus = $(shell $(PYTHON) -c 'import os; print(min(8, (os.cpu_count() or 1) + $(1)))')
 WORKERS ?= $(call cores_plus,1)
 VENV := .venv
@@ -75,9 +75,9 @@ LONG.recipe-seeds-2 := tests/simulation/test_recipe_histories.py -k later_seeds
 LONG.recipe-breakages := tests/simulation/test_recipe_histories.py -k 200_seeds
 LONG.rest = tests/ $(patsubst %,--deselect=%,$(sort $(filter tests/%,$(foreach part,$(LONG_PARTS:rest=),$(LONG.$(part))))))
 LONG_WORKERS = $(shell $(PYTHON) -c 'import os; print(os.cpu_count() or 1)')
-# These parts often wait, and the simulation uses all cores by itself.
+# These parts often wait, so they get another worker unless WORKERS is given. The simulation uses all cores by itself.
 WAITING_PARTS := explore certify-corpus commands sequences exercises upgrade last-release older-releases
-$(WAITING_PARTS:%=test-long-%): LONG_WORKERS = $(call cores_plus,2)
+$(WAITING_PARTS:%=test-long-%): LONG_WORKERS = $(if $(filter file,$(origin WORKERS)),$(call cores_plus,2),$(WORKERS))
 $(SIMULATED_PARTS:%=test-long-%) test-long-seeds-2 test-long-recipe-seeds-2: LONG_WORKERS = 0
 
 long-parts:  ## print all parts as JSON, for the nightly workflow
