@@ -137,7 +137,7 @@ def parsed(module: str) -> ast.Module:
 
 
 def statements_in(node: ast.AST) -> Iterator[ast.AST]:
-    """Yield the nodes of a tree at any depth, without its expressions, which are most of it and hold no statement."""
+    """Walk a syntax tree like `ast.walk`, but faster: skip the expressions, which cannot contain an import."""
     for child in ast.iter_child_nodes(node):
         if not isinstance(child, ast.expr):
             yield child

@@ -141,7 +141,10 @@ class RunInput:
         return is_past_a_record and not has_read_a_record
 
     def confirmed_ns(self, index: int) -> int | None:
-        """Return when the program committed an input or, if it reads no input topic, accepted it; or else None."""
+        """Return when the program committed the offset of an input, or None if it has not.
+
+        For a program that reads no input topic, such as an HTTP service, return when it accepted the input.
+        """
         if not self.topics:
             accepted = self.offers.accepted
             return accepted[index].accepted_ns if index < len(accepted) else None

@@ -23,9 +23,10 @@ RECORDS_FOR_A_PATTERN = 20
 Fewer records may just have been written at about the same time, so that they also timed out together.
 """
 AGE_RATIO_MAX = 1.5
-"""The ratio of the highest to the lowest age, at their last failure, below which batches count as equally old.
+"""The limit on the ratio of the oldest batch's age to the youngest's. Below it, one timeout can explain all failures.
 
-Clients vary each retry backoff by 20% in either direction, and 1.2 / 0.8 is 1.5.
+A batch's age is measured at its last failure. Clients vary each retry backoff by 20% in either direction, and
+1.2 / 0.8 is 1.5.
 """
 
 

@@ -31,10 +31,11 @@ def browser() -> Iterator[Any]:
 
 
 def option_without_unused_renderers(default: Any) -> str:
-    """Return Playwright's `--disable-features` option, extended by the renderers that no test uses.
+    """Return a Chromium option that disables the renderer processes that no test uses.
 
     For each window, even a headless one, Chromium renders two popups of the address bar and starts a spare renderer.
-    That takes more CPU time than most tests do. It reads only the last such option, so Playwright's must be repeated.
+    That takes more CPU time than most tests do. Chromium reads only the last `--disable-features`, so the option also
+    lists the features that Playwright has disabled in the browser `default`.
     """
     command_line = default.new_browser_cdp_session().send("SystemInfo.getInfo")["commandLine"]
     *_, option = (word for word in command_line.split() if word.startswith("--disable-features="))

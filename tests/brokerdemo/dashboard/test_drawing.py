@@ -169,7 +169,7 @@ PLACES = """() => ["#stage", "#brokers thead", "#brokers tbody tr:last-child", "
 
 @pytest.mark.long
 def test_a_projector_shows_a_whole_replay_on_one_screen_and_nothing_jumps(page: Any, tmp_path: Path) -> None:
-    """Also covers the questions before the replay, and the comparison with the answers at its end."""
+    """Step through a replay in the projector view, from the questions of "Predict first" to their answers."""
     from playwright.sync_api import expect
 
     before: list[dict[str, Any]] = [{"event": "broker_registered", "t_ns": 0, "broker": id_} for id_ in range(1, 6)]

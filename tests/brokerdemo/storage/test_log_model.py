@@ -333,7 +333,7 @@ async def test_three_replicas_keep_every_committed_record(seed: int, tmp_path: P
 
 
 def test_the_simulated_disks_restore_every_module() -> None:
-    """A simulated fsync that stayed would let the later tests of this process write without syncing."""
+    """Check that no simulated function, such as fsync, stays installed for the later tests of this process."""
     with simulated_disks():
         pass
     simulated = [
