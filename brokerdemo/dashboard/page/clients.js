@@ -22,7 +22,8 @@ class Clients {
       { class: "lists rows", tabindex: 0, role: "group", "aria-label": "Producers and consumer groups" },
       ...[this.producers, this.groups, this.empty],
     );
-    const title = element("h2", { id: "clients-title" }, "Clients, as the brokers see them");
+    const viewpoint = element("span", { class: "viewpoint" }, ", as the brokers see them");
+    const title = element("h2", { id: "clients-title" }, element("span", {}, "Clients", viewpoint));
     section.append(element("div", { class: "heading" }, title, act && this.buildTraffic()), lists);
   }
 

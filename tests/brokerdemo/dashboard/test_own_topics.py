@@ -101,11 +101,18 @@ def test_twelve_brokers_and_five_servers_fit_and_have_keys(page, tmp_path):
         page.screenshot(path=tmp_path / "large-replay.png")
         page.keyboard.type("p1\n")
         expect(page.get_by_role("button", name="Resume broker 1", exact=True)).to_be_visible()
+        # Let the session expire: the panels have the most to show after a failover. The page replays that once by
+        # itself, and the key returns it to the live view.
+        expect(page.locator("#faults [aria-current]")).to_contain_text("pause broker 1")
         page.keyboard.type("p1\n")
+        expect(page.get_by_role("button", name="Pause broker 1", exact=True)).to_be_visible()
+        expect(page.locator("#connection")).to_have_text("live")
+        expect(page.locator(".moments")).to_contain_text("all replicas are in sync again: after")
+        expect(page.locator(".producers .errors")).to_contain_text("errors in total")
         page.screenshot(path=tmp_path / "large.png")
         for name in ("Restart broker 12", "Kill coordination server:5"):
             expect(page.get_by_role("button", name=name)).to_be_in_viewport(ratio=0.99)
-        expect(page.locator(".groups li").last).to_be_in_viewport()
+        expect(page.locator(".groups li").last).to_be_in_viewport(ratio=0.99)
         page.get_by_role("button", name="payment-reconciliation", exact=True).click()
         expect(page.locator(".topic .consumer .name").filter(has_text="payment-reconciliation")).to_have_count(1)
         page.get_by_role("button", name=f"{CREATED}/3").click()
