@@ -53,8 +53,8 @@ RECORD_HEADLINES = """() => {
 CONSUMER = """
 import sys
 from confluent_kafka import Consumer
-servers, protocol = sys.argv[1:]
-timeouts = {"session.timeout.ms": 6000, "heartbeat.interval.ms": 500} if protocol == "classic" else {}
+servers, protocol, session_ms = sys.argv[1:]
+timeouts = {"session.timeout.ms": session_ms, "heartbeat.interval.ms": 500} if protocol == "classic" else {}
 consumer = Consumer({
     "bootstrap.servers": servers, "group.id": "<b>shop</b>", "client.id": "<i>till</i>", "group.protocol": protocol,
     "auto.offset.reset": "earliest", "auto.commit.interval.ms": 200, "log_level": 0, **timeouts,
@@ -81,8 +81,8 @@ class Lesson:
         self.says("Every partition is served. Press Start traffic")
         self.page.get_by_role("combobox", name="acks").select_option(acks)
         self.page.get_by_role("button", name="Start traffic").click()
-        self.until(lambda: {self.row(number)["owner"] for number in range(PARTITIONS)} == {"A", "B"})
-        self.until(lambda: all(self.row(number)["lag"] for number in range(PARTITIONS)))
+        self.until(lambda: {row["owner"] for row in self.rows()} == {"A", "B"})
+        self.until(lambda: all(row["lag"] for row in self.rows()))
 
     def headlines(self):
         return self.page.evaluate("window.headlines?.join('\\n')")
@@ -129,6 +129,11 @@ class Lesson:
             thread.join()
             assert producer.flush(30) == 0
 
+    def rows(self):
+        """Return the rows of all partitions of `demo`, as they are at one moment."""
+        shown = self.page.evaluate(ROWS)
+        return [shown[f"demo/{number}"] for number in range(PARTITIONS)]
+
     def row(self, number=0):
         return self.page.evaluate(ROWS)[f"demo/{number}"]
 
@@ -155,9 +160,9 @@ class Lesson:
     def agrees_with_the_admin_api(self):
         """Return True if all replicas are in sync, and have the leader and the offsets that a Kafka client gets."""
         (topic,) = (found.result() for found in self.admin.describe_topics(TopicCollection(["demo"])).values())
-        ends = self.high_watermarks()
+        ends, rows = self.high_watermarks(), self.rows()
         for partition in topic.partitions:
-            shown, end = self.row(partition.id), ends[partition.id]
+            shown, end = rows[partition.id], ends[partition.id]
             roles = {str(node.id): "leader" if node.id == partition.leader.id else "sync" for node in partition.isr}
             if (shown["roles"], shown["ends"], shown["note"]) != (roles, [str(end)] * 3, f"HW {end}"):
                 return False
@@ -302,13 +307,17 @@ def test_a_slow_follower(lesson, page):
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
 def test_a_consumer_that_dies(protocol, lesson, page):
     def owners():
-        return [lesson.row(number)["owner"] for number in range(PARTITIONS)]
+        return [row["owner"] for row in lesson.rows()]
 
     def lags():
-        return [int(lesson.row(number)["lag"] or -1) for number in range(PARTITIONS)]
+        return [int(row["lag"] or -1) for row in lesson.rows()]
 
+    # The dead consumer's lag exists only until its session expires, and a busy browser needs seconds to show it.
+    session_ms = "30000"
+    lesson.cluster.call("config_set", scope="cluster", settings={"group.consumer.session.timeout.ms": session_ms})
+    command = [sys.executable, "-c", CONSUMER, lesson.servers, protocol, session_ms]
     with ExitStack() as stack:
-        consumers = [subprocess.Popen([sys.executable, "-c", CONSUMER, lesson.servers, protocol]) for _ in range(2)]
+        consumers = [subprocess.Popen(command) for _ in range(2)]
         for consumer in consumers:
             stack.callback(consumer.wait)
             stack.callback(consumer.kill)
