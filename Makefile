@@ -48,11 +48,13 @@ long-simulated:
 	+@output=$$(exec 2>&1; $(call run_parts,$(SIMULATED_PARTS),nice -n 19)); status=$$?; printf '\n%s\n' "$$output"; exit $$status
 
 # The parts of `make test-long`. Each runs alone as `make test-long-NAME`, and `rest` has all other long tests.
-LONG_PARTS := scenarios explore explore-bugs explore-healthy certify-corpus commands sequences cluster exercises \
-  upgrade last-release older-releases seeds-1 broker-breakages server-breakages recipe-seeds recipe-breakages rest
+LONG_PARTS := scenarios dashboard explore explore-bugs explore-healthy certify-corpus commands sequences cluster \
+  exercises upgrade last-release older-releases seeds-1 broker-breakages server-breakages recipe-seeds \
+  recipe-breakages rest
 SIMULATED_PARTS := seeds-1 broker-breakages server-breakages recipe-seeds recipe-breakages
 # Further seeds and exhaustive searches, which only the nightly workflow runs.
 NIGHTLY_PARTS := seeds-2 recipe-seeds-2 random-faults explore-ourselves
+LONG.dashboard := tests/brokerdemo/dashboard/
 LONG.explore := tests/brokerdemo/explore/ -k 'not test_ourselves'
 LONG.explore-ourselves := tests/brokerdemo/explore/test_ourselves.py
 LONG.explore-bugs := tests/brokerdemo/test_corpora.py -k explore_finds
@@ -79,6 +81,8 @@ LONG_WORKERS = $(shell $(PYTHON) -c 'import os; print(os.cpu_count() or 1)')
 WAITING_PARTS := explore certify-corpus commands sequences exercises upgrade last-release older-releases
 $(WAITING_PARTS:%=test-long-%): LONG_WORKERS = $(if $(filter file,$(origin WORKERS)),$(call cores_plus,2),$(WORKERS))
 $(SIMULATED_PARTS:%=test-long-%) test-long-seeds-2 test-long-recipe-seeds-2: LONG_WORKERS = 0
+# A browser without a GPU needs a core besides its cluster's. With less, the page skips states that last a few seconds.
+test-long-dashboard: LONG_WORKERS = $(shell $(PYTHON) -c 'import os; print((os.cpu_count() or 1) // 2)')
 
 long-parts:  ## print all parts as JSON, for the nightly workflow
 	@$(PYTHON) -c 'import json, sys; print(json.dumps(sys.argv[1:]))' $(LONG_PARTS) $(NIGHTLY_PARTS)
