@@ -80,7 +80,7 @@ def _counts(exploration: Exploration) -> str:
 
 
 def row(exploration: Exploration, outcome: Outcome[Description], paint: Paint = _plain) -> str:
-    """Format a fault point and its outcome as one table row."""
+    """Format a fault point and its outcome as one table row. A surviving point of `--at` shows its number of runs."""
     point, label = exploration.row(outcome)
     remark = outcome.run.symptoms
     if exploration.are_chosen and outcome.status is Status.SURVIVED:
@@ -213,6 +213,7 @@ def junit(exploration: Exploration, error: str = "") -> str:
 
 def page(exploration: Exploration) -> str:
     """Return an HTML page with the diagram and the program's output of each failed run, and the table of all points."""
+    # A failure that `repeats` the cause of an earlier one gets only its row in the table.
     failed = [one for one in exploration.outcomes if one.evidence.failures and one.run.details and not one.repeats]
     sections = []
     for outcome in sorted(failed, key=lambda one: not exploration.is_failure(one)):  # warnings come last

@@ -231,8 +231,10 @@ class Run:
     def _work(self, now_ns: int) -> Event | Step:
         """Decide while no fault is in effect. The program must finish its work in Kafka, and then that in ZooKeeper."""
         assert self.state in (State.BEFORE_FAULT, State.AFTER_FAULT)
+        # A clean run in which the program began at the end of its input, as with `auto.offset.reset=latest`.
         if self.point is None and self.kafka.input.is_skipped:
             return Event.WORK_DONE  # the run is repeated, with the input fed later
+        # A program without input that uses ZooKeeper gets its work from there, so only ZooKeeper shows its end.
         has_kafka_work = bool(self.plan.inputs) or not self.zookeeper.is_used
         if has_kafka_work and (decision := self._await_kafka_work(now_ns)):
             self.zookeeper.disturbed(now_ns)
@@ -274,10 +276,12 @@ class Run:
     def _is_writing_around_probe(self, now_ns: int) -> bool:
         """Return whether the next instalment must wait because the probe, or the input before it, is being written.
 
+        The probe is a record that is fed alone; a point at the destination counts the requests from that record on.
+
         Normally a commit shows that the program is done with an instalment. A program that commits first is still
         writing to its destination at that time. More input would mix the requests of two writes, so that the request
-        number of a point would no longer belong to the write of the probe. The wait has a time limit, because a program
-        that polls its destination never stops sending requests.
+        number of a point would no longer belong to the write of the probe. The wait ends after 1 s without a request.
+        It also has a time limit, because a program that polls its destination never stops sending requests.
         """
         destination, committed_ns = self.destination, self.kafka.history.reads.committed_ns
         if not destination.probe or destination.struck or not committed_ns:
@@ -365,7 +369,10 @@ class Run:
 
     @property
     def _has_left_input(self) -> bool:
-        """True if a batch job has exited after a fault, and has left some of its input to its next run."""
+        """True if a batch job has exited after a fault, and has left some of its input to its next run.
+
+        Uncommitted input shows that only if the clean runs commit all of it, and no other instance is still working.
+        """
         if self.point is None or not self.plan.inputs or not self.baseline.commits_everything:
             return False
         return not self.kafka.input.is_all_committed and not any(one.is_running for one in self.instances.values())
@@ -383,7 +390,11 @@ class Run:
             self._apply(Event.CRASHED, now_ns)
 
     def _may_exit(self, name: str) -> bool:
-        """Return whether a correct instance may exit because of the fault."""
+        """Return whether a correct instance may exit because of the fault.
+
+        That is so for a fault that a few retries cannot overcome (`is_lasting`), such as the expiry of a session, and
+        for a fault that sends the instance a signal.
+        """
         if self.point is None:
             return False
         if self.zookeeper.point:
@@ -494,7 +505,10 @@ class Run:
 
     @property
     def wrong_znodes(self) -> list[str]:
-        """What is wrong in ZooKeeper: misused ephemeral znodes and, if there is no check, differences in the tree."""
+        """What is wrong in ZooKeeper: misused ephemeral znodes and, if there is no check, differences in the tree.
+
+        A program that was stuck or has given up has not finished its work, so its znodes are not judged.
+        """
         if self.is_stuck or self.gave_up:
             return []
         if self.plan.has_check:

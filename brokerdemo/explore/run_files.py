@@ -106,7 +106,11 @@ class RunFiles:
         return {path for path in paths if os.path.exists(path)}
 
     def _mentions(self, commands: Iterable[str]) -> list[_Mention]:
-        """Return the paths that the commands name in existing directories, unless a command runs in the project."""
+        """Return the paths that the commands name in existing directories, unless a command runs in the project.
+
+        A path with a variable, such as `spool/$ID.json`, counts as a write to its directory. The project's directory
+        and its parents are left out, so that the `.` in `jq .` does not copy the whole project.
+        """
         mentions: list[_Mention] = []
 
         def collect(path: str, before: str) -> str:
@@ -198,7 +202,10 @@ class RunFiles:
         return with_paths(command, locate)
 
     def split_names(self) -> list[str]:
-        """Return the names of the run's files that also occur in a command which runs in the project itself."""
+        """Return the names that mean the run's file in one command and the original in another, for a warning.
+
+        Example: the setup `sqlite3 ./shop.db` gets a copy, but the program `cd . && ./app shop.db` opens the original.
+        """
         names = {os.path.relpath(one.path, self._origin) for one in self._of_helpers}
         words = {os.path.normpath(word) for command in self._in_project for word in re.findall(r"[\w./-]+", command)}
         return sorted(names & words)

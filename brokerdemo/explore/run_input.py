@@ -43,7 +43,7 @@ class RunInput:
         """The topics that hold the input. With a feed command, these are written by it and read by the program."""
         context = self._context
         if not context.plan.has_feed_command:
-            return frozenset(record.topic for record in context.plan.inputs[:1])
+            return frozenset(record.topic for record in context.plan.inputs[:1])  # all records have the same topic
         fed_topics = {topic for topic, _ in context.history.fed_ends}
         return context.baseline.input_topics | (fed_topics & context.fetched_topics)
 
@@ -132,7 +132,10 @@ class RunInput:
 
     @property
     def is_skipped(self) -> bool:
-        """True if the program has skipped its existing input unexpectedly, as with `auto.offset.reset=latest`."""
+        """True if the program has skipped its existing input unexpectedly, as with `auto.offset.reset=latest`.
+
+        That shows in a fetch at an offset above 0, although the program has not received a record of its input.
+        """
         context = self._context
         if context.baseline.starts_at_end or not context.plan.inputs:
             return False

@@ -43,7 +43,7 @@ class Runner:
 
 @dataclass(slots=True)
 class HeadStart:
-    """Runs that begin before the test of isolation has shown that they may.
+    """Runs with a fault that begin during the test of isolation, which finds out whether parallel runs share state.
 
     If they share state with the test's runs, their setups and checks could erase what the test looks for. So the test's
     programs start when all setups have ended, and the checks of these runs wait until the test has passed.

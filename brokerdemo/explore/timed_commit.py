@@ -37,7 +37,11 @@ def commit_interval_ns(history: ProgramHistory, pause_ns: int) -> int:
 
 
 def is_quick_kill_at_later_commit(point: Point | None) -> bool:
-    """Return whether a point kills the program right after a commit that an earlier commit lets us predict."""
+    """Return whether a point kills the program right after a commit that an earlier commit lets us predict.
+
+    Example: `OffsetCommit#2:after:kill_client=1ms`. The default delay, which `ms == 0` selects, would give the
+    program's other threads the time to finish their work.
+    """
     if point is None or (point.request, point.action, point.after) != ("OffsetCommit", Action.KILL_CLIENT, True):
         return False
     return point.nth > 1 and 0 < point.ms < KILL_CLIENT_AFTER_MS

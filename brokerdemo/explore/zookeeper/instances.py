@@ -51,7 +51,10 @@ class Instances:
         """When each session last had a connection, or a reason to lack one."""
 
     def access(self, name: str, number: int = 1) -> tuple[str, dict[str, str]]:
-        """Return the connect string and the environment variables of an instance, or of another command of the run."""
+        """Return the connect string and the environment variables of an instance, or of another command of the run.
+
+        If the user has set `$ZOOKEEPER_CONNECT`, it keeps its value, and requests to that address are not explored.
+        """
         address = self._proxy.address_for(name)
         variable = os.environ.get(CONNECT_VARIABLE) or address
         return address, {CONNECT_VARIABLE: variable, INSTANCE_VARIABLE: str(number)}

@@ -125,7 +125,7 @@ class Interference:
     async def _let_run(self, names: Iterable[str], is_done: Callable[[str], object]) -> None:
         """Wait until each of these instances satisfies `is_done`, has exited, or has sent nothing new for `TURN_NS`."""
         run, began_ns = self._run, time.monotonic_ns()
-        turn_ns = 3 * TURN_NS if run.is_first_slow else TURN_NS
+        turn_ns = 3 * TURN_NS if run.is_first_slow else TURN_NS  # the long head start; see `SLOW_SAMPLE`
 
         def is_busy(name: str, now_ns: int) -> bool:
             if name in run.exited or is_done(name):
@@ -150,6 +150,7 @@ class Interference:
         assert point is not None
         run.triggered(call, time.monotonic_ns())
         if point.action is Action.PAUSE_CLIENT:  # `_after_reply` does the rest
+            # With a delay, as in `pause_client=50ms`, the program must first get its reply and act on it.
             if not point.ms:
                 self._first.send_signal(signal.SIGSTOP)  # the reply then waits in its socket
             return
@@ -174,7 +175,11 @@ class Interference:
             raise Lose
 
     async def _let_work(self, work_ns: int) -> None:
-        """Let instance 1 run for `work_ns`. On a busy machine, wait until it has had the CPU to act on its reply."""
+        """Let instance 1 run for `work_ns`. On a busy machine, wait until it has had the CPU to act on its reply.
+
+        The wait lasts while the process is runnable, but has had less than half of `work_ns` as CPU time. A pause is
+        aimed halfway to the next request, so one that begins much later may miss its window; see `is_mistimed`.
+        """
         due_ns = time.monotonic_ns() + work_ns
         _, cpu_before_ns = _scheduling(self._first.pid)
         await trio.sleep(max(0, due_ns - time.monotonic_ns()) / NS_PER_S)

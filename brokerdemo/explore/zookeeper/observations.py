@@ -30,6 +30,7 @@ class ZooKeeperBaseline:
     keeps_session: bool = False
     """True if instance 1 has a session at the end of a run."""
     has_ephemerals: bool = True
+    """True if the program creates ephemeral znodes. The first run assumes so, to make the instances contend at them."""
     ownership: UsualOwnership = field(default_factory=UsualOwnership)
     periodic: frozenset[str] = frozenset()
     """The kinds of progress that a service repeats forever."""

@@ -73,7 +73,11 @@ def zookeeper_points(runs: Sequence[ZooKeeperObservations]) -> list[ZooKeeperPoi
 
 
 def _points(run: ZooKeeperObservations) -> Iterator[tuple[object, ZooKeeperPoint]]:
-    """Yield the points of one clean run, each after a key that is the same for its counterpart in another run."""
+    """Yield the points of one clean run, each after a key that is the same for its counterpart in another run.
+
+    Reads get only the faults that are `is_also_for_reads`. A program without writes would then never be killed or lose
+    a reply, so its reads get all faults. A fault after a write that has failed gets no point; see `selects`.
+    """
     calls = run.history.calls[FIRST]
     only_reads = not any(call.is_write for call in calls)
     for kind, index in _first_of_each_kind(calls).items():
@@ -114,7 +118,8 @@ def _first_of_each_kind(calls: Sequence[Call]) -> dict[_RequestKind, int]:
 def _delay_of_later_pause_ms(run: ZooKeeperObservations, index: int) -> int | None:
     """Return half of the time from a request of instance 1 to its next one, or None if that is too short to aim at.
 
-    The result is a multiple of 5 ms: a gap of 69 ms gives 30 ms.
+    The result is a multiple of 5 ms: a gap of 69 ms gives 30 ms, and one below 20 ms gives None. It is at most
+    `PAUSE_AFTER_MS_MAX`, which is also the result for the last request, since no request ends its gap.
     """
     calls = run.history.calls[FIRST]
     if index == len(calls) - 1:

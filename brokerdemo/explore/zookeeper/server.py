@@ -44,6 +44,7 @@ class Server:
         """Start the server, wait until it listens, and return its port."""
         with tempfile.NamedTemporaryFile("w", suffix=".properties") as properties:
             digest = f"zookeeper.DigestAuthenticationProvider.superDigest={generate_digest(self._credential)}"
+            # No limit on the connections from one address, and in effect no deletion of empty container znodes.
             print("maxClientCnxns=0", f"znode.container.checkIntervalMs={2**31 - 1}", digest, sep="\n", file=properties)
             properties.flush()
             command = [sys.executable, "-P", "-m", "coordination", "serve", "--in-memory", "--props", properties.name]

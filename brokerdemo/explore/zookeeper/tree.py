@@ -6,7 +6,9 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 _UUID = r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}|(?=[a-f]*\d)[0-9a-f]{8,}"
+"""Matches a UUID with dashes, or an id of eight or more hexadecimal digits that are not all letters."""
 _SEQUENCE_OR_TIME = r"(?<![0-9a-f])\d{10,}(?:\.\d+)?(?![0-9a-f])|\d{4}-\d\d-\d\d[T ][\d:.]+"
+"""Matches a ten-digit sequence number or a Unix time, unless it is within a hexadecimal id; or an ISO time."""
 _EVERYTHING = "(?s)^.*"
 VALUE_SHOWN_MAX = 40
 
@@ -95,6 +97,7 @@ class TreeReference:
 
     def __init__(self, trees: Sequence[Sequence[Znode]], instances: int, changing: Collection[str] = ()) -> None:
         instance_numbers = "|".join(str(number + 1) for number in range(instances))
+        # An instance number must stand alone: with two instances, `worker-2` has one, but `12` and `10.0.0.1` do not.
         anonymous = rf"{_SEQUENCE_OR_TIME}|{_UUID}|(?<![\d.])(?:{instance_numbers})(?![\d.])"
         self._masks = (_STRICTEST, _Mask(anonymous, anonymous), _Mask(anonymous, _EVERYTHING))
         self._changing = changing
