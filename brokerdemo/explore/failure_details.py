@@ -58,7 +58,7 @@ def details(outcome: Outcome[Run]) -> list[str]:
         return []
     if outcome.status is Status.WARNING and not outcome.evidence.failures:
         lines = [*_on_rejected_input(run)]
-    elif not outcome.evidence.failures:
+    elif not outcome.evidence.failures:  # for example, the point was not reached or could not be judged
         lines = [("because", reason) for reason in (run.fault.skipped, *doubts(run))]
     elif outcome.repeats:
         lines = [("cause", f"the same as at {outcome.repeats}")]
@@ -98,6 +98,7 @@ def _on_wrong_content(difference: Difference) -> Lines:
         field_names += map(_field_name, changes)
         yield "wrong", f"{record}: {'; '.join(_contrasts(record, clean, changes))}"
     is_json = any((record.value or b"").startswith(b"{") for record in difference.changed[0])
+    # `--id-field` names a JSON field, and has an effect only if outputs are matched to inputs.
     if difference.matches and is_json:
         do = "compare only an identifier with --id-field NAME"
     else:
@@ -196,14 +197,20 @@ def _on_destination(run: Run) -> Lines:
 
 
 def committed_in_outage(run: Run) -> list[TopicRecord]:
-    """Return the inputs that the program committed or accepted while their data could not reach the destination."""
+    """Return the inputs that the program committed or accepted while their data could not reach the destination.
+
+    Example: a sink commits offset 7 while the proxy holds the INSERT for that record. `destination.py` defines the
+    probe.
+    """
     destination, kafka = run.destination, run.kafka
     if not destination.struck or not destination.point or destination.point.after:
         return []  # a lost reply keeps no data from the destination
     first = destination.struck.instalment
     written_ns = destination.replied_before_fault_ns  # a confirmation until then may belong to an earlier write
     if len(commits_ns := kafka.history.commits_between(written_ns, destination.struck_ns)) > 1:
-        written_ns = commits_ns[0]  # this commit belongs to the write that the destination had just confirmed
+        # In the sequence reply, commit, commit, fault, the first commit belongs to the write that the destination had
+        # just confirmed. Only the later ones can be early.
+        written_ns = commits_ns[0]
     records = []
     for index, record in enumerate(kafka.input.records[first:], first):
         # The fault is within the write of the probe. Any other input may have been written before the fault.
@@ -267,6 +274,7 @@ def _on_reproduction(outcome: Outcome[Run]) -> Lines:
     if outcome.status is Status.NOT_REPEATED:
         yield "warning", f"it could not be reproduced; the run that failed is in {outcome.run.directory}"
         yield "again", f"--at {shlex.quote(str(outcome.point))}"
+    # With `--like-kafka`, a known client bug would still be only a warning, so it does not get this hint.
     elif outcome.status is Status.WARNING and not outcome.known_bug:
         yield "again", f"--at {shlex.quote(str(outcome.point))}; with --like-kafka this is a failure"
     elif outcome.status is Status.TREE_DIFFERS:
@@ -312,7 +320,7 @@ def _contrast(name: str, content: bytes | None, clean_content: bytes | None) -> 
     new, old, skipped = content or b"", clean_content or b"", 0
     if max(len(new), len(old)) > VALUE_WIDTH:
         equal_bytes = sum(takewhile(bool, map(eq, new, old)))  # the length of their common prefix
-        skipped = max(0, equal_bytes - VALUE_WIDTH // 4)
+        skipped = max(0, equal_bytes - VALUE_WIDTH // 4)  # keep the end of that prefix as context
 
     def shown(data: bytes | None) -> str:
         if data is None:

@@ -50,6 +50,7 @@ class FeedCommand:
         kafka, backoff_s = self._run.kafka, BACKOFF_S_MIN
         with self._scope:
             while True:
+                # A command such as `curl` can only fail while the program is not running, so it is not called then.
                 is_down = kafka.baseline.feed_needs_program and not self._run.instances[FIRST].is_running
                 if is_down or not kafka.input.is_offering:
                     await trio.sleep(POLL_S)
@@ -93,7 +94,8 @@ class FeedCommand:
                 f"{command.last_output()}\nexit code {command.exit_code}".lstrip(), time.monotonic_ns()
             )
             return False
+        # A command such as `cat >> app.log` has written to its own copy of the file, which the program must see.
         await trio.to_thread.run_sync(self._copies.move_changes)
-        self._read_requests()
+        self._read_requests()  # so that `accepted` knows the offsets at which the command has written
         kafka.accepted(time.monotonic_ns())
         return True

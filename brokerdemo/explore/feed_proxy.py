@@ -34,7 +34,10 @@ def start_feed_proxy(brokers: Iterable[Address], nursery: trio.Nursery) -> str:
 
 
 def _encodings(host: str, port: int) -> list[bytes]:
-    """Return a host followed by its port, as they appear in the responses of old and of flexible versions."""
+    """Return a host followed by its port, as they appear in the responses of old and of flexible versions.
+
+    Old versions prefix a string with its length as an int16. Flexible versions use a varint of the length plus 1.
+    """
     name = host.encode()
     return [length + name + SIZE.pack(port) for length in (len(name).to_bytes(2), (len(name) + 1).to_bytes(1))]
 

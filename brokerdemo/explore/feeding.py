@@ -32,7 +32,8 @@ def wants_input_before_fault(kafka: KafkaObservations, now_ns: int) -> bool:
         return now_ns >= commit_ns - _lead_before_commit_ns(kafka)
     idle_ns = kafka.activity.idle_ns(now_ns)
     if kafka.point and kafka.point.request.endswith("Heartbeat"):
-        # Heartbeats are seconds apart. Without this wait, little input would be left when the fault comes.
+        # Heartbeats are seconds apart. Without this wait, little input would be left when the fault comes. Half
+        # of `pause_ns_max` is long, but ends well before the program would count as stuck.
         return idle_ns > kafka.pause_ns_max // 2
     if not kafka.input.topics:
         return idle_ns > reaction_wait_ns(kafka, usual_ns=QUIET_NS)

@@ -41,6 +41,7 @@ def needs_comparison(kafka: KafkaObservations, now_ns: int) -> bool:
 def is_overdue(kafka: KafkaObservations, now_ns: int) -> bool:
     """Return whether the program has made no progress for so long that it is stuck."""
     idle_ns = kafka.activity.idle_ns(now_ns)
+    # A clean run has yet to show the program's usual pauses, and a process without a request may still be starting.
     if kafka.point is None or not kafka.activity.has_sent_request:
         return idle_ns > max(kafka.pause_ns_max, STARTUP_NS)
     return _is_in_known_hang(kafka, idle_ns) or idle_ns > kafka.pause_ns_max
@@ -117,8 +118,10 @@ def _is_quiet_after_commit(kafka: KafkaObservations, now_ns: int) -> bool:
     if since_commit_ns > max(COMMIT_NS, kafka.pause_ns_max):
         return True  # it will never be quiet, for example because it writes heartbeat records
     if kafka.point is None:
+        # With a check, the results may be outside Kafka, so empty topics are no reason to wait.
         if not _has_written_results(kafka) and not kafka.plan.has_check:
             return idle_ns > COMMIT_NS  # it may flush its output as rarely as Kafka Streams commits
+        # A program that has written 1 s after its commit buffers its output, so it must be idle for 2 s.
         return idle_ns > max(QUIET_NS, 2 * kafka.input.late_write_ns)
     if kafka.lacks_output:
         # A write that fails is no progress, but it shows that the program is still retrying.
@@ -152,7 +155,10 @@ def _fed_service_rule(kafka: KafkaObservations, now_ns: int) -> bool:
 
 
 def _source_rule(kafka: KafkaObservations, now_ns: int) -> bool:
-    """Return whether a source has begun its work, has no backlog, and is quiet."""
+    """Return whether a source has begun its work, has no backlog, and is quiet.
+
+    The first clean run waits longest, because the program's usual pauses are not known yet.
+    """
     if kafka.point is not None:
         return not _has_backlog(kafka) and _is_quiet_after_fault(kafka, now_ns)
     if not _works_without_input(kafka):
@@ -160,7 +166,7 @@ def _source_rule(kafka: KafkaObservations, now_ns: int) -> bool:
     is_first_run = not kafka.baseline.startup_ns
     if not is_first_run:
         wait_ns = kafka.retry_wait_ns
-    elif kafka.plan.has_setup:
+    elif kafka.plan.has_setup:  # the minute below is kept for compatibility, only for commands without `--setup`
         wait_ns = kafka.plan.within_ns
     else:  # it may be a batch job that pauses for up to a minute before it writes more and exits
         wait_ns = max(kafka.plan.within_ns, STARTUP_NS)

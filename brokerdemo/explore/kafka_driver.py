@@ -38,7 +38,7 @@ kafka-python needs 100 ms to learn of the subscribed topics. In a group that for
 
 
 async def prepare_cluster(cluster: Cluster, options: UpOptions) -> None:
-    """Apply `SETTINGS`, unless the user has chosen others, and create the internal topics.
+    """Apply `SETTINGS`, unless the user has chosen others or `--like-kafka`, and create the internal topics.
 
     The first run then sends the same requests as the later ones.
     """
@@ -131,6 +131,7 @@ class KafkaDriver:
         if point and point.request == INPUT and indexes.start == 0:
             first = plan.half // 2  # the odd record comes before this one; see `Plan.with_odd_input`
             await write(records=first)
+            # An aborted record gets a value that no input has, so that it is not mistaken for one in the output.
             _, unused_value = self._feed.record(len(plan.inputs))
             await write_odd_input(self._admin, point.action, plan.inputs[first], unused_value)
         async with self._feeding:  # the instalment of an outage may still be waiting for its leader
@@ -177,9 +178,11 @@ class KafkaDriver:
         await self._admin.fence_producer(transactional_id)
 
     async def _follow_killed_broker(self, fault: RequestFault) -> None:
-        """Report the end of the killed broker's outage.
+        """Record the end of the killed broker's outage, and restart the broker if a topic cannot do without it.
 
-        The broker stays dead for the rest of the run, unless a topic has too few replicas without it.
+        With fewer than 3 replicas, a partition is left offline or below the default `min.insync.replicas` of 2. The
+        broker is then restarted after the failover, or after 5 s if that does not complete. Otherwise it stays dead for
+        the rest of the run. The timeouts of hours stand for no limit: `armed` cancels this task when its block ends.
         """
         strike = await self._cluster.struck(fault, within="1h")
         if self._run.kafka.outage.is_planned:

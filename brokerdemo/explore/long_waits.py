@@ -39,6 +39,7 @@ def control_linger(run: Run) -> Linger:
     control therefore waits longer still, so that a lease that the killed process held can expire (`LEASE_NS`).
     """
     within_ns = run.kafka.pause_ns_max
+    # Four times the default `--within` of 15 s is the whole lease. A shorter `--within` shortens this wait too.
     lease_ns = 0 if run.kafka.finishes_by_commit else min(LEASE_NS, 4 * run.plan.within_ns)
     # Nothing shows when the effects that a check verifies have arrived, so with a check the whole time is spent.
     return Linger(always_ns=within_ns if run.plan.has_check else 0, for_output_ns=within_ns + lease_ns)

@@ -45,6 +45,7 @@ def left_open(history: ProgramHistory, killed_ns: int) -> set[str]:
     """Return the transactional ids that had an open transaction at `killed_ns`, and have not been used since."""
     open_ids = set()
     for entry in history.requests:
+        # Only the entry of an effect or a response has `asked_ns`. A request that has merely arrived has ended nothing.
         has_ended = entry.api in ("EndTxn", "InitProducerId") and entry.asked_ns and not entry.error
         if entry.arrived_ns > killed_ns or has_ended:
             open_ids.discard(entry.transactional_id)

@@ -139,7 +139,7 @@ class Results(Generic[R]):
             if self._counts_at_once(since_failure[0]) or ended_too_soon(outcomes):
                 return None
             return self.to_repeat(since_failure)
-        # No run has failed.
+        # No run has failed. So a void run has used up its repeats, and a warning is for input rejected in an outage.
         if last.is_void or last.status is Status.WARNING:
             return None
         if self.needs_another_run(last.point, last.evidence, len(outcomes), last.seconds):

@@ -64,7 +64,7 @@ def destination_points(requests: Sequence[Request], pause_ns: int) -> list[Point
     """
     requests = requests[:DESTINATION_REQUESTS_MAX]
     hold_ms = _ms_until_idle(pause_ns)
-    numbers = [request.number for request in requests] or [1]
+    numbers = [request.number for request in requests] or [1]  # without a known request, still try the first
     points: list[Point] = [DestinationPoint(DESTINATION, Action.KILL_CLIENT, nth=nth, ms=hold_ms) for nth in numbers]
     points += [
         DestinationPoint(DESTINATION, Action.DROP, after=True, nth=one.number) for one in requests if one.replied_ns
@@ -91,7 +91,10 @@ def mid_batch_points(destination: DestinationObservations) -> list[Point]:
 
 
 def _ms_until_idle(pause_ns: int) -> int:
-    """Return a time, in whole seconds, in which a program does all that it can with the input that it has."""
+    """Return the milliseconds in which a program does all that it can with the input that it has.
+
+    This is its longest pause, plus a fifth and 500 ms as a margin, rounded up to whole seconds.
+    """
     return 1000 * math.ceil(0.5 + 1.2 * pause_ns / NS_PER_S)
 
 
@@ -203,7 +206,7 @@ class _Points:
         return any(not unmet_condition(point, one) for one in facts)
 
     def _suits_program(self, point: Point) -> bool:
-        """Return whether the program has what a fault needs: a consumer group, or a life beyond its input."""
+        """Return whether the program has what a fault needs: a consumer group, or to keep running as a service."""
         if point.action in (Action.PAUSE_CLIENT, Action.SECOND_INSTANCE):
             has_group = any(group.members for group in self._history.reads.groups.values())
             return self._may_run_twice and has_group
@@ -227,13 +230,15 @@ class _Points:
 
     def _productive(self) -> Iterator[Point]:
         """Yield the points that find the most common bugs."""
+        # Without acks=all, a write is lost if the leader dies before its followers have fetched it.
         if any(entry.acks != ACKS_ALL for entry in self._sent("Produce")):
             yield from self._at("Produce", Action.KILL_LEADER_AHEAD, after=True)
         yield from self._at("Produce", Action.KILL_CLIENT, ms=self._time_to_commit_ms())
         yield from self._at("Produce", Action.DROP, after=True)
         for request in WRITES[1:]:
             yield from self._at(request, Action.KILL_CLIENT)
-        # A client may raise one of these non-retriable errors as an exception, and only report the other.
+        # This error and MESSAGE_TOO_LARGE below are both non-retriable. Both are tried, because a client may raise one
+        # as an exception, and only report the other.
         yield from self._at("Produce", Action.ERROR, error="TOPIC_AUTHORIZATION_FAILED")
         yield from self._at("OffsetCommit", Action.EXPEL)
         yield from self._at("TxnOffsetCommit", Action.EXPEL)
@@ -259,6 +264,7 @@ class _Points:
         yield Point("Heartbeat", Action.ERROR, nth=next_heartbeat, error="REBALANCE_IN_PROGRESS")
         yield from self._at("Produce", Action.PAUSE_CLIENT)
         yield from self._at("Fetch", Action.PAUSE_CLIENT, after=True)
+        # Kafka returns NOT_ENOUGH_REPLICAS only for acks=all, so other producers get another retriable error.
         has_replicas = any(entry.acks == ACKS_ALL for entry in self._sent("Produce"))
         outage = "NOT_ENOUGH_REPLICAS" if has_replicas else "NOT_LEADER_OR_FOLLOWER"
         yield from self._at("Produce", Action.ERROR, error=outage, ms=OUTAGE_MS)
@@ -378,6 +384,6 @@ class _Points:
             if later_ns := [commit_ns for commit_ns in commits_ns if commit_ns > write.t_ns]:
                 gap_ms = max(gap_ms, (min(later_ns) - write.t_ns) / NS_PER_MS)
         if gap_ms < KILL_CLIENT_AFTER_MS / 2:
-            return 0
+            return 0  # the default hold is already more than twice the gap
         # Add a fifth and 500 ms, and round up to a multiple of 500 ms, so that the point rarely varies between runs.
         return min(KILL_CLIENT_AFTER_MS_MAX, 500 * math.ceil(1.2 * gap_ms / 500 + 1))

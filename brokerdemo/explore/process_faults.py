@@ -161,7 +161,7 @@ class ProcessFault:
         """Give the program more input while it cannot write, to see whether it commits that input."""
         point = self._point
         if point.action is Action.DROP:
-            return
+            return  # a lost reply is over at once, and the program can write again
         yield Step.FEED
         yield from self._wait(point.duration_ms * NS_PER_MS)
         yield Step.KILL if point.action is Action.KILL_CLIENT else Step.RELEASE
@@ -248,6 +248,7 @@ class ProcessFault:
         if not history.joining_until_ns:
             return False
         # A classic member's first JoinGroup only obtains a member id, and its second one waits for the rebalance.
+        # The first gets its response at once, so a JoinGroup that has been pending for 50 ms is the second.
         return history.sent("JoinGroup")[-1].t_ns + HAND_OVER_NS // 2 < self._now_ns
 
     def _has_second_worked(self) -> bool:
