@@ -71,7 +71,7 @@ def affordable_jobs(cores_per_run: float, cores: int, load_per_core: float) -> i
         # The factor applies twice. Other processes leave us only a part of each core. They have also prolonged the
         # clean runs, so that `cores_per_run`, their CPU time divided by their duration, was measured too low.
         cores_per_run *= (load_per_core / USUAL_LOAD_PER_CORE) ** 2
-    return max(1, round(cores / max(cores_per_run, 0.01)))
+    return max(1, round(cores / max(cores_per_run, 0.01)))  # the measured CPU time may be 0
 
 
 def waiting_jobs(cores_per_run: float, cores: int, load_per_core: float, program_bytes: int, free_bytes: int) -> int:
@@ -86,7 +86,7 @@ def waiting_jobs(cores_per_run: float, cores: int, load_per_core: float, program
 
 def program_bytes() -> int:
     """Return the peak memory of the largest process that a run has started and that has ended (Linux only)."""
-    return resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss << 10
+    return resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss << 10  # it is in KiB
 
 
 def free_bytes(root: Path = Path("/")) -> int:

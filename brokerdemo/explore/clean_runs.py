@@ -63,9 +63,11 @@ class CleanRuns:
             linger_ns = max(linger_ns, QUIET_NS + with_margin(self.output_delay_ns))
         linger = self.linger._replace(always_ns=max(linger_ns, self.linger.always_ns))
         destination = DestinationObservations(point if isinstance(point, DestinationPoint) else None)
+        # A point at the destination counts requests from the probe record on, like the clean run it is derived from.
         if destination.point or sample == PROBE_SAMPLE:
             destination.probe = probe_index(plan, self.baseline)
         sizes = instalments(plan, self.baseline, sample, destination.probe)
+        # A kill right after a periodic commit needs further instalments, which are fed just before that commit.
         sizes_before_timed_commit = timed_commit.leads_ns(plan, self.baseline, point).keys()
         sizes = sorted({*sizes, *sizes_before_timed_commit})
         kafka = KafkaObservations(plan, self.baseline, point, sizes, linger)
@@ -133,7 +135,7 @@ class CleanRuns:
         """
         samples = [run.kafka.output.findings.outputs for run in self._runs]
         written = {topic for sample in samples for topic in sample if sample[topic]}
-        topics = written - {record.topic for record in inputs[:1]}
+        topics = written - {record.topic for record in inputs[:1]}  # all inputs are in one topic, which is no output
         internal = self._internal_topics
         references, errors = [], []
         # A record that is offered again takes another number from a counter or a database sequence.

@@ -6,6 +6,8 @@ A point is run until its result is established, or until it has used up the runs
 * A failure is confirmed when a second run shows one of the same symptoms. The point gets up to `CHANCES` more runs for
   that, or `RACING_RUNS` if it lost records, failed the check or stalled. A timeout is confirmed while no other run is
   active, because the load of parallel runs may have caused it.
+* A failure at a point that the user has named with `--at` counts at once, unless it needs a control (see below) or is a
+  timeout beside other runs. It then gets up to `SPARE_RUNS` more runs if it lost records or stalled.
 * If the program survives a point that the user has named with `--at`, a race may have hidden the bug. So the point gets
   `RACING_RUNS` runs if its result depends on timing, and as many of `SPARE_RUNS` as fit into `spare_seconds`.
 * Any other result is established by the first run.
@@ -91,7 +93,7 @@ def point_to_confirm(failed: Point, evidence: Evidence, repeats: Sequence[Point]
 
     `repeats` are the points of the earlier attempts, none of which has reproduced it. The first attempt moves the fault
     to the first request of its type, for example from `Produce#2` to `Produce#1`, because that gives the shortest
-    reproducer.
+    reproducer. A point that the user has named with `--at` (`is_named`) is never moved.
     """
     # The number of such a request selects a moment, as in `Fetch#5`, so the first request would be another fault.
     does_number_matter = _is_periodic(failed) or is_quick_kill_at_later_commit(failed)

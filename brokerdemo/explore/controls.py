@@ -58,9 +58,11 @@ class Controls:
         self._clean = clean
         self._notes = notes
         self._samples = count(2)
+        """The numbers of further clean runs. The first two are 0 and 1."""
         self._extra_clean_runs = 0
         self._sampling = trio.Lock()
         self._has_lingered = False
+        """True once `is_batch_job` has begun its clean run, which is made only once."""
         self._run_seconds = 0.0
         """The total duration of the clean runs so far."""
         self._cluster_cpu_s = 0.0
@@ -114,7 +116,8 @@ class Controls:
     async def _two_clean_runs(self) -> list[Run]:
         """Make two clean runs, in parallel if there are two runners.
 
-        A parallel run that crashes or times out is repeated alone, because the other run may have caused that.
+        A parallel run that crashes or times out is repeated alone, because the other run may have caused that. After a
+        crash, all further runs take turns. If the first run is unusable even so, only that run is returned.
         """
         runners, clean = self._pool.runners, self._clean
         parallel: dict[int, Run] = {}
@@ -165,8 +168,8 @@ class Controls:
     async def _has_ended_too_soon(self, runs: Sequence[Run]) -> bool:
         """Return whether a clean run failed its check because we ended it too soon. If so, make runs wait longer.
 
-        Two controls must show this: the check passes in a run with a long wait, and then fails again in a run with the
-        ordinary wait. Raises ClusterError if the run with the long wait fails too.
+        Two controls must show this: the check passes in a run with a long wait, and then fails again in one of up to
+        `SHORT_FAILURES` runs with the ordinary wait. Raises ClusterError if the run with the long wait fails too.
         """
         clean, runner = self._clean, self._pool.runners[0]
         failed = next((run for run in runs if problem_of(run)), None)
@@ -267,7 +270,11 @@ class Controls:
         return 2 * self._run_seconds + self._clean.plan.within_ns / NS_PER_S
 
     async def _test_isolation(self, others: HeadStart, *, are_together: bool) -> str:
-        """Return what shows that runs share state, or an empty string."""
+        """Overlap two clean runs and a check, and return what shows that they share state, or an empty string.
+
+        `others` are the runs with a fault that have already begun. Setups take turns, so the time limit restarts
+        whenever one of theirs ends. For `are_together`, see `_overlap`.
+        """
         runs = [self._clean.new_run(None, 0) for _ in range(2)]
         control = self._clean.new_run(None, 0)
         reason = "two runs at once did not finish"  # unless they do before the timeout

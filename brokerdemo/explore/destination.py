@@ -43,7 +43,7 @@ class DestinationPoint(Point):
             raise ValueError(f"{self} is not a fault of a destination; use {valid}")
         if self.error and not self.ms:
             raise ValueError(f"{REFUSED} needs a duration, such as {REFUSED}=4s")
-        ms_max = 0 if self.action is Action.DROP else DURATION_MS_MAX
+        ms_max = 0 if self.action is Action.DROP else DURATION_MS_MAX  # a dropped reply has no duration
         if self.ms > ms_max:
             raise ValueError(f"{self._what} cannot last {format_ms(self.ms)}")
 
@@ -92,7 +92,7 @@ class Request:
 
 @dataclass(slots=True, eq=False)
 class DestinationObservations:
-    """The requests of one run. `probe` is the index of the probe, or 0 to count all requests of the run."""
+    """The requests of one run. `probe` is the index of the probe record in the input, or 0 to count all requests."""
 
     point: DestinationPoint | None = None
     probe: int = 0

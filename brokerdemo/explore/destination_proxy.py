@@ -66,6 +66,7 @@ class DestinationProxy:
         self._clock = clock
         self._host = host
         self._port = free_port(host)
+        # `advertised` is compared with IP addresses, and a wildcard such as 0.0.0.0 is no address to connect to.
         advertised = _LOOPBACK_OF.get(advertised, advertised)
         addresses = _resolve(destination[0])
         self.address = host_and_port(destination[0] if advertised in addresses else advertised, self._port)
@@ -151,7 +152,7 @@ class DestinationProxy:
     async def _withhold(self, connection: _Connection) -> None:
         """Keep the data of a connection from the destination until the connection is closed."""
         assert self._observations.point is not None
-        if self._observations.point.error:
+        if self._observations.point.error:  # CONNECTION_REFUSED; otherwise the data is held for a kill
             self._refuse()
         self._held.add(connection)
         await trio.sleep_forever()

@@ -28,7 +28,7 @@ def evidence_of(run: Run, *, is_compared: bool) -> Evidence:
         twice=len(twice(run)),
         changed=changed if is_finished else 0,  # the last values of an unfinished run are out of date
         reordered=len(run.kafka.output.reordered),
-        check_failed=bool(run.check_failure) and not has_failed,
+        check_failed=bool(run.check_failure) and not has_failed,  # a crash or a stall explains a failed check
         has_crashed=run.fault.second_has_crashed or not all(crash.is_allowed for crash in run.crashes),
     )
 
@@ -56,7 +56,8 @@ def refusals_in_outage(run: Run) -> list[Refusal]:
     """Return the calls of the feed command that the program has refused since the broker of an outage died.
 
     Example: an HTTP handler calls `flush(3)`, and responds with 503 if the record is not acknowledged by then. Nothing
-    is lost, but on Apache Kafka its callers get errors at each failover, which they never do here.
+    is lost, but on Apache Kafka its callers get errors at each failover, which the quick failovers of our brokers hide.
+    A feed command that succeeds without the program does not call it, so its refusals do not count.
     """
     strike = run.kafka.history.strike
     is_outage_point = run.point is not None and run.point.outage_ms > 0

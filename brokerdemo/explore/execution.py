@@ -191,6 +191,7 @@ class Execution:
         async with around_check or nullcontext():
             if not self._is_checked and not has_failed_in_zookeeper:
                 run.check_failure = await self._check()
+        # A clean run may have failed because a command looked for a project file in the empty working directory.
         if run.point is None:
             run.missed_file = missed_file(self._output_of_failure(), self._subject.origin, run.directory / "work")
 
@@ -373,6 +374,7 @@ class Execution:
             return
         await self._stop_second()
         self._kafka.read_requests()
+        # `killed` treats all connections as dead, which is wrong while other instances are still running.
         if run.plan.instances == 1:
             run.kafka.history.killed(time.monotonic_ns())
         await self._wait_for_failover()  # the outage would end the restarted process too
@@ -476,6 +478,7 @@ class Execution:
         self._second = None
         self._kafka.read_requests()
         await self._remove_members_of_second()
+        # Abort only the transactions of the second instance. An id that was in use before it started is instance 1's.
         of_first = {entry.transactional_id for entry in history.requests if entry.t_ns < fault.second_started_ns}
         await self._abort(left_open(history, time.monotonic_ns()) - of_first)
 
@@ -485,10 +488,14 @@ class Execution:
             self._run.zookeeper.progressed("file", time.monotonic_ns())
 
     async def _inspect(self) -> None:
-        """Inspect the results of a program that may have settled. A service is checked while it is running."""
+        """Read the tree and the topics of a ZooKeeper program that seems idle, and let the run decide if it is over.
+
+        A service is checked while it is running. If the run is then over, that check is the final one.
+        """
         run, zookeeper = self._run, self._run.zookeeper
         await self._scan_files()
         now_ns = time.monotonic_ns()
+        # The scan may have found a changed file, which shows that the program is still working.
         if not zookeeper.may_have_settled(now_ns):
             return
         zookeeper.tree = await self._server.tree()
@@ -505,7 +512,7 @@ class Execution:
 
         A program may flush its buffers when it gets SIGTERM. So if records are missing or wrong, the topics are read
         again after the stop. If the records were already right, they are not read again, because a duplicate that only
-        our SIGTERM causes has nothing to do with the fault.
+        our SIGTERM causes has nothing to do with the fault. After a clean run, they are always read again.
         """
         run, kafka = self._run, self._run.kafka
         culprit = run.crashes[-1].instance if run.gave_up else FIRST
@@ -543,6 +550,7 @@ class Execution:
     async def _stop(self, within_s: float) -> None:
         """Send SIGTERM to the instances, and kill them after `within_s`."""
         run = self._run
+        # A file outside the run's directory can carry state into the next run, which `CleanRuns.notes` warns of.
         if run.point is None:
             run.outside_files = files_open_outside(self._first.pid, run.directory)
         self._note("the run is over, and its process group gets SIGTERM")

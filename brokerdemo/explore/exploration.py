@@ -54,7 +54,7 @@ IDLE_CORE_S = 0.25
 CLUSTER_STARTS_MAX = 2
 """How many clusters are started at once during the clean runs."""
 REPEATS_AT_ONCE = 5
-"""How many runs of a single point of `--at` may be active. Its ten runs then take three turns."""
+"""How many runs of a single point of `--at` may be active. Its ten runs then take three turns: 1, 5 and 4."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -153,6 +153,7 @@ class _Explorer:
     async def _explore(self) -> None:
         """Make the clean runs, derive the points, and try or list them."""
         exploration, pool = self._exploration, self.pool
+        # The first two clean runs are made in parallel, unless they may share state, such as the user's database.
         await pool.grow_to(1 if pool.subject.needs_isolation else min(2, exploration.jobs))
         clean_run = await self._controls.establish_baseline()
         self._needs_spare_clusters = False
@@ -186,13 +187,17 @@ class _Explorer:
     # --- how many runs are active
 
     async def _choose_usual_jobs(self) -> int:
-        """Return the usual limit of parallel runs, which the test of isolation may still lower."""
+        """Return the usual limit of parallel runs, which the test of isolation may still lower.
+
+        With `--check`, runs take turns by default, because the check may look at state that they share. A program that
+        uses ZooKeeper gets up to `zookeeper_jobs` nevertheless, if two of its clean runs pass at once. For any other
+        program, a note suggests that number for `--jobs`.
+        """
         exploration = self._exploration
         if not self._clean.runs_in_parallel:
             return 1
         affordable = capacity.affordable_jobs(self._controls.cores_per_run, exploration.cores, self._load.per_core)
         jobs = exploration.jobs if exploration.are_jobs_chosen else min(affordable, exploration.jobs)
-        # With `--check`, runs take turns by default, because the check may look at state that they share.
         isolated_jobs = min(affordable, exploration.zookeeper_jobs)
         may_be_more = isolated_jobs > exploration.jobs and not exploration.subject.needs_isolation
         if may_be_more and len(exploration.remaining) > 1:
@@ -223,6 +228,7 @@ class _Explorer:
     async def _start_spare_clusters(self) -> None:
         """Sample the load during the clean runs, and start the clusters for the points while the cores are idle."""
         exploration, pool = self._exploration, self.pool
+        # Points that are yet to be derived from the clean runs cannot limit the number of clusters.
         points = len(exploration.remaining) if exploration.points else capacity.WAITING_JOBS_MAX
         while self._needs_spare_clusters:
             self._load.sample()
@@ -249,6 +255,7 @@ class _Explorer:
         # Most runs wait most of the time, so add a runner whenever a core is idle.
         while len(pool.runners) < self._exploration.jobs and len(self._remaining) > len(pool.runners) // 2:
             await trio.sleep(IDLE_CORE_S)
+            # The entrance is locked while a run is made alone, or waits for that. The cores then only seem to be idle.
             has_idle_core = pool.cores.available_tokens and not pool.turns.entrance.locked()
             if has_idle_core and self._remaining and not self._confirming:
                 async with pool.cores:
@@ -367,7 +374,10 @@ class _Explorer:
         return result
 
     async def _with_further_attempts(self, runner: Runner, first: Outcome[Run], linger: Linger) -> list[Outcome[Run]]:
-        """Return the `first` outcome of a point, whose run had this `linger`, and those of the runs that it needs."""
+        """Repeat a point until its result is established, and return all of its outcomes, beginning with `first`.
+
+        `linger` is the additional wait that all runs had when the first run of this point began.
+        """
         outcomes = [first]
         while (point := self._exploration.next_point(outcomes)) is not None:
             is_control = is_control_due(outcomes)
@@ -425,6 +435,7 @@ class _Explorer:
         try:
             outcome = await self._attempt(runner, point)
         except* ClusterError:
+            # During a head start, `_try_points_with_head_start` takes the error as a failed test of isolation.
             if self.pool.head_start or not is_crowded():
                 raise
         if is_crowded() and (outcome is None or outcome.status is Status.FAILED):
@@ -480,6 +491,7 @@ class _Explorer:
             return True
         if evidence.has_crashed and await self._controls.is_batch_job(runner, run):
             return True  # its exit was no crash, and the next run treats it as a batch job
+        # A derived point that kills the program between an early commit and its write passes only if it hit that gap.
         is_aimed_at_write = point in self._early_commits and point.request == "Produce"
         if not is_aimed_at_write or self._exploration.are_chosen or evidence.failures:
             return False
