@@ -131,7 +131,10 @@ def _outages(outages: list["Outage"]) -> str:
 
 
 def _about_metadata(event: "Event") -> str:
-    """Describe an event of an external cluster, if the usual sentence would name something that only we have."""
+    """Describe an event of an external cluster whose usual sentence names a znode or a controller epoch.
+
+    Such a cluster is observed only through Kafka's API, which shows neither. Return an empty string for other events.
+    """
     if event.get("source") != "metadata":
         return ""
     match event["event"]:

@@ -155,6 +155,7 @@ class SafetyOff:
     """Tracks from events which safety mechanisms are disabled. `now` has a warning to show to users for each."""
 
     def __init__(self) -> None:
+        # The warnings, keyed by their origin: a value of `up --unsafe`, or the znode that enables unclean elections.
         self._by: dict[str, str] = {}
 
     def listen(self, event: Mapping[str, Any]) -> None:

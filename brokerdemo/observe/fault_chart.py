@@ -93,6 +93,7 @@ def stages_of(fault: FaultReport, recovery: Recovery) -> list[Stage]:
         stages.append(Stage(name, start_ms, end_ms, detail, applies))
         start_ms = end_ms or start_ms
     # Clients may have to wait beyond the last stage. Example: the new leader rejects writes until a follower is back.
+    # If faults overlap, that wait may be due to another one, and gets no row.
     if recovery.verdict is Verdict.RECOVERED and (recovery.ms or 0) > start_ms and not recovery.overlapping:
         stages.append(Stage("writable", start_ms, recovery.ms, WRITABLE))
     return stages
@@ -134,6 +135,7 @@ def _unseen(name: str, fault: FaultReport) -> str:
     """Return the text for a stage that was not reached, with the reason if the report has one."""
     if name == "first_ack" and fault.get("refused"):
         return "the first write was rejected"
+    # `first_ack` never precedes `serving`, so an offline partition holds it up even if the prober can write again.
     if name in ("serving", "first_ack") and (offline := _users_first(fault.get("offline", ()))):
         return f"offline: {some(offline, 2)}" if name == "serving" else "not timed before SERVING"
     return "not seen"
@@ -142,11 +144,12 @@ def _unseen(name: str, fault: FaultReport) -> str:
 def _controller(fault: FaultReport) -> tuple[str, bool]:
     """Return the text for the stage `controller`, and whether it gets a bar: only if an election took time."""
     now, before, times = fault.get("new_controller"), fault.get("controller_before"), fault["stages_ms"]
+    # A controller that is asked to stop writes the new leaders itself, so no client waits for its successor.
     if before and fault.get("handed_over"):
         return f"broker {before['id']} handed over first", False
     if not now:
         return "not seen", False
-    if fault.get("external"):
+    if fault.get("external"):  # Kafka's API does not show the controller epoch
         return f"node {now['id']}{' stays' if now == before else ''}", times["controller"] != times["detected"]
     if now == before:
         return f"broker {now['id']} stays, epoch {now['epoch']}", False
@@ -159,7 +162,9 @@ def _how_detected(fault: FaultReport) -> str:
     by, timeout_ms = fault.get("detected_by"), fault.get("session_timeout_ms")
     if by == "session_timeout":
         return "by the session timeout" + (f" ({timeout_ms:.0f} ms)" if timeout_ms else "")
+    # `goodbye` is a controlled shutdown. If that moved no leader, the text says only that the session was closed.
     if by == "goodbye" and fault.get("moved"):
         return "by its controlled shutdown"
+    # After a real power cut, no kernel is left to confirm the exit, and the session would have to expire.
     simulated = " (simulated)" if by == "certificate" and fault.get("damage") == POWER_CUT else ""
     return _DETECTED.get(by or "", "its registration is gone") + simulated

@@ -29,7 +29,7 @@ def incident_of(model: ClusterModel, fault: Fault, now_ns: int | None = None, *,
         if any(one.impact.gaps for one in faults):  # the gaps of users' producers replace the prober's waits
             listed = [one for one in listed if not isinstance(one.statement, t.SlowWrites)]
     changes = rows_of(model, listed, first)
-    if first.absent:
+    if first.absent:  # brokers that were down before the first fault get a row without a time
         changes.insert(0, {"t_ns": None, "fault": "", "text": say(t.ProcessesAre(first.absent, "unregistered"))})
     return {
         "reports": [model.report(one, now_ns) for one in faults],
@@ -63,6 +63,7 @@ def _between(model: ClusterModel, begin_ns: int, end_ns: int | None) -> list[Ent
 
 def rows_of(model: ClusterModel, changes: list[Observed], charted: Fault | None = None) -> list[Row]:
     """Word these changes, and mark those that the chart of the fault `charted` shows too."""
+    # A row that cannot name all its partitions prefers those that users' producers wrote to.
     written = set[str]().union(*(fault.impact.written for fault in (charted.incident if charted else model.latest)))
     rows = []
     for one in changes:
@@ -89,6 +90,7 @@ def _is_in_chart(one: Observed, fault: Fault) -> bool:
         case t.LeaderChanged(_, broker) | t.ReplicaChanged(_, broker, t.ReplicaStep.LEFT_ISR):
             return broker == fault.target
         case t.WritesChanged(_, step):
+            # The chart times the outage, but does not say that an ISR has become too small.
             return step is not t.WritesStep.TOO_FEW_IN_SYNC
     return False
 
@@ -96,8 +98,10 @@ def _is_in_chart(one: Observed, fault: Fault) -> bool:
 def _is_for_replays(one: Observed) -> bool:
     """Return True for a step that only a replay shows, because in a list another row implies it."""
     match one.statement:
+        # A list has the outcome of each election instead: `RoleChanged` or `LeaderChanged`.
         case t.Voted() | t.ReplicaChanged(step=t.ReplicaStep.LEADS):
             return True
         case t.ProcessChanged(step=t.ProcessStep.EXITED):
-            return one.evidence.get("signal") == "SIGKILL" and not one.evidence.get("expected")  # its fault says so
+            # A kill has its fault's row. An `expected` exit has none, as the supervisor was stopping the process.
+            return one.evidence.get("signal") == "SIGKILL" and not one.evidence.get("expected")
     return False

@@ -97,9 +97,9 @@ def of_fault(report: JSON) -> dict[str, Value]:
     if not fault["recovered"]:
         why = "it is not recovered"
     elif stages["detected"] is None:
-        why = "it caused no failover of its own"
+        why = "it caused no failover of its own"  # such as a pause that ended before the session expired
     else:
-        why = "no broker was replaced"
+        why = "no broker was replaced"  # such as a killed coordination server, which has only `detected` and `serving`
 
     def between(begin: str, end: str) -> Value:
         begin_ms, end_ms = stages[begin], stages[end]
@@ -128,6 +128,7 @@ def of_moments(fault: "FaultReport") -> dict[str, Value]:
         return dict.fromkeys(("writable_ms", "replicated_ms"), NOT_CHECKED)
     moments = fault["moments"]
     writable_ms, replicated_ms = moments["writable_ms"], moments["replicated_ms"]
+    # A network or disk fault can stop writes again after the first recovery. The end of the last outage counts.
     if later := moments.get("later_outages"):
         writable_ms = later[-1][1]
     partitions = [name for outage in moments["outages"] for name in outage["partitions"]]

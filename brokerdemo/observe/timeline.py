@@ -120,7 +120,7 @@ def _listed(rows: Sequence[Row], incident: Incident, t0_ns: int) -> list[Line]:
 
 
 def _with_results(timeline: Timeline, reports: Sequence[FaultReport], incident: Incident | None) -> Timeline:
-    """Add the verdict, the two answers, what is still pending, and the prober's line."""
+    """Add the results: the verdict, the user's losses and outages, what is still pending, and the prober's line."""
     recovery = _recovery(reports, incident)
     results: list[t.Statement | None] = [recovery, *answers.answers(reports)]
     if not timeline.lines:  # otherwise the list has these
@@ -142,7 +142,7 @@ def lines_of(rows: Sequence[Row], t0_ns: int) -> list[Line]:
         stamp = "before" if row["t_ns"] is None else stamp_of((row["t_ns"] - t0_ns) / NS_PER_MS)
         lines.append(Line("" if stamp == previous else stamp, row["fault"], row["text"]))
         previous = stamp
-    if (extra := len(lines) - ROWS_MAX) > 1:
+    if (extra := len(lines) - ROWS_MAX) > 1:  # the note takes a line itself, so omitting one would save nothing
         lines[ROWS_MAX // 2 : -ROWS_MAX // 2] = [Line("", "", f"({extra} more changes: see `brokerdemo events`)")]
     return lines
 

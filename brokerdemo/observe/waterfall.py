@@ -85,6 +85,7 @@ def _chart(timeline: Timeline, width: int, paint: Paint, unicode: bool) -> Itera
         left = paint(stamp.rjust(STAMP_W), stamp_role or role) + MARGIN + paint(label.ljust(LABEL_W), role)
         return left + bar + MARGIN + paint(cut(detail, detail_w, unicode), detail_role)
 
+    # SIGTERM and SIGINT are faults of the kind `kill`, but their target is only "asked" to stop.
     did = "asked" if fault.get("signal") in GRACEFUL else kind_of(fault).state or kind_of(fault).name
     process = f"pid {fault['pid']}" if fault.get("pid") else ""
     yield row(stamp_of(0), did, paint(_tick(unicode).ljust(bar_w), "bad"), process, "dim", "")
@@ -199,7 +200,7 @@ def _axis(total_ms: float, bottom: int) -> list[str]:
     if total_ms > 0:
         power = 10 ** math.floor(math.log10(total_ms / 5))
         step = next(power * factor for factor in (1, 2, 5, 10) if total_ms / (power * factor) <= 5)
-        count = int(total_ms / step + 1e-9)
+        count = int(total_ms / step + 1e-9)  # keep the last line despite rounding: 0.3 / 0.1 is just below 3
     drawn = []
     for ms in (step * number for number in range(count + 1)):
         x = LEFT + (PLOT * ms / total_ms if ms else 0)

@@ -64,7 +64,7 @@ def loss(reports: Reports) -> t.RecordsLost | NoLoss | None:
 
 
 def total_of(lost: Iterable[Lost]) -> t.RecordsLost:
-    """Add up some ranges of lost offsets."""
+    """Add up some ranges of lost offsets. Name the producers' `acks` settings only if every range has them."""
     ranges = list(lost)
     return t.RecordsLost(
         tuple(in_display_order({one["partition"] for one in ranges})),

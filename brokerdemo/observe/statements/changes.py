@@ -153,6 +153,7 @@ def _of_process(change: BrokerChange) -> Iterator[Listed]:
 def _of_partition(change: PartitionChange) -> Iterator[Listed]:
     """Yield the changes of a partition's leader, ISR and replicas, or the creation or deletion of its topic."""
     key, before, after = change.key, change.before, change.after
+    # The partition is new, is deleted, or had no state written yet. There are no two states to compare.
     if before is None or after is None or before.leader_epoch == entities.UNKNOWN_EPOCH:
         is_created = before is None and after is not None and after.leader_epoch <= 0
         # Partition 0 stands for its topic. One that is first seen at a later epoch is older than the recording.
@@ -194,6 +195,7 @@ def _of_event(event: Event, state: State) -> Listed | None:
             return t.FaultBegan((event["target"],), event)
         case "fault_healed" if event.get("kind", "pause") == "pause":
             return t.ProcessChanged((event["target"],), ProcessStep.RESUMED)
+        # A request fault is healed at the instant at which it is triggered, so its end gets no row.
         case "fault_healed" if event["kind"] != "request":
             return t.FaultHealed((event["fault"],))
         case "process_exited" if "broker" in event or event["process"].startswith("coordination"):
@@ -204,6 +206,7 @@ def _of_event(event: Event, state: State) -> Listed | None:
             return t.ProcessChanged(("the supervisor",), ProcessStep.DISCONNECTED)
         case "coordination_resumed":
             return t.ProcessChanged(("the supervisor",), ProcessStep.CONNECTED)
+        # For an external cluster, this event only tells the model the `min.insync.replicas` that was read from a topic.
         case "config_applied" if not state.is_external:
             is_internal_topic = event["znode"].removeprefix(TOPIC_CONFIGS) in OWN_TOPICS
             return None if is_internal_topic else t.ConfigChanged((event["znode"],), event["changed"])
@@ -312,7 +315,11 @@ def _without_corrections(history: Sequence[Entry]) -> list[Entry]:
 
 
 def without_internal(changes: Sequence[Observed]) -> Iterator[Observed]:
-    """Leave out a change of an internal partition if a user's partition has a similar one at about the same time."""
+    """Leave out a change of an internal partition if a user's partition has a similar one at about the same time.
+
+    "All partitions take writes" always stays, even if the last outage to end was that of an internal partition. It also
+    counts as similar to "takes writes again".
+    """
 
     def is_of_internal(change: Listed) -> bool:
         return isinstance(change, _OF_PARTITIONS) and is_internal(change.subjects[0]) and not _is_barrier(change)
@@ -384,6 +391,7 @@ def _window_ns(statement: Listed) -> int:
 def _is_barrier(statement: Listed) -> bool:
     """Return True if no earlier change may be merged with a later one: a command begins, or the last outage ends."""
     if isinstance(statement, t.FaultBegan):
+        # `kill 1,3` injects two faults, and only the first begins the command.
         return statement.injected["fault"] not in statement.injected.get("injected_with", ())[1:]
     return t.variant_of(statement) is WritesStep.ALL_RESUMED
 
@@ -392,11 +400,11 @@ def _merge_key(statement: Listed) -> object:
     """Return a value that is equal for the statements that can share a row. By default, only `subjects` may differ."""
     match statement:
         case t.LeaderChanged(_, old, new):
-            return t.LeaderChanged, old, new
+            return t.LeaderChanged, old, new  # the leader epochs may differ
         case t.Truncated(_, broker, _, acknowledged):
-            return t.Truncated, broker, acknowledged is None
+            return t.Truncated, broker, acknowledged is None  # counts are added up, so all or none must be known
         case t.WritesChanged(_, WritesStep.RESUMED | WritesStep.ALL_RESUMED):
-            return WritesStep.RESUMED
+            return WritesStep.RESUMED  # "all partitions take writes" replaces the resumptions just before it
         case t.FaultBegan() | t.ControllerElected() | t.Rebalanced():
             return object()  # it equals no other key
     return type(statement), repr(statement[1:])

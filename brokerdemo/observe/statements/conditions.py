@@ -36,7 +36,7 @@ def of_processes(state: State) -> Iterator[t.Condition]:
         if server.process in (Process.DEAD, Process.PAUSED):
             yield t.ProcessesAre((name,), "dead" if server.process is Process.DEAD else "paused")
     roles = {server.role for server in state.servers.values()}
-    if any(roles) and "leader" not in roles:
+    if any(roles) and "leader" not in roles:  # a standalone server has no role, and needs no leader
         yield t.Missing.ENSEMBLE_LEADER
     if not state.is_connected:
         yield t.Missing.COORDINATION
@@ -45,7 +45,10 @@ def of_processes(state: State) -> Iterator[t.Condition]:
 
 
 def _trouble(broker: Broker) -> str | None:
-    """Return the word for a broker that is not live, or None. For a `suspect` one, be more exact if possible."""
+    """Return the word for a broker that is not live, or None.
+
+    A broker is `suspect` while it is fenced, or its process and its registration disagree. Say which, if possible.
+    """
     if broker.state != "suspect":
         return None if broker.state == "live" else broker.state
     if broker.is_fenced:

@@ -130,7 +130,7 @@ def replicated(reports: Reports) -> t.Replicated | None:
     """Return when all replicas were in sync again. Return None if none has fallen behind, or that is not known yet."""
     checked = [report for report in reports if "moments" in report]
     ms = _latest_ms(reports, ((report, report["moments"]["replicated_ms"]) for report in checked))
-    # This moment is never earlier than the second, so without a lost broker it is news only if it is later.
+    # `replicated_ms` is never below `writable_ms`. Unless a broker was lost, it is reported only if it is higher.
     is_later = any(one["replicated_ms"] != one["writable_ms"] for one in (report["moments"] for report in checked))
     if ms == 0 or not (is_later or any(report.get("lost_brokers") for report in checked)):
         return None
@@ -204,6 +204,8 @@ def circumstances(report: FaultReport) -> Iterator[t.Statement]:
 
 def notes_of(report: FaultReport) -> Iterator[t.Statement]:
     """Yield the statements for the report's field `notes`."""
+    # Example: a pause ends before the session expires. If a broker was lost meanwhile, there was a failover, even if
+    # this fault has no stages because something else may have caused the loss.
     if report["recovered"] and all(ms is None for ms in report["stages_ms"].values()) and not report["lost_brokers"]:
         yield t.Recovery(Verdict.NO_FAILOVER)
     if "exit" in report:

@@ -57,7 +57,9 @@ def _is_routine(change: Listed, state: State) -> bool:
     """Return True for a change that explains nothing that has happened to a user's partitions or groups."""
     match change:
         case t.ProcessChanged(step=ProcessStep.DISCONNECTED | ProcessStep.CONNECTED):
-            return bool(state.servers)  # of an external coordination service, nothing else shows the outage
+            # The supervisor has lost or regained its connection. Coordination servers on this host have their own
+            # rows, but for an external coordination service, nothing else shows the outage.
+            return bool(state.servers)
         case t.Truncated(acknowledged=0):
             return True  # the producers send those records again
         case t.LeaderChanged(names, old, new) if NO_LEADER in (old, new):

@@ -383,7 +383,10 @@ class SettingRejected(NamedTuple):
 
 
 class Availability(NamedTuple):
-    """`partitions` of the `total` are in this state. `led` is `served` in a cluster that has other problems."""
+    """`partitions` of the `total` are in this state.
+
+    `served` and `led` both mean that every partition has a leader. `led` is used if the cluster has other problems.
+    """
 
     state: Literal["served", "led", "offline", "not writable"]
     partitions: int

@@ -160,6 +160,7 @@ def explain(statement: t.Statement) -> str:
             return _VOTE_ORDER[by]
         case t.RoleChanged(role=role):
             return _TERMS.get(role, "")
+        # A target that is a string is a coordination server. Brokers are numbers.
         case t.FaultBegan((str(), *_), injected) if injected["kind"] == "pause":
             return "A paused server keeps its connections, and answers nobody."
         case t.FaultBegan(_, injected):
@@ -239,6 +240,7 @@ def _change(change: t.Change, most: int, written: Collection[str]) -> str:
         case t.RoleChanged(servers, role, leader, epoch):
             return _inflect(_ROLES[role], servers).format(who=processes_name(servers), leader=leader, epoch=epoch)
         case t.Voted(servers, candidate, _, votes, voters):
+            # `coordination:2` is shortened to `2`.
             voter, chosen = (str(name).partition(":")[2] for name in (servers[0], candidate))
             return f"server {voter} votes for {chosen}, which has {votes} of {voters} votes"
         case t.LeaderChanged(names, old, new, epoch):
