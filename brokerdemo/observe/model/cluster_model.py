@@ -31,7 +31,7 @@ from brokerdemo.observe.model.state import PARTITION_EVENTS, State, is_evidence
 FAULTS_MAX: Final = 1_000
 HISTORY_MAX: Final = 40_000
 TOUCHED_MAX: Final = 10
-"""For how many faults of an incident a loss or a gap counts as a change of their reports."""
+"""Lost records or a producer's gap mark the reports of only this many of an incident's latest faults as changed."""
 
 
 @dataclass(slots=True)
@@ -80,10 +80,13 @@ class ClusterModel:
         """The faults of the latest command."""
         # Each fault is in a collection only while it awaits something, so the work for an event does not grow.
         self._recovering: dict[str, Fault] = {}
+        """The faults whose stages or replica moves can still change."""
         self._unannounced: set[str] = set()
+        """The ids of the faults that no `Update.recovered` has listed yet."""
         self._awaiting_writable: list[Fault] = []
         self._awaiting_replicated: list[Fault] = []
         self._at_shutdown: list[Outage] | None = None
+        """The outages that were ongoing when the cluster began to stop; None until then."""
         for event in events:
             self.apply(cast("Event", event))
 
@@ -175,6 +178,7 @@ class ClusterModel:
     def _note_producers(self, sample: BrokersSampled, update: Update) -> None:
         gaps = {name: gap for name, producer in sample["producers"].items() if (gap := producer["longest_gap"])}
         for fault in self.latest:
+            # Gaps are measured once for a command such as `kill 1 2`, under the id of its first fault.
             own = {name: gap for name, gap in gaps.items() if gap["fault"] == self.latest[0].id}
             active = (one for name, one in sample["producers"].items() if name in own or one["records_per_s"])
             written = fault.impact.written.union(*(one.get("partitions", ()) for one in active))
@@ -183,7 +187,11 @@ class ClusterModel:
                 update.touch_incident(fault)
 
     def _end_command(self, injected: FaultInjected, update: Update) -> None:
-        """Decide the moments that have come before a new command's fault, although no check has followed them yet."""
+        """Decide the moments that have come before a new command's fault, although no check has followed them yet.
+
+        Example: the failover of broker 1 takes 30 ms, and broker 2 is killed at 40 ms, before the next check. The first
+        fault must not be charged with the second outage. A slow link or disk is left out: only the prober can judge it.
+        """
         if self.outages.is_writable and not self._is_of_latest_command(injected):
             done = (fault for fault in self._awaiting_writable if fault.failover.phase is Phase.DONE)
             self._reach([fault for fault in done if not recovery.needs_load(fault)], update)
@@ -249,6 +257,7 @@ class ClusterModel:
 
     def _due(self, now_ns: int, after_seq: int) -> list[Fault]:
         """Return the faults that await the moment when clients can write, and have had the time to act."""
+        # A check says nothing about a fault that was injected after the check began, which was at `after_seq`.
         checked = (fault for fault in self._awaiting_writable if fault.injected.get("seq", 0) <= after_seq)
         return [fault for fault in checked if recovery.acts_by_ns(fault) <= now_ns]
 
@@ -337,6 +346,7 @@ class ClusterModel:
 
     def may_be_silent(self, broker: int) -> bool:
         """Return True if a broker is fenced, or a fault of it or of a server may be holding up its heartbeats."""
+        # A fault with `znode` is a client's deletion of /master or /workers/<id>, which delays no heartbeat.
         faults = [fault for fault in self._recovering.values() if not fault.settled and "znode" not in fault.injected]
         is_hit = any(fault.target == broker or isinstance(fault.target, str) for fault in faults)
         return is_hit or bool(self.state.faults_of(broker)) or self.state.broker(broker).is_fenced

@@ -159,6 +159,7 @@ class Partition(NamedTuple):
 
     def has_same_status(self, other: "Partition") -> bool:
         """Return True if `to_json` has the same result for both. It is much faster than comparing those results."""
+        # Different fields can still give the same JSON, which shows an unknown leader epoch as 0.
         return self[:_STATUS_FIELDS] == other[:_STATUS_FIELDS] or self.to_json(0) == other.to_json(0)
 
     def to_json(self, number: int) -> "PartitionStatus":
@@ -175,7 +176,11 @@ class Partition(NamedTuple):
         }
 
     def with_json(self, stored: "PartitionStatus") -> "Partition":
-        """Return a copy with the values that `to_json` has written. Earlier releases omit the last three lists."""
+        """Return a copy with the values that `to_json` has written. Earlier releases omit the last three lists.
+
+        `status` shows a dead or fenced leader as -1, and names it in `elected_leader`. An empty ISR means that the
+        controller has not written the partition's first state, so the leader epoch of 0 is only a placeholder.
+        """
         replicas, adding = tuple(stored["replicas"]), tuple(stored.get("adding", ()))
         removing = tuple(stored.get("removing", ()))
         return self._replace(

@@ -277,6 +277,8 @@ class Failover:
         timeout_ms = self._injected.get("session_timeout_ms")
         if not self.is_own or timeout_ms is None:
             return False
+        # The last heartbeat may be a third of a timeout older than the fault, so the session can expire after two
+        # thirds. Half a timeout is safely below that.
         return healed_ns - self.t0_ns >= timeout_ms * NS_PER_MS / 2
 
     def _note_unreported_loss(self, unregistered_ns: int) -> None:

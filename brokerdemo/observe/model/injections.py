@@ -7,7 +7,7 @@ from brokerdemo.observe.moments import STALL_NS
 
 
 def is_signal(injected: FaultInjected) -> bool:
-    """Return True unless the fault is one of a link or a disk."""
+    """Return False for a fault of a link or a disk. All others count, also a request fault or a deleted znode."""
     return not kind_of(injected).part
 
 
@@ -36,6 +36,7 @@ def concerns_heartbeats(injected: FaultInjected) -> bool:
 def may_end_sessions(injected: FaultInjected) -> bool:
     """Return True if the fault stops heartbeats, or delays a round trip by more than the time between two."""
     is_delay = injected["kind"] in ("slow", "disk") and not shuts_down(injected)
+    # A broker sends a heartbeat every third of its session timeout.
     is_slight = is_delay and _round_trip_ms(injected) < injected.get("session_timeout_ms", 0) / 3
     return concerns_heartbeats(injected) and not is_slight
 

@@ -93,7 +93,10 @@ def can_copy(state: State, partition: Partition, broker: int) -> bool:
 
 
 def is_replicated(state: State, partition: Partition) -> bool:
-    """Return True if every replica is on a live broker and in the ISR, and none is being moved."""
+    """Return True if every replica is on a live broker and in the ISR, and none is being moved.
+
+    A partition without an ISR is still being created, so no replica is behind.
+    """
     in_sync = (broker in partition.isr and state.broker(broker).state == "live" for broker in partition.replicas)
     return not partition.isr or (not partition.moving and all(in_sync))
 
@@ -320,6 +323,7 @@ class Outages:
         """Begin an outage, or continue it with this cause. The first outage also begins a span."""
         if (interval := ongoing.get(key)) is None:
             if self.is_writable:
+                # Events can arrive late, but no span may end before the previous one: `since` relies on that order.
                 self.spans.append(Span(t_ns, self.spans[-1].ended_ns if self.spans else t_ns))
             interval = ongoing[key] = Interval(t_ns, t_ns, cause)
         interval.ended_ns, interval.cause = max(interval.ended_ns, t_ns), cause

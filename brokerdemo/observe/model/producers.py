@@ -38,6 +38,7 @@ class _Pace:
     """When a producer's last write to a partition was acknowledged, and the usual time between two."""
 
     acked_ns: int
+    """0 until the first acknowledgement."""
     interval_ns: int | None = None
 
     def is_overdue(self, now_ns: int) -> bool:
@@ -147,6 +148,7 @@ class Producers:
             # record is only 1 s old.
             waiting_ns = min(waiting_ns, max(before.due_ns, outage.began_ns))
         from_ns = max(before.acked_ns, waiting_ns)
+        # A producer that wrote here before the outage is affected by it, however late its next write comes.
         is_first_since_outage = outage is not None and before.acked_ns != 0
         if _is_over(self._fault, from_ns) and not is_first_since_outage:
             return None  # the wait has nothing to do with the fault, such as that of a producer that was started later
@@ -165,6 +167,7 @@ class Producers:
         if fault is None or producer.may_have_exited or _is_over(fault, now_ns - RETURNS_WITHIN_NS):
             return {}
         regular = {name: pace for name, pace in producer.paces.items() if pace.interval_ns is not None}
+        # If a write was already overdue a second before the incident, the producer had stopped writing on its own.
         return {name: pace for name, pace in regular.items() if not pace.is_overdue(fault.incident[0].t0_ns - STALL_NS)}
 
     def _has_yet_to_return(self, producer: _Producer, now_ns: int) -> bool:
@@ -232,6 +235,7 @@ def _gap(fault: Fault, partition: str, from_ns: int, to_ns: int) -> "Gap":
 
 
 def _first(partitions: Iterable[str]) -> list[str]:
+    """Return as many partitions as a sample may name, in the order of topic and number."""
     return sorted(partitions, key=TopicPartition.parse)[:NAMED_PARTITIONS_MAX]
 
 

@@ -29,6 +29,9 @@ def acts_by_ns(fault: Fault) -> int:
 
 def when_writable(fault: Fault, state: State, outages: Outages, *, is_probed: bool) -> Moments:
     """Return the moments of a fault after which no partition is in an outage any more."""
+    # The state does not show writes that wait for a slow link or disk, even if another fault has slowed it. Example:
+    # broker 2 has a very slow link to its clients, and takes over from the killed broker 1. Only the prober can tell
+    # when they can write again.
     is_visible = not needs_load(fault) and not any(map(may_stall_writes, state.faults.values()))
     is_measured = fault.moments.is_measured or is_probed or is_visible
     if not (spans := outages.since(fault.t0_ns)):

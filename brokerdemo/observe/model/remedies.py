@@ -50,6 +50,7 @@ def _needed_brokers(state: State, key: TopicPartition, cause: Cause) -> Collecti
 def timers(state: State, now_ns: int) -> dict[int, ScheduledMoves]:
     """Return the announced replica moves that are still ahead, provided that a controller can carry them out."""
     voters = state.voters()
+    # No voters are known if the coordination service is external. Then only `is_connected` shows that it works.
     has_quorum = not voters or 2 * sum(state.servers[name].process is Process.RUNNING for name in voters) > len(voters)
     if state.phase == "stopping" or not (state.has_live_controller and state.is_connected and has_quorum):
         return {}

@@ -135,7 +135,10 @@ def has_handed_over(injected: FaultInjected, seen: Milestones, progress: Progres
 
 
 def detected_by(injected: FaultInjected, seen: Milestones, progress: Progress) -> str:
-    """Return how the loss of the target was detected, as the field `detected_by` names it."""
+    """Return how the loss of the target was detected, as the field `detected_by` names it.
+
+    `goodbye` is a controlled shutdown. `certificate` means that the supervisor closed the session of a dead broker.
+    """
     if "znode" in injected:
         return "deletion"
     if isinstance(injected["target"], str):

@@ -226,6 +226,7 @@ class State:
     def is_isolated(self, broker: int) -> bool:
         """Return True if a broker is cut from all coordination servers in both directions, which ends its session."""
         cuts = [fault for fault in self.faults.values() if fault.get("direction") == "both"]
+        # An external coordination service has no entry in `servers`, and a cut names it `coordination`.
         return bool(cuts) and all(are_cut(cuts, broker, server) for server in self.servers or ["coordination"])
 
     def faults_of(self, process: int | str) -> list["FaultInjected"]:
@@ -306,6 +307,7 @@ class State:
             case PartitionChange(key, before):
                 self._put_partition(key, before)
             case ControllerChange(before):
+                # Undoing an election also lowers the epoch, or a replay would ignore its `controller_elected`.
                 self.controller, self.controller_epoch = before, before.epoch if before else self.controller_epoch - 1
 
     def _put_broker(self, broker: int, after: Broker | None) -> None:
@@ -358,6 +360,7 @@ class State:
                 due_ns = event["t_ns"] + event["in_ms"] * NS_PER_MS
                 self.scheduled_moves[event["broker"]] = ScheduledMoves(due_ns, event["reason"])
             case "assignment_planned":
+                # The announced moves have begun, unless the plan only changes leaders or ISRs.
                 self._unschedule(event.get("brokers", ()) if event["moves"] else ())
             case "replica_moves_finished" if not event["partitions"]:  # a new broker has needed no replicas
                 self._unschedule([b for b, moves in self.scheduled_moves.items() if moves.reason == "broker_joined"])
@@ -418,11 +421,13 @@ class State:
             case "broker_registered":
                 self._on_broker_registered(event)
             case "broker_fenced":
+                # The event may arrive after the broker was killed, and a dead broker is not fenced.
                 self._update(event["broker"], is_fenced=self.broker(event["broker"]).process is not Process.DEAD)
             case "broker_unfenced":
                 self._update(event["broker"], is_fenced=False, silence=None, led=())
             case "broker_stopping":
                 known = self.broker(event["broker"])
+                # Ignore a late event of a process that has exited since, or that a restart has replaced.
                 if known.process is not Process.DEAD and event["t_ns"] >= known.started_ns:
                     self._end_pause(event["broker"])  # `restart` resumes a paused broker in order to stop it
                     self._update(event["broker"], process=Process.STOPPING)
@@ -445,7 +450,8 @@ class State:
                     self._put_controller(Leadership(event["broker"], event["controller_epoch"]))
             case "controller_resigned" if self.controller == (event["broker"], event["controller_epoch"]):
                 known = self.broker(event["broker"])
-                if not (known.is_fenced and known.is_registered):  # otherwise /master lasts as long as its session
+                # If a fenced controller resigns, its /master remains until its session ends.
+                if not (known.is_fenced and known.is_registered):
                     self._put_controller(None)
             case _:
                 return False
@@ -461,6 +467,7 @@ class State:
 
     def _on_broker_exited(self, event: "ProcessExited") -> None:
         broker = event["broker"]
+        # With another pid, this is the exit of a process that a restart has already replaced.
         if broker in self.brokers and self.brokers[broker].pid in (None, event["pid"]):
             self._end_pause(broker)
             self._update(broker, process=Process.DEAD, is_fenced=False, led=())
@@ -634,6 +641,7 @@ class State:
         """Record when a broker's session will expire, and which partitions it will wrongly believe that it leads."""
         known = self.broker(broker)
         timeout_ms = known.session_timeout_ms or fault.get("session_timeout_ms", 0)
+        # A cut of the coordination service also silences brokers that are not its target, and `led` is not about them.
         is_living_target = broker == fault["target"] and known.process is not Process.DEAD
         led = tuple(sorted(fault.get("led", ()))) if is_living_target else ()
         self._update(broker, silence=Silence(fault["t_ns"] + timeout_ms * NS_PER_MS, timeout_ms), led=led)

@@ -27,15 +27,19 @@ class TargetPartitions:
         """The partitions that the target led, with their leader epochs. `probed` has those of the prober's topic."""
         self.probed = _parse(injected.get("probed") or {})
         self.unserved = set(self.led)
+        """The partitions of `led` that no leader has taken over in a later epoch yet."""
         self.unacked = set(self.probed)
+        """The partitions of `probed` in which no new leader has acknowledged a write of the prober yet."""
         self.offline: set[TopicPartition] = set()
         self.rejecting: set[TopicPartition] = set()
+        """The partitions of `unacked` whose new leader refuses the prober's writes."""
         self.takeovers: dict[TopicPartition, Takeover] = {}
         self.waiting_since_ns = dict.fromkeys(self.led if stops_at_once(injected) else (), injected["t_ns"])
         """Since when the clients of each partition have been waiting for a leader."""
         self.longest_wait_ns = 0
         self._injected = injected
         self._unwritten = set(injected.get("led") or injected.get("follows") or ())
+        """The partitions whose new state the controller has yet to write. If the target led none: those it followed."""
         self._written_ns = self._back_online_ns = self._served_ns = self._acked_ns = 0
 
     @property
@@ -49,10 +53,12 @@ class TargetPartitions:
 
     @property
     def awaits_write(self) -> bool:
+        """True while the prober awaits a new leader's acknowledgement. Offline and rejecting partitions send none."""
         return bool(self.unacked - self.rejecting - self.offline)
 
     @property
     def is_rest_offline(self) -> bool:
+        """True if some partitions still await a new leader, and all of them are offline."""
         return bool(self.unserved) and self.unserved <= self.offline
 
     def is_affected_by(self, change: PartitionChange) -> bool:

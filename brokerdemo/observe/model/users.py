@@ -55,7 +55,10 @@ def _end_of_period(fault: Fault) -> float:
 
 
 def _given_up(fault: Fault, counted: list[Lost]) -> list[Lost]:
-    """Return the records that were given up as an upper bound, for a cluster that did not count acknowledgements."""
+    """Return the records that were given up as an upper bound, for a cluster that did not count acknowledgements.
+
+    Omit partitions that `counted` already lists, and those whose `last` offset is known only on another host.
+    """
     known = {one["partition"] for one in counted}
     return [
         Lost(partition=one["partition"], first=one["first"], last=one["last"], is_exact=False, acks=[])
