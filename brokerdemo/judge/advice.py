@@ -125,5 +125,6 @@ def portability_warnings(history: ProgramHistory) -> list[Advice]:
             now_ms = (entry.t_ns + history.wall_clock_ns) // NS_PER_MS
             if batch.max_timestamp_ms > now_ms + KAFKA_TIMESTAMP_AFTER_MS_MAX:
                 why = f"records for {batch.topic} have timestamps more than an hour ahead, which Apache Kafka 4"
+                # The key is a tuple so that it differs from that of a group with the same name.
                 warnings[batch.topic, 0] = Advice("", f"{why} rejects by default (message.timestamp.after.max.ms)")
     return list(warnings.values())

@@ -41,6 +41,7 @@ def on_skipped_input(findings: Findings, history: ProgramHistory) -> Iterator[Ad
         elif partition in asked_for_end:
             yield from _on_jump_to_end(history.reads.groups[name], partition)
     for comparison in findings.comparisons:
+        # `gone` is empty if the inputs that the new group has skipped were already reported for an earlier fault.
         if comparison.regrouped and comparison.gone:
             old, new = comparison.regrouped
             yield Advice("group.id", f"the service restarted in the group {new}, without the offsets of {old}")
@@ -130,7 +131,10 @@ def _on_commits_of(violations: list[Violation], comparison: Comparison, history:
 
 
 def _begin_with_a_commit(violations: list[Violation]) -> bool:
-    """Return whether there is a first violation, and a commit caused it. A service may also just leave an input out."""
+    """Return whether the first violation is an input that was committed; False if there are no violations.
+
+    An input that the service has skipped without committing it has `committed_ns` 0, so no commit can be blamed.
+    """
     return bool(violations) and violations[0].committed_ns != 0
 
 

@@ -150,6 +150,7 @@ def compare_commits(
     # The service is the group whose commits best follow the outputs. On a tie, prefer the one with violations.
     best = max(comparisons, key=lambda one: (one.safe, len(one.gone) + len(one.at_risk)))
     best.rivals = [group.name for group in groups if group is not best.group]
+    # Both checks need the offsets of the inputs without an output, which mere counting does not show.
     if best.group is not None and not matching.only_counted:
         _add_skipped_by_successor(best, history, matching, outputs)
         best.before_start = [one for one in matching.missing if _is_new_and_before_start(one, best.group, history)]

@@ -196,6 +196,7 @@ class Judge:
             return [one for one in violations if (expectation, one.record) not in self._reported]
 
         # The deletion of an output topic has removed the outputs of the inputs that were committed before.
+        # Without a deletion, -1 also keeps the inputs that were skipped without a commit, whose `committed_ns` is 0.
         deleted_ns = max(self.history.deleted_ns.get(topic, -1) for topic in expectation.output_topics)
         gone = [one for one in comparison.gone if one.committed_ns > deleted_ns]
         return replace(comparison, gone=unreported(gone), at_risk=unreported(comparison.at_risk))

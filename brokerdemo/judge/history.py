@@ -212,6 +212,7 @@ class ProgramHistory:
         for batch in entry.batches:
             self._fed_records[entry.client, batch[:2]] = batch.records
         for response in entry.produced:
+            # If the size is not known, the response still proves that there is a record at its offset.
             records = self._fed_records.pop((entry.client, response.key), 1)
             if not response.error:
                 self.fed_ends[response.key] = max(self.fed_ends.get(response.key, 0), response.offset + records)
@@ -264,7 +265,10 @@ class ProgramHistory:
         self.deleted_ns[topic] = t_ns
 
     def sent(self, api: str, since_ns: int = 0) -> list[LogEntry]:
-        """Return the first entry of each request of one type that arrived after `since_ns`."""
+        """Return the first entry of each request of one type that arrived after `since_ns`.
+
+        The entry that only marks a triggered fault is skipped, because it has neither the records nor the response.
+        """
         # Going backwards, an earlier entry of a request replaces its later one, and keeps that one's place.
         first_entries = {one.request: one for one in reversed(self.requests) if one.api == api and not one.struck}
         return [one for one in reversed(first_entries.values()) if one.arrived_ns > since_ns]
@@ -462,7 +466,10 @@ class ProgramHistory:
         return max([self.transaction_timeout_ns, *(member.session_timeout_ns for member in members)])
 
     def is_warm(self, *, must_write: bool) -> bool:
-        """Return whether the program has written, fetched and committed often enough to establish a baseline."""
+        """Return whether the program has written, fetched and committed often enough to establish a baseline.
+
+        `must_write` is for a program that is known to have outputs, as with `--expect`, even if it has written none.
+        """
         if any(not group.committed_topics for group in self.groups):
             return False  # the first commit may take some seconds
         is_writer = must_write or self._writing.last_ns > 0

@@ -143,7 +143,10 @@ def _split_batch_is_never_finished(point: Point, strike: LogEntry, history: Prog
 
 
 def _rejoin_is_never_finished(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
-    """Match a consumer that does not retry a failed SyncGroup, unless that was its first."""
+    """Match a consumer that does not retry a failed SyncGroup in a rejoin.
+
+    The first SyncGroup belongs to the initial join. The bug is known only for a rejoin after a change of metadata.
+    """
     is_rejoin = point.request == "SyncGroup" and point.nth > 1
     return strike.client_id if is_rejoin and not history.sent("SyncGroup", strike.t_ns) else None
 

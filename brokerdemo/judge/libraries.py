@@ -124,8 +124,9 @@ class Client:
 
     def _inferred_library(self) -> Library:
         """Return the library of a client that reports none. A default id such as `aiokafka-0.14.0` has its version."""
+        # Up to 0.12, an aiokafka producer has the request versions of kafka-python 2.0, so its client id must decide.
         if self.client_id.startswith("aiokafka-") and ("Metadata", 0) in self.request_versions:
-            return Library("aiokafka", _version(self.client_id))  # up to 0.12, it produces as kafka-python 2.0 does
+            return Library("aiokafka", _version(self.client_id))
         for name, peculiar_versions in _REQUEST_VERSIONS:
             if peculiar_versions <= self.request_versions:
                 return Library(name, _version(self.client_id) if self.client_id.startswith(name) else ())

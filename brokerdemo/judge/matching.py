@@ -275,7 +275,10 @@ def _text(data: bytes) -> str:
 
 
 def _columns(records: Sequence[TopicRecord], contents: _Contents) -> _Columns:
-    """Count the values at each location, such as a JSON field, that occurs in at least a third of the records."""
+    """Count the values at each place, such as a JSON field, that has at least one value for every three records.
+
+    Some records may lack the identifier, as `{"ping": true}` among orders does. A rarer place is not considered.
+    """
     columns: defaultdict[_Place, list[str]] = defaultdict(list)
     for record in records:
         for place, values in contents[record].items():
@@ -394,6 +397,7 @@ def _candidates(
 ) -> Iterator[_Candidate]:
     """Yield each pair of a place in the inputs and a place in the outputs that have a value in common."""
     for source, identifiers in sources.items():
+        # A field inside a JSON array can have more values than there are inputs. The ratio must not exceed 1.
         uniqueness = len(identifiers) / max(len(inputs), identifiers.total())
         for target, values in targets.items():
             if shared := identifiers.keys() & values.keys():
@@ -431,6 +435,7 @@ def _could_identify(candidate: _Candidate, in_inputs: Counter[str], in_outputs: 
     # A category has far more outputs than inputs: one input has the value `a`, and so have 21 outputs.
     if sum(in_outputs[one] for one in shared) > FAN_OUT_MAX * sum(in_inputs[one] for one in shared):
         return False
+    # Mostly unique values count in any place. So do 20 or more that recur, such as 20 customers with 3 orders each.
     if candidate.uniqueness > 0.5 or len(shared) >= 20:
         return True
     # A few values that recur, such as those of three customers, count only in a place that is meant to identify.
@@ -463,7 +468,7 @@ def _keeps_order(pairs: Sequence[tuple[TopicRecord, ...]]) -> bool:
     ascending = [early <= late for offsets in samples for early, late in combinations(offsets, 2)]
     if len(ascending) < 15:
         return True  # too few to tell: it takes six records to make 15 pairs
-    return sum(ascending) >= 0.8 * len(ascending)
+    return sum(ascending) >= 0.8 * len(ascending)  # in a random order, about half of the pairs ascend
 
 
 def every_nth(items: Sequence[_T], *, at_most: int) -> Sequence[_T]:

@@ -328,7 +328,10 @@ class Writes:
         return [one for one in self._by_signature.get((partition, _signature(header)), ()) if one.is_stored_as(header)]
 
     def reuses_sequence(self, batch: SentBatch) -> bool:
-        """Return whether an earlier batch of the same producer had the same sequence number, but other records."""
+        """Return whether an earlier batch of the same producer had the same sequence number in this partition.
+
+        A retry does not count, because `sent` records it as another attempt of the same `SentBatch`.
+        """
         if batch.producer is None:
             return False
         earlier = (one for one in self.batches if one.partition == batch.partition and one.sent_ns < batch.sent_ns)
@@ -353,6 +356,7 @@ class Writes:
         missing = batch.ids
         with_same_records = {other for record_id in missing for other in self._accepted_by_id.get(record_id, ())}
         for other in with_same_records:
+            # An identical record is no retry if it was acknowledged, or last sent, before this batch was first sent.
             is_later = min(other.acked_ns, other.sent_ns[-1]) >= batch.sent_ns[0]
             has_same_producer_epoch = batch.producer is not None and other.producer == batch.producer
             if other.partition == batch.partition and is_later and not has_same_producer_epoch:

@@ -129,6 +129,7 @@ class Reference:
         for method in self._methods(has_check):
             self._adopt(method)
             if all(not self.compare(sample).missing and self._notices_a_loss(sample) for sample in self._samples):
+                # If the clean runs are identical, the identifier only names the records, and the contents are checked.
                 return BY_CONTENT if self._is_exact and method.is_by_input else method.name
         self._method = _NO_METHOD
         return BY_CHECK if has_check and not self._do_samples_contradict else ""
@@ -139,6 +140,7 @@ class Reference:
         self._sample_groups = list(map(method.groups, self._samples))
         self._clean_groups = method.groups(self._clean)
         self._result_fields = result_fields(self._sample_groups)
+        # The checks need the fields of each record several times. The cache holds the records of about eight runs.
         self._results = lru_cache(8 * len(self._clean))(partial(self._shapes.fields, only=self._result_fields))
         """Returns the result fields of a record, with their contents."""
         self._clean_results = {result for one in self._clean for result in self._results(one)}
@@ -196,6 +198,7 @@ class Reference:
         if self._is_exact:
             yield _Method(BY_CONTENT, _by_content)
         # Several inputs share the identifier, such as a customer's key, and their outputs are counted.
+        # That does not suit an aggregate, whose number of updates for a key can differ from run to run.
         if by_input and not self._is_reduced:
             yield by_input
         yield from self._methods_for_filters_and_aggregates()
@@ -213,6 +216,7 @@ class Reference:
         # differ cannot be ignored, because it may be the result itself, such as the sum of the last batch.
         last_records = map(_last_of_each_key, self._samples)
         may_be_aggregate = self._has_last_values and _agree(map(by_masked_content, last_records))
+        # A filter writes fewer records than it reads, and they must still differ from each other when masked.
         is_filter = self._is_reduced and len(by_masked_content(self._clean)) == len(self._clean)
         # Example: every clean run writes the events x, y and z, each with the current time.
         if (may_be_aggregate or is_filter) and _agree(map(by_masked_content, self._samples)):
@@ -223,12 +227,17 @@ class Reference:
 
     def _notices_a_loss(self, sample: Records) -> bool:
         """Return whether the current method notices it if one record and its copies are removed from a clean run."""
+        # Each trial compares a whole run, and `BY_LAST_VALUE` has a trial for every key, so their number is limited.
         losses = list(islice(self._trial_losses(sample), 20))
         differences = (self.compare([one for one in sample if one not in lost]) for lost in losses)
         return bool(losses) and all(one.missing or one.changed for one in differences)
 
     def _trial_losses(self, sample: Records) -> Iterator[Records]:
-        """Yield the records to remove in each self-test: the last value of a key, or from the first or last group."""
+        """Yield the records to remove from a clean run in each trial of the self-test.
+
+        With `BY_LAST_VALUE`, each key loses its last record and all copies of it. With any other method, one trial
+        removes from the first group, and one from the last.
+        """
         if self._method.name == BY_LAST_VALUE:
             copies = _by_content(sample)
             yield from (copies[exact(last)] for last in _last_of_each_key(sample))
@@ -400,6 +409,7 @@ class Reference:
             return False
         if self._method.is_by_input and (self._id_field or self._may_renumber):
             return False
+        # An aggregate has fewer records than inputs, or several records for a key, as a running total has.
         has_updated_keys = len(_last_of_each_key(self._clean)) < len(self._clean)
         return self._is_reduced or has_updated_keys or self._method.name == BY_LAST_VALUE
 
