@@ -163,11 +163,11 @@ class TreeReference:
         counts = self._ephemerals(tree)
         parents_of_sequential = {parent_pattern(znode.path) for znode in tree if re.search(r"\d{10}$", znode.path)}
         for parent, in_clean_runs in self._ephemeral_counts.items():
-            text = f"the number of ephemeral znodes in {parent} is {counts[parent]}, not {min(in_clean_runs)}"
+            text = f"the number of ephemeral znodes in {parent} is {counts[parent]}"
             if counts[parent] < min(in_clean_runs):
-                vacant.append(text)
+                vacant.append(f"{text}, not {min(in_clean_runs)}")
             elif counts[parent] > max(in_clean_runs) and parent in parents_of_sequential:
-                unexpected.append(text)
+                unexpected.append(f"{text}, not {max(in_clean_runs)}")
         return Differences(unexpected=unexpected, vacant=vacant)
 
 

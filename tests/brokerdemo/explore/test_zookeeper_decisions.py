@@ -316,6 +316,16 @@ def test_what_differs_from_a_single_clean_tree(clean, found, differences):
     assert [text for texts in reference.differences(tree(*found)) for text in texts] == differences
 
 
+@pytest.mark.parametrize(("count", "difference"), [(0, "is 0, not 1"), (4, "is 4, not 3")])
+def test_a_wrong_number_of_ephemeral_znodes_is_compared_with_the_nearest_clean_run(count, difference):
+    def waiters(count):
+        return tree(*(f"~/l/a-{number:010}" for number in range(count)))
+
+    reference = TreeReference([waiters(1), waiters(3)], instances=3)
+    texts = [text for texts in reference.differences(waiters(count)) for text in texts]
+    assert texts == [f"the number of ephemeral znodes in /l/ {difference}"]
+
+
 @pytest.mark.parametrize(("value", "unjudged"), [("by 3", []), ("by 4", ["/n"]), ("by 0", ["/n"])])
 def test_only_the_number_of_an_instance_may_differ_between_clean_runs(value, unjudged):
     assert TreeReference([tree("/n=by 1"), tree(f"/n={value}")], instances=3).unjudged == unjudged
