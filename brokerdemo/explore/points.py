@@ -27,7 +27,7 @@ from brokerdemo.kafka.request_faults import (
 from brokerdemo.kafka.request_log_entry import LogEntry
 
 WRITES: Final = ("Produce", "OffsetCommit", "TxnOffsetCommit", "EndTxn")
-"""The request types whose effects other programs can see. Every fault is tried on them."""
+"""The request types whose effects other programs can see. They get the most kinds of fault."""
 OTHERS: Final = (
     "AddPartitionsToTxn", "AddOffsetsToTxn", "InitProducerId", "JoinGroup", "SyncGroup", "ConsumerGroupHeartbeat",
     "OffsetFetch", "ListOffsets", "Fetch",

@@ -40,7 +40,7 @@ FAULTS: Final = (
     _Fault(Action.KILL_CLIENT, after=False, is_also_for_reads=False),
 )
 """The faults to try, with those that find the most bugs first."""
-PAUSE_AFTER_MS_MIN, PAUSE_AFTER_MS_MAX = 5, 50
+PAUSE_AFTER_MS_MIN, PAUSE_AFTER_MS_MAX = 10, 50
 """The limits for the delay of a pause that begins some time after its request.
 
 Besides the pause right after a request, a second point pauses the program halfway to its next request. That pause can
@@ -125,7 +125,7 @@ def _delay_of_later_pause_ms(run: ZooKeeperObservations, index: int) -> int | No
     if index == len(calls) - 1:
         return PAUSE_AFTER_MS_MAX
     gap_ms = (run.times_ns[calls[index + 1]] - run.times_ns[calls[index]]) // NS_PER_MS
-    if gap_ms < 4 * PAUSE_AFTER_MS_MIN:
+    if gap_ms / 2 < PAUSE_AFTER_MS_MIN:
         return None
     return min(PAUSE_AFTER_MS_MAX, gap_ms // 10 * 5)
 

@@ -13,14 +13,12 @@
     reports.py             the JSON objects for a fault and for outages
     producers.py           the rates, errors and gaps of users' producers, from the brokers' samples
 
-Terms:
+Terms, besides those that `observe/__init__.py` defines:
 
     supervisor      the process that starts the brokers and coordination servers, and injects the faults
-    prober          a Kafka client that writes to a topic of its own, to measure what a fault does to writes
     target          the broker (an int) or the coordination server (a str) that a fault hits
     lasting fault   a pause, or a fault of a link or a disk, until it is healed
     request fault   a fault that `brokerdemo on` triggers at one request, such as a dropped response
-    incident        faults that overlap: one began while another lasted, or before clients could write again
     moments         when new leaders serve, when clients can write again, and when all replicas are in sync again
 
 ARCHITECTURE.md states the invariants.
