@@ -58,9 +58,11 @@ class Activity:
         history = self._context.history
         has_fetched = bool(history.positions)  # they are cleared at each start
         has_written = history.writes.last_sent_ns > self.started_ns
+        # A fault at an early request, such as JoinGroup, shows that the process is up before it has fetched or written.
         has_triggered_fault = history.struck_ns > self.started_ns
         if has_fetched or has_written or has_triggered_fault:
             return False
+        # A restarted process may find nothing to do, hence the limit. It is 0 until a clean run has measured the time.
         return now_ns < self.started_ns + 2 * self._context.baseline.startup_ns
 
     @property

@@ -59,6 +59,7 @@ class Load:
     def per_core(self) -> float:
         """The load average or the mean of the samples, whichever is lower, divided by the number of cores."""
         average = os.getloadavg()[0]
+        # Without /proc, as on macOS, there are no samples.
         return min(average, mean(self._samples or [average])) / (os.cpu_count() or 1)
 
 

@@ -67,6 +67,7 @@ def _did_not_finish(run: Run) -> _Problem | None:
     if not run.is_stuck:
         return None
     if topics := run.kafka.input.topics:
+        # A feed command may write to several topics. `min` only picks the same one of them every time.
         what = f"the program did not read all of {min(topics)} without any fault,{_waited(run)}"
         do = "name its input in the first --topic, or allow more time with --within"
     else:

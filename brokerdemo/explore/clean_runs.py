@@ -88,6 +88,7 @@ class CleanRuns:
         was_fed_too_early = learned.starts_at_end and not run.baseline.starts_at_end
         # A batch job has exited before it got the rest of its input.
         was_fed_too_late = run.state is State.EXITED and run.baseline.kind is not Kind.BATCH_JOB
+        # Such a run has missed input, so its times and commits are not typical. Keep only how the program must be fed.
         if self.plan.inputs and (was_fed_too_early or was_fed_too_late):
             self.baseline = replace(
                 self.baseline, starts_at_end=learned.starts_at_end, kind=learned.kind,
@@ -117,6 +118,7 @@ class CleanRuns:
 
     def _why_it_runs_alone(self) -> str:
         """Return why no fault may start a second instance of the program, or an empty string if one may."""
+        # A program that uses ZooKeeper runs as exactly `--instances` instances, even if that is 1.
         if self.zookeeper.tree or self.plan.instances > 1:
             return "--instances sets the number of instances"
         if not self.runs_in_parallel:
@@ -204,7 +206,7 @@ class CleanRuns:
 
         An exploration can pass even if the records of these topics cannot be compared. A topic also counts as read back
         if the program only asks for its end offset, because that is all that Kafka Streams does with an empty changelog
-        topic.
+        topic. A program without input has no such topics; see `_own_topics`.
         """
         if not self.plan.inputs:
             return set()
@@ -214,7 +216,10 @@ class CleanRuns:
 
     @property
     def _own_topics(self) -> set[str]:
-        """The topics that do not count as outputs, because the program reads them or only writes its status there."""
+        """The topics that do not count as outputs, because the program reads them or only writes its status there.
+
+        A program without input has none: all that it writes is its result, even if it reads that back.
+        """
         if not self.plan.inputs:
             return set()
         status_topics = {topic for run in self._runs for topic in _status_topics(run)}
@@ -259,9 +264,11 @@ class CleanRuns:
         service may be a filter, but it may also write late, for example when a time window closes.
         """
         is_service = bool(self.plan.inputs) and self.baseline.kind is not Kind.BATCH_JOB
+        # Without references it wrote to no topic at all, like a sink. Only a check or its znodes can then judge it.
         if not is_service or not self.references:
             return False
         empty_declared_outputs = self._declared_outputs - self.methods.keys()
+        # It has no outputs if it has so far written only to topics of its own, such as the changelog of an open window.
         if not self.outputs or empty_declared_outputs:
             return True
         return any(reference.is_reduced for reference in self.outputs)
@@ -410,6 +417,8 @@ def _status_topics(run: Run) -> set[str]:
 def _first_input_ns(run: Run) -> int:
     """Return when the program got its first input, from the feed command or from a topic, or 0 if it got none."""
     accepted = run.kafka.input.offers.accepted
+    # The feed command hands the input straight to the program, as with `curl`. If it writes to a topic instead, the
+    # program gets the input only when it fetches it.
     if accepted and not run.kafka.input.topics:
         return accepted[0].offered_ns
     for entry in run.kafka.history.requests:

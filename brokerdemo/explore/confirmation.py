@@ -106,6 +106,7 @@ def point_to_confirm(failed: Point, evidence: Evidence, repeats: Sequence[Point]
         chances = RACING_RUNS
     else:
         chances = CHANCES
+    # An attempt that was moved to the first request was at another point, and so uses up no chance.
     return failed if repeats.count(failed) < chances else None
 
 
@@ -130,6 +131,7 @@ def _races_with_program(point: Point, seconds: float) -> bool:
     """
     if point.outage_ms:
         return False
+    # `ms` is 0 if the point names no duration. A kill then waits for `KILL_CLIENT_AFTER_MS`, which avoids the race.
     if _is_periodic(point) or point.nth > 2 or 0 < point.ms < KILL_CLIENT_AFTER_MS:
         return True
     return point.action in SIGNALS_CLIENT and seconds < SHORT_RUN_S

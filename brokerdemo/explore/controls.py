@@ -195,6 +195,7 @@ class Controls:
         if not any(run.zookeeper.is_used for run in runs):
             return False
         has_done_nothing = not any(run.zookeeper.tree or run.kafka.output.findings.outputs for run in runs)
+        # If there is a check and it has passed, the program has done its work elsewhere, such as in a database.
         return self._problem(runs) is not None or (has_done_nothing and not self._clean.plan.has_check)
 
     async def _without_zookeeper_variable(self, failed: list[Run]) -> list[Run]:
@@ -215,7 +216,7 @@ class Controls:
         if problem := self._problem(failed):
             why = f"{problem.why}\n${CONNECT_VARIABLE} named an empty tree; a run without that variable failed too"
             raise ClusterError(problem.code, problem.what, why, problem.do)
-        return failed
+        return failed  # they ended without an error, but left no znode and no record
 
     async def _has_late_output(self) -> bool:
         """Return whether more output comes if a clean run waits for `--within`, and record how late it comes."""
@@ -325,7 +326,7 @@ class Controls:
                 if self._clean.plan.has_check:
                     await without_program.check_without_program()
                 async with pool.prepared(pool.runners[2], self._clean.new_run(None, 0), ()):
-                    pass
+                    pass  # preparing a run executes its setup, which is all that step 4 needs
 
             await after_setups()
             nursery.start_soon(first.execute, keep_running)
@@ -342,6 +343,7 @@ class Controls:
             return "a clean run failed beside another one"
         for run in runs:
             self._clean.compare(run)
+            # Programs that share their input miss records or repeat them. A repeat counts even without `--once`.
             if not run.kafka.output.is_all_found or any(one.twice for one in run.kafka.output.findings.differences):
                 return "a clean run wrote other records beside another one"
         return ""
@@ -356,6 +358,7 @@ class Controls:
         async with self._sampling:
             if not self._has_lingered:
                 self._has_lingered = True
+                # A program that is idle for longer than `pause_ns_max` counts as stuck.
                 linger_ns = min(round(run.seconds * NS_PER_S), run.kafka.pause_ns_max)
                 self._clean.learn(await self._valid_run(runner, 0, linger_ns))
                 self._clean.add()  # no sample, but what follows from the kind of the program may have changed
@@ -387,4 +390,5 @@ def _may_pass_check_after_long_wait(run: Run) -> bool:
         return False  # `ZooKeeperCleanRuns.learn` has already tried a longer wait
     if run.missed_file:
         return False  # that explains the failure
+    # If the run has already waited as long as a control would, the control could show nothing new.
     return run.kafka.lingering.final_idle_ns < control_linger(run).always_ns

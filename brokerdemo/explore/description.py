@@ -68,6 +68,7 @@ def _point_json(outcome: Outcome[Run]) -> dict[str, Any]:
         "check_failed": evidence.check_failed,
         "exit_codes": outcome.run.instances[FIRST].exit_codes,
         "smallest": str(outcome.smallest) if failures else None,
+        # `as_python` is empty for a fault that no fixture injects, such as one at the destination.
         "test": (outcome.smallest.as_python() or None) if failures else None,
         "cause": outcome.cause or None,
         "znodes": outcome.run.wrong_znodes[:RECORDS_IN_JSON],

@@ -162,6 +162,8 @@ class DestinationObservations:
     def probe_requests(self) -> Sequence[Request]:
         """The requests that the probe has caused. If some of them got a reply, the others are left out."""
         requests = [request for request in self.requests if request.instalment == self.probe]
+        # A request without a reply, such as a goodbye before a connection closes, is no step of the write. But with a
+        # server that never replies, such as syslog, there are no others.
         return [request for request in requests if request.replied_ns] or requests
 
     @property
