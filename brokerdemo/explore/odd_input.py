@@ -30,11 +30,13 @@ async def write_odd_input(admin: AdminClient, action: Action, before: TopicRecor
         return
     # The marker of an aborted transaction takes an offset, so even one without a record leaves a gap.
     coordinator = await admin.find_coordinator(TRANSACTIONAL_ID, TRANSACTION)
+    # This sends InitProducerId, as any transactional producer does at its start.
     producer_id, epoch = await admin.fence_producer(TRANSACTIONAL_ID)
     producer: dict[str, Any] = {"producer_id": producer_id, "producer_epoch": epoch}
     topics = [AddPartitionsToTxnTopic(name=before.topic, partitions=[before.partition])]
     add = AddPartitionsToTxnRequest(transactional_id=TRANSACTIONAL_ID, topics=topics, **producer)
     await admin.ask(ADD_PARTITIONS_TO_TXN, add, lambda _: (), broker=coordinator)
+    # `OFFSET_GAP`, the only other action left, aborts the transaction without a record.
     if action is Action.ABORTED_TRANSACTION:
         records = [Record(aborted_value, before.key, now_ms)]
         batch = record_batch.build(records, base_sequence=0, is_transactional=True, **producer)

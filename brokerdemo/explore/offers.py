@@ -63,6 +63,8 @@ class Offers:
         placed = list(inputs)
         for index, acceptance in enumerate(self.accepted):
             for (topic, partition), end in acceptance.ends.items():
+                # The command may also write to a topic that the program does not read, which is no input.
+                # If one call has written several records to a partition, the last of them stands for the input.
                 if topic in topics:
                     placed[index] = inputs[index]._replace(topic=topic, partition=partition, offset=end - 1)
         return placed

@@ -47,6 +47,7 @@ def left_open(history: ProgramHistory, killed_ns: int) -> set[str]:
     for entry in history.requests:
         # Only the entry of an effect or a response has `asked_ns`. A request that has merely arrived has ended nothing.
         has_ended = entry.api in ("EndTxn", "InitProducerId") and entry.asked_ns and not entry.error
+        # A request after the kill shows that the id is in use again, so its transaction is left to the program.
         if entry.arrived_ns > killed_ns or has_ended:
             open_ids.discard(entry.transactional_id)
         elif entry.transactional_id and entry.api in _OPEN_A_TRANSACTION:

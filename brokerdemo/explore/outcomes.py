@@ -112,6 +112,7 @@ class Results(Generic[R]):
     def outcome(self, point: Point, evidence: Evidence, run: A, known_bug: str) -> Outcome[A]:
         """Classify a single run. `known_bug` is the client bug whose signature it shows, if any."""
         status = self._status(point, evidence, known_bug)
+        # A failure in an outage gets `WARNING` even if a client bug explains it, and that bug is still named.
         is_excused = status in (Status.KNOWN_BUG, Status.WARNING)
         return Outcome(point, point, status, evidence, run, known_bug if is_excused else "")
 
@@ -120,6 +121,7 @@ class Results(Generic[R]):
         if evidence.verdict is Verdict.PASSED:
             return Status.SURVIVED
         if not evidence.failures:
+            # Neither passed nor failed: a loss could have gone unnoticed, or the fault was never triggered.
             return Status.NOT_JUDGED if evidence.is_triggered else Status.NOT_REACHED
         if any(_is_accepted(point, pattern) for pattern in self.accept):
             return Status.ACCEPTED
@@ -169,7 +171,7 @@ class Results(Generic[R]):
     def needs_another_run(self, point: Point, evidence: Evidence, runs: int, seconds: float) -> bool:
         """Return whether a point is run again although none of its `runs` has failed. The last took `seconds`."""
         if evidence.failures:
-            return False
+            return False  # the pytest marker asks after a failed run too; `to_repeat` decides about that
         return runs < runs_allowed(point, evidence, seconds, is_named=self.are_chosen, spare_s=self.spare_s)
 
     def to_repeat(self, outcomes: Sequence[Outcome[A]]) -> Point | None:
@@ -190,6 +192,7 @@ class Results(Generic[R]):
         Otherwise the status is `NOT_REPEATED`.
         """
         first, last = outcomes[0], outcomes[-1]
+        # Nothing needs confirming if the run has not failed, or if its failure is excused, as by `--accept`.
         if first.status is not Status.FAILED:
             return first
         with_same_cause = [failure for failure in self.failures if failure.cause == first.cause]
@@ -197,6 +200,7 @@ class Results(Generic[R]):
             return replace(first, repeats=with_same_cause[0].point)
         failed = [one for one in outcomes if one.status is Status.FAILED]
         if last.status is Status.FAILED and any(_confirms(last, earlier) for earlier in failed[:-1]):
+            # `last` may have been made at an earlier request, which it keeps in `smallest`.
             return replace(last, point=first.point)
         # If any run has lost records, report that one, because an unconfirmed loss keeps the exploration from passing.
         worst = next((one for one in failed if one.evidence.shows_loss), first)
@@ -230,6 +234,7 @@ class Results(Generic[R]):
             return f"a loss could have gone unnoticed at {plural(len(unjudged), 'point')}"
         for outcome in self.outcomes:
             if self._is_unconfirmed_loss(outcome):
+                # Without lost records, the check has failed, or output was missing at a point of `--at`.
                 what = "records were lost" if outcome.evidence.lost else "a run failed"
                 return f"{what} at {outcome.point}, but not reproducibly"
         if self.needs_destination and not any(point.request == DESTINATION for point in self._reached):
@@ -268,6 +273,7 @@ class Results(Generic[R]):
     def _is_derived(self, point: Point) -> bool:
         """Return whether `--list` could have printed a point. Its numbers vary a little with the clean runs' timing."""
         fault = _without_numbers(str(point))
+        # There is no lower limit, because a program that sends `Fetch#5` has also sent `Fetch#1`.
         return any(_without_numbers(str(one)) == fault and point.nth <= one.nth + NTH_SLACK for one in self.derived)
 
     @property
@@ -303,6 +309,7 @@ def ended_too_soon(outcomes: Sequence[Outcome[R]]) -> bool:
     if not _alternates(first):
         return last.was_late  # the control has seen the missing records arrive
     ordinary_runs, controls = since_failure[::2], since_failure[1::2]
+    # A failure despite the long wait shows that the short wait is not the cause.
     if any(control.evidence.failures for control in controls):
         return False
     failures = sum(run.needs_control for run in ordinary_runs)

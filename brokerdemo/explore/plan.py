@@ -105,8 +105,10 @@ class Plan:
         """
         if point is None or point.request != INPUT or not self.inputs:
             return self
+        # In the middle of the first instalment, the odd record is fed together with ordinary ones.
         inputs, first = list(self.inputs), self.half // 2
-        gap = 2 if point.action is Action.ABORTED_TRANSACTION else 1  # a record and its abort marker
+        # An aborted record and its marker take two offsets. Any other odd input is one record, or a marker alone.
+        gap = 2 if point.action is Action.ABORTED_TRANSACTION else 1
         for index, record in enumerate(self.inputs[first:], first):
             if record.partition == self.inputs[first].partition:
                 inputs[index] = record._replace(offset=record.offset + gap)
@@ -159,7 +161,8 @@ class Baseline:
 def probe_index(plan: Plan, baseline: Baseline) -> int:
     """Return the index of the probe record (see `destination.py`), or 0 if the run has none.
 
-    At least one record comes before the probe, and one after it.
+    At least one record comes before the probe, and one after it, so an input of fewer than three records has no probe.
+    Nor has a batch job, which gets all of its input at once.
     """
     if not plan.has_destination or baseline.kind is Kind.BATCH_JOB:
         return 0
@@ -180,10 +183,11 @@ def instalments(plan: Plan, baseline: Baseline, sample: int | None, probe: int =
         sizes = {records}
     elif probe and sample is None:
         sizes = {probe, probe + 1, records - 1, records}
-    elif probe:
+    elif probe:  # a clean run gets the rest as one batch, from which `mid_batch_points` derives its points
         sizes = {probe, probe + 1, records}
     elif sample is None:
         sizes = {plan.half, records - 1, records}
     else:
         sizes = {splits[sample % len(splits)], records}
+    # With one record or none, some of these sizes are empty or exceed the input.
     return sorted(size for size in sizes if 0 < size <= records)

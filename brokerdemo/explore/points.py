@@ -63,13 +63,16 @@ def destination_points(requests: Sequence[Request], pause_ns: int) -> list[Point
         pause_ns: The longest time for which the program made no progress, such as its commit interval.
     """
     requests = requests[:DESTINATION_REQUESTS_MAX]
+    # The write is held until the program has had the time to commit its input, so that the kill would lose it.
     hold_ms = _ms_until_idle(pause_ns)
     numbers = [request.number for request in requests] or [1]  # without a known request, still try the first
     points: list[Point] = [DestinationPoint(DESTINATION, Action.KILL_CLIENT, nth=nth, ms=hold_ms) for nth in numbers]
+    # A request that the server does not reply to, as with syslog, has no reply to drop.
     points += [
         DestinationPoint(DESTINATION, Action.DROP, after=True, nth=one.number) for one in requests if one.replied_ns
     ]
     points.append(DestinationPoint(DESTINATION, Action.ERROR, error=REFUSED, ms=OUTAGE_MS))
+    # A program may commit only once its write has timed out. A longer `hold_ms` already covers that.
     if hold_ms < LONG_HOLD_MS:
         points.append(DestinationPoint(DESTINATION, Action.KILL_CLIENT, ms=LONG_HOLD_MS))
     return points
@@ -83,6 +86,7 @@ def mid_batch_points(destination: DestinationObservations) -> list[Point]:
     first record alone, and the others as a second batch.
     """
     per_record = len(destination.probe_requests)
+    # A batch job has no probe, and a program that buffers its writes may send nothing for a single record.
     if not destination.probe or not per_record:
         return []
     of_batch = [one for one in destination.requests if one.instalment > destination.probe and one.replied_ns]
@@ -120,6 +124,7 @@ def points_of(
         pause_ns: The longest time for which the program made no progress.
         commits_on_timer: Include a kill at a commit before which input arrives; see `timed_commit.py`.
     """
+    # A second instance is fed new input, which a batch job cannot be: it gets all input before it starts.
     points = _Points(history, until_ns, by_topic, is_service, may_run_twice and is_service, pause_ns, commits_on_timer)
     every = dict.fromkeys(points.all())
     return [point for point in every if points.is_possible(point)]
@@ -144,12 +149,14 @@ def early_commit_points(history: ProgramHistory, comparisons: Sequence[Compariso
 
 
 def _writes_after_their_commit(history: ProgramHistory, comparison: Comparison) -> list[int]:
-    """Return the numbers of the Produce requests to a topic that followed the commit of their input, latest first."""
+    """Return the numbers of the Produce requests to a topic that followed their input's commit, longest gap first."""
     topic = comparison.expectation.outputs
     writes = [entry for entry in history.sent("Produce") if any(batch.topic == topic for batch in entry.batches)]
     delays_ns = {}
     for violation in comparison.at_risk:
+        # This only narrows the types: an input is at risk only if the program has sent an output for it.
         if violation.output and (batch := violation.output.batch):
+            # The number of the request that first carried the batch. Later times in `sent_ns` are retries.
             nth = sum(write.t_ns <= batch.sent_ns[0] for write in writes)
             delays_ns[nth] = batch.sent_ns[0] - violation.committed_ns
     return sorted(delays_ns, key=lambda nth: delays_ns[nth], reverse=True)
@@ -210,6 +217,7 @@ class _Points:
         if point.action in (Action.PAUSE_CLIENT, Action.SECOND_INSTANCE):
             has_group = any(group.members for group in self._history.reads.groups.values())
             return self._may_run_twice and has_group
+        # A batch job may exit by itself before a SIGTERM, an idle connection or its first heartbeat.
         if point.action in (Action.STOP_CLIENT, Action.DISCONNECT) or point.request == "Heartbeat":
             return self._is_service
         if point.error not in REBALANCE_ERRORS:
@@ -235,6 +243,7 @@ class _Points:
             yield from self._at("Produce", Action.KILL_LEADER_AHEAD, after=True)
         yield from self._at("Produce", Action.KILL_CLIENT, ms=self._time_to_commit_ms())
         yield from self._at("Produce", Action.DROP, after=True)
+        # Produce has got this point above, with a hold that lasts until the next commit.
         for request in WRITES[1:]:
             yield from self._at(request, Action.KILL_CLIENT)
         # This error and MESSAGE_TOO_LARGE below are both non-retriable. Both are tried, because a client may raise one
@@ -251,14 +260,18 @@ class _Points:
         yield from self._after_input(Action.KILL_CLIENT, MID_BATCH_MS)
         yield Point("OffsetCommit", Action.KILL_CLIENT, after=True, ms=1)  # before other threads finish their work
         if self._commits_on_timer:
+            # The first commit after the first instalment. Input is fed just before it; see `timed_commit.py`.
+            # Here and above, 1 ms means at once, because 0 would select the default of `KILL_CLIENT_AFTER_MS`.
             next_commit = len(self._in_first_instalment(self._sent("OffsetCommit"))) + 1
             yield Point("OffsetCommit", Action.KILL_CLIENT, after=True, nth=next_commit, ms=1)
         yield from self._at("Produce", Action.STOP_CLIENT)
+        # With a duration, the same records are rejected again if the program resends them, while others pass.
         yield from self._at("Produce", Action.ERROR, error="MESSAGE_TOO_LARGE", ms=OUTAGE_MS)
 
     def _slow(self) -> Iterator[Point]:
         """Yield the points whose runs mostly wait, so that the quick ones can run beside them."""
         yield from self._outages()
+        # The first heartbeat after the first instalment, when the member has partitions and more input is to come.
         next_heartbeat = len(self._in_first_instalment(self._sent(self._heartbeat))) + 1
         yield Point(self._heartbeat, Action.SECOND_INSTANCE, nth=next_heartbeat)
         yield Point("Heartbeat", Action.ERROR, nth=next_heartbeat, error="REBALANCE_IN_PROGRESS")
@@ -269,6 +282,7 @@ class _Points:
         outage = "NOT_ENOUGH_REPLICAS" if has_replicas else "NOT_LEADER_OR_FOLLOWER"
         yield from self._at("Produce", Action.ERROR, error=outage, ms=OUTAGE_MS)
         yield from self._at("OffsetCommit", Action.ERROR, error="COORDINATOR_LOAD_IN_PROGRESS", ms=OUTAGE_MS)
+        # Otherwise the kill at Produce in `_productive` already holds the request for that long.
         if self._time_to_commit_ms() < LONG_HOLD_MS:
             yield from self._at("Produce", Action.KILL_CLIENT, ms=LONG_HOLD_MS)
         # This crash comes between two instalments of the input, when all work on the first is done.
@@ -311,7 +325,9 @@ class _Points:
         for after, errors in ((True, LEGAL_ERRORS[request].after), (False, LEGAL_ERRORS[request].before)):
             for error in errors:
                 if error == STALE_EPOCH:
-                    continue  # it is tried only with --at
+                    # It is tried only with --at. It needs a member with `group.protocol=consumer`, which
+                    # `is_possible` does not check.
+                    continue
                 if error == "UNKNOWN_TOPIC_OR_PARTITION" and request != "Produce":
                     continue  # a commit meets an unknown topic only if that was deleted, which is no transient fault
                 yield from self._at(request, Action.ERROR, after=after, error=error)

@@ -37,6 +37,7 @@ def is_held(point: Point, *, ordered: bool) -> bool:
     buffers. And with `--ordered`, a rejected batch can be reordered only if a later batch is already on its way.
     """
     starts_rebalance = point.request == "Heartbeat" and point.error in REBALANCE_ERRORS
+    # Reordering needs a retry that succeeds. After an `after` error, the batch is already in its place in the log.
     is_rejected_once = point.request == "Produce" and bool(point.error) and not point.after and not point.is_lasting
     return starts_rebalance or (ordered and is_rejected_once)
 
@@ -107,6 +108,7 @@ class ProcessFault:
         if now_ns > stopped_ns + kafka.pause_ns_max:
             return False  # it has had its time
         members = kafka.history.members_since(0).values()
+        # `has_left` excludes the second instance, whose own LeaveGroup may be later than `stopped_ns`.
         has_heard_from_coordinator = any(member.last_ns > stopped_ns and not member.has_left for member in members)
         return not has_heard_from_coordinator
 
@@ -121,8 +123,10 @@ class ProcessFault:
             # A second instance needs two instalments: one is in flight when it joins, and it processes the next itself.
             size = ceil(second_half / 4)
         else:
+            # About half of the remaining input arrives during the fault, and the rest after it.
             size = ceil(second_half / 2)
         end = min(fed + size, len(plan.inputs) - 1)
+        # `end` is below `fed` if all input has been fed already, as for a batch job.
         return range(fed, max(fed, end))
 
     @property
@@ -134,7 +138,9 @@ class ProcessFault:
         """Yield the steps of this run's fault. Most faults, such as a lost response, have none."""
         kafka, point = self._kafka, self._point
         if point.action in _NEED_A_SECOND_INSTANCE:
+            # No such point is derived for a program that must run alone, but the user can name one with `--at`.
             self.skipped = kafka.baseline.runs_alone
+        # An error that clients do not retry, such as TOPIC_AUTHORIZATION_FAILED. One with a duration ends by itself.
         is_rejected_for_good = point.request == "Produce" and point.is_lasting and not point.ms
         if point.request == DESTINATION:
             yield from self._outage_of_destination()
@@ -201,6 +207,8 @@ class ProcessFault:
         yield from self._start_second()
         yield from self._release_with_input_in_flight()
         released_ns = self._now_ns
+        # Wait for the rebalance, and then for the input in flight. `skipped` ends each wait, because the second
+        # instance has then failed to join, or has exited because it cannot work beside the first.
         yield from self._wait(within_ns, lambda: self.skipped or reads.assigned_ns > released_ns)
         yield from self._wait(within_ns, lambda: self.skipped or self._has_second_worked())
         yield Step.FEED  # the first instance gets its partitions back after the second has worked on them
@@ -220,6 +228,7 @@ class ProcessFault:
             return self.second_exit_code is not None or is_blocked or self._has_second_worked()
 
         yield from self._wait(self._kafka.pause_ns_max, has_taken_over)
+        # A point such as `pause_client=30s` sets the minimum length of the pause. Derived points have none.
         yield from self._wait(self._point.ms * NS_PER_MS, since_ns=paused_ns)
         yield Step.RESUME
         yield Step.RELEASE
@@ -243,10 +252,11 @@ class ProcessFault:
     def _has_second_joined(self) -> bool:
         """Return whether the second instance is a member of the group, is waiting to become one, or has exited."""
         history = self._kafka.history
+        # An exit ends the wait too, and `second_ended` has decided what it means.
         if self.second_exit_code is not None or self.second_members:
             return True
         if not history.joining_until_ns:
-            return False
+            return False  # no JoinGroup is awaiting its response
         # A classic member's first JoinGroup only obtains a member id, and its second one waits for the rebalance.
         # The first gets its response at once, so a JoinGroup that has been pending for 50 ms is the second.
         return history.sent("JoinGroup")[-1].t_ns + HAND_OVER_NS // 2 < self._now_ns
