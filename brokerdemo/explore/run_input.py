@@ -44,6 +44,8 @@ class RunInput:
         context = self._context
         if not context.plan.has_feed_command:
             return frozenset(record.topic for record in context.plan.inputs[:1])  # all records have the same topic
+        # The clean runs supply the topics that the program has yet to fetch from in this run. A fed topic that it never
+        # fetches from holds no input.
         fed_topics = {topic for topic, _ in context.history.fed_ends}
         return context.baseline.input_topics | (fed_topics & context.fetched_topics)
 
@@ -51,6 +53,7 @@ class RunInput:
     def records(self) -> Sequence[TopicRecord]:
         """The input records, with the partitions and offsets that they have in this run."""
         plan = self._context.plan
+        # Only a feed command that writes to Kafka decides the offsets. One that calls an HTTP service has no topics.
         if plan.has_feed_command and self.topics:
             return self.offers.placed(plan.inputs, self.topics)
         return plan.inputs
@@ -114,6 +117,7 @@ class RunInput:
     @property
     def is_read(self) -> bool:
         """True if the program has fetched the input so far."""
+        # The end offsets may not include the record that the feed command is still delivering.
         if self.is_offering:
             return False
         positions = self._context.history.positions
@@ -137,6 +141,7 @@ class RunInput:
         That shows in a fetch at an offset above 0, although the program has not received a record of its input.
         """
         context = self._context
+        # Once a clean run has shown `starts_at_end`, input is fed only while the program is fetching.
         if context.baseline.starts_at_end or not context.plan.inputs:
             return False
         is_past_a_record = any(offset != 0 for offset in self.positions)
@@ -157,6 +162,7 @@ class RunInput:
             cursor = group.cursors.get((record.topic, record.partition))
             if cursor and (commit := cursor.commit_of(record.offset)):
                 commits_ns.append(commit.t_ns)
+        # If several of the program's groups read the input, the first commit counts.
         return min(commits_ns, default=None)
 
     @property

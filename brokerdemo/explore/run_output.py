@@ -33,6 +33,7 @@ class RunOutput:
     @property
     def lacks_records(self) -> bool:
         """True if the latest comparison found a record of the clean runs missing, or a value that may be outdated."""
+        # A changed value may be a running total that has yet to include the last inputs.
         return any(difference.missing or difference.changed for difference in self.findings.differences)
 
     def compare(self, references: Sequence[Reference], now_ns: int) -> None:
@@ -45,6 +46,7 @@ class RunOutput:
             _allow_for_odd_input(point, differences)
         if repeated := [self._input.records[index] for index in self._input.offers.repeated]:
             for reference, difference in zip(references, differences, strict=True):
+                # The average, rounded up: with 18 outputs for 12 inputs, a repeated input may be one that has two.
                 outputs_per_input = ceil(reference.size / len(self._context.plan.inputs))
                 _allow_for_repeated_input(difference, repeated, outputs_per_input)
         self.is_all_found = not self.lacks_records and not any(difference.doubt for difference in differences)
@@ -66,6 +68,7 @@ def _allow_for_repeated_input(difference: Difference, repeated: Sequence[TopicRe
         contents = set(map(exact, repeated))
         not_excused = [record for record in difference.twice if exact(record) not in contents]
         was_processed_twice = len(not_excused) < len(difference.twice)
+        # Without `has_wrong_results`, `changed` is about fields that never vary, which a repeat does not explain.
         if was_processed_twice and difference.has_wrong_results:
             difference.changed = []  # a total includes the second copy
         difference.twice = not_excused
@@ -74,6 +77,7 @@ def _allow_for_repeated_input(difference: Difference, repeated: Sequence[TopicRe
     excused = len(repeated) * outputs_per_input
     difference.twice = difference.twice[excused:]
     difference.unexpected = difference.unexpected[excused:]
+    # A different total may include an input twice, or lack one. So it is neither a failure nor a pass.
     if difference.changed:
         difference.changed = []
         difference.doubt = f"the values in {difference.topic} differ, perhaps because an input was offered twice"
@@ -81,10 +85,14 @@ def _allow_for_repeated_input(difference: Difference, repeated: Sequence[TopicRe
 
 def _allow_for_odd_input(point: Point, differences: Sequence[Difference]) -> None:
     """Remove the differences that a correct program may have because of odd input."""
+    # A correct consumer gets no record for an aborted transaction or for a gap in the offsets.
     is_delivered = point.action not in (Action.ABORTED_TRANSACTION, Action.OFFSET_GAP)
     for difference in differences:
+        # The flag may stem from a difference that is removed below, and would then cause needless clean runs.
         difference.may_depend_on_timing = False
         if is_delivered:  # any output for it is right, such as `invoice None` for a null value
             difference.changed, difference.unexpected, difference.twice = [], [], []
+        # If outputs are tied to their inputs, a loss still shows as `missing`. Otherwise a changed total may be the
+        # only sign of it, and is kept.
         elif difference.matches:  # it only shifts the later offsets, and an output may contain the offset of its input
             difference.changed = []

@@ -129,6 +129,7 @@ class RunnerPool:
         if not activities:
             return False
         now_ns = time.monotonic_ns()
+        # `startup_ns` is 0 until the first progress. A program that is still starting looks idle, but uses the CPU.
         return all(activity.startup_ns and activity.idle_ns(now_ns) > QUIET_NS for activity in activities)
 
     async def add_runner(self) -> Runner:
@@ -138,6 +139,7 @@ class RunnerPool:
             if self.uses_zookeeper:
                 nursery.start_soon(server.address)  # its start must not count against the program's connection timeout
             if not self.uses_kafka:
+                # The first runner exists, because it took the clean runs to show that the program does not use Kafka.
                 cluster = self.runners[0].cluster
             elif self.spare_clusters:
                 cluster = self.spare_clusters.pop()
@@ -183,6 +185,7 @@ class RunnerPool:
 
     async def execute(self, runner: Runner, run: Run, references: Sequence[Reference], *, alone: bool = False) -> None:
         """Make a run on a runner when it is its turn. If it is to be `alone`, no other run is active meanwhile."""
+        # A run keeps the head start in which it began. `self.head_start` is cleared when the test of isolation ends.
         head_start, began_cpu_s = self.head_start, _cpu_seconds(runner.cluster)
         turn = self.turns.alone() if alone else self.turns.together(run)
         async with turn, self.prepared(runner, run, references) as execution:
@@ -211,6 +214,7 @@ class RunnerPool:
         run.directory = next(self._directories)
         (run.directory / "work").mkdir(parents=True)
         # The test of isolation gets a limiter of its own, because the runs that hold the cores are waiting for it.
+        # During a head start, only the test's runs have no fault.
         is_test_of_isolation = self.head_start is not None and run.point is None
         cores = trio.CapacityLimiter(1) if is_test_of_isolation else self.cores
         async with cores:
@@ -228,6 +232,7 @@ class RunnerPool:
                 yield execution
             finally:
                 execution.remove_copies()
+            # The run's proxies would otherwise keep serving.
             nursery.cancel_scope.cancel()
         run.seconds = trio.current_time() - began_s
 

@@ -84,6 +84,7 @@ def _outcome(fields: dict[str, Any]) -> Outcome[Description]:
     run = fields["run"]
     run["diagram"] = [Message(**message | {"kind": Kind[message["kind"]]}) for message in run["diagram"]]
     if warning := run.get("warning"):
+        # JSON has turned the named tuple into a list.
         run["warning"] = OutageWarning(Reaction(warning[0]), *warning[1:])
     fields |= {"point": parse_point(fields["point"]), "smallest": parse_point(fields["smallest"])}
     fields["repeats"] = parse_point(fields["repeats"]) if fields["repeats"] else None

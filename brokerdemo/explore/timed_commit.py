@@ -55,6 +55,7 @@ def leads_ns(plan: Plan, baseline: Baseline, point: Point | None) -> dict[int, i
     """
     if not baseline.is_service_with_timed_commits or not is_quick_kill_at_later_commit(point):
         return {}
+    # The first half is fed as usual. Of the later records, at most one for each lead gets its own instalment.
     sizes = range(plan.half + 1, len(plan.inputs))[-len(LEADS_NS) :]
     unused_leads = len(LEADS_NS) - len(sizes)  # with fewer records, the middle leads are used
     return dict(zip(sizes, LEADS_NS[unused_leads // 2 :], strict=False))
@@ -71,6 +72,7 @@ def predicted_ns(run: RunContext) -> int | None:
         return None
     assert run.point.nth > 1
     commits = run.history.sent("OffsetCommit")
+    # The commit is next if the fault has not been triggered, and exactly the commits before it have been sent.
     if run.history.strike or len(commits) != run.point.nth - 1:
         return None
     return commits[-1].arrived_ns + run.baseline.commit_interval_ns
@@ -79,6 +81,7 @@ def predicted_ns(run: RunContext) -> int | None:
 def is_commit_imminent(run: RunContext, now_ns: int) -> bool:
     """Return whether the predicted commit is less than half a second away, so that the run must be polled quickly."""
     commit_ns = predicted_ns(run)
+    # Half a second covers the longest of `LEADS_NS`. It also applies after the predicted time, as a commit may be late.
     return commit_ns is not None and abs(commit_ns - now_ns) < NS_PER_S // 2
 
 
@@ -88,4 +91,5 @@ def records_fetched_before_commit(history: ProgramHistory) -> int:
         return 0
     commit_ns = history.strike.t_ns
     fetches = (entry for entry in history.requests if commit_ns - LEADS_NS[0] < entry.t_ns < commit_ns)
+    # `next_offset` is 0 for a partition from which the fetch got no records.
     return sum(one.next_offset - one.offset for entry in fetches for one in entry.fetched if one.next_offset)

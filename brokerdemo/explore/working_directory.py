@@ -48,11 +48,13 @@ def files_open_outside(process_group: int, directory: Path) -> list[str]:
     """Return the files outside `directory` that a process group has open for writing. This needs Linux's /proc."""
     files = set()
     for process in Path("/proc").glob("[0-9]*"):
+        # The process may exit, or close a descriptor, while we look at it.
         with suppress(OSError):
             if os.getpgid(int(process.name)) != process_group:
                 continue
             for descriptor in (process / "fd").iterdir():
                 is_open_for_writing = descriptor.lstat().st_mode & stat.S_IWUSR  # the link has the mode of the open
+                # Sockets and pipes are writable too, but are no regular files.
                 if is_open_for_writing and descriptor.is_file():
                     files.add(os.readlink(descriptor))
     return sorted(

@@ -47,6 +47,7 @@ class _Failure:
     def is_back_at_work(self) -> bool:
         """True if the program has finished and, if it is a service, has as many ephemeral znodes as in a clean run."""
         zookeeper = self.run.zookeeper
+        # The ephemeral znodes of a program that exits end with its sessions, so their absence shows nothing.
         has_vacant_role = not zookeeper.is_finite and bool(zookeeper.differences.vacant)
         return self.evidence.is_finished and not has_vacant_role
 
@@ -69,10 +70,12 @@ def _rules_for(failure: _Failure) -> Sequence[Callable[[_Failure], str]]:
     if failure.point.action is Action.DROP:
         return _repeated_a_write, _exited_at_connection_loss, _did_not_retry_a_write
     was_restarted = len(failure.run.instances[FIRST].starts_ns) > 1
+    # A crash that was not allowed gets no cause from this rule, but must not reach the rules about an expiry either.
     if failure.evidence.has_crashed or was_restarted:
         return (_did_not_repair_half_done_work,)
     if failure.point.action is Action.DELAY:
         return ()  # it has lost none of them
+    # Every other fault has ended the session of a process that was not restarted.
     if failure.is_back_at_work:
         return (_acted_as_owner_after_expiry,)
     return _did_not_register_again, _fell_silent_after_expiry
@@ -84,6 +87,7 @@ def _rules_for(failure: _Failure) -> Sequence[Callable[[_Failure], str]]:
 def _repeated_a_write(failure: _Failure) -> str:
     """Blame the retry of a write that had taken effect. `repeated_writes.py` has the harms, with examples."""
     point, later_calls = failure.point, failure.later_calls
+    # With `after`, the server has applied the request and only the reply is lost. Otherwise a retry is the first write.
     if not point.after or not failure.retries:
         return ""
     repeat = failure.retries[0]
@@ -112,6 +116,7 @@ def _did_not_retry_a_write(failure: _Failure) -> str:
     """
     point, struck = failure.point, failure.struck
     was_write_lost = struck.is_write and not point.after
+    # A program that has crashed did not go on as if the write had succeeded.
     if not was_write_lost or failure.retries or failure.evidence.has_crashed:
         return ""
     # An earlier request, or that of another instance, may have done the same work.
@@ -148,6 +153,7 @@ def _acted_as_owner_after_expiry(failure: _Failure) -> str:
     Example: the owner of `/m` is paused until its session expires. It resumes, and writes a file before it reconnects.
     """
     zookeeper = failure.run.zookeeper
+    # Without an ephemeral znode at the fault, it had no lock or leadership to lose. Of several, any one is named.
     if not zookeeper.ephemerals or not zookeeper.has_acted_unaware:
         return ""
     return (
@@ -182,6 +188,7 @@ def _fell_silent_after_expiry(failure: _Failure) -> str:
     Example: its session expires at `exists /a`, and it never sends another request.
     """
     has_exited = FIRST in failure.run.zookeeper.exited
+    # If the work is done, or instance 1 has done its part and exited, it has no need for another request.
     if failure.evidence.is_finished or failure.later_calls or has_exited:
         return ""
     return f"{FIRST} sent no request after the expiry, which ends all watches; start a new session, or exit"
@@ -192,6 +199,7 @@ def may_be_harmless(point: Point, run: ZooKeeperObservations, evidence: Evidence
 
     A correct program may repeat a step that was in doubt, count its leaders, or leave the znode of a dead worker.
     """
+    # `is_lasting` covers the faults at which a program may exit. At a Kafka request, that leaves out the signals.
     is_interrupted = point.is_lasting or point.action in SIGNALS_CLIENT
     if not is_interrupted or evidence.failures != ["changed"] or run.misuses:
         return False

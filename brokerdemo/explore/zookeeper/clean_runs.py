@@ -36,6 +36,7 @@ class ZooKeeperCleanRuns:
         if isinstance(point, ZooKeeperPoint):
             run.point = point
             run.winner = winner_for(point, self.runs)
+        # Instance 2 wins in the second clean run and in the slow one. In the others, instance 1 wins by default.
         elif may_second_win and sample in (1, SLOW_SAMPLE):
             run.winner = plan.names[1]
             run.is_first_slow = sample == SLOW_SAMPLE
@@ -67,7 +68,10 @@ class ZooKeeperCleanRuns:
             self.needs_first_ahead = True
             return True
         is_service = len(failed.exited) < failed.plan.instances
+        # The first two clean runs may be parallel. If the other has just set `self.baseline.is_checked_late`, this one
+        # was still made without it, and is repeated too.
         if check_failed and is_service and not failed.baseline.is_checked_late:
+            # The rest of the baseline is dropped, so the repeat learns it anew with the longer waits.
             self.baseline = ZooKeeperBaseline(is_checked_late=True)
             return True
         return False
@@ -75,6 +79,7 @@ class ZooKeeperCleanRuns:
     def add(self, *runs: ZooKeeperObservations) -> None:
         """Add clean runs to the samples, and find out again what their trees have in common."""
         self.runs += runs
+        # The baseline stays unknown if the program does not use ZooKeeper. There is then no tree to compare.
         if self.baseline.is_known:
             trees = [run.tree for run in self.runs]
             self.tree = TreeReference(trees, self.runs[0].plan.instances, self.baseline.changing)

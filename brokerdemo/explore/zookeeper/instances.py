@@ -57,6 +57,7 @@ class Instances:
         """
         address = self._proxy.address_for(name)
         variable = os.environ.get(CONNECT_VARIABLE) or address
+        # The setup, the feed command and the check pass no `number`, and so share that of instance 1, and its port.
         return address, {CONNECT_VARIABLE: variable, INSTANCE_VARIABLE: str(number)}
 
     def _note_connections(self) -> None:
@@ -76,10 +77,12 @@ class Instances:
         for session_id, session in list(self._history.sessions.items()):
             if session_id in connected or may_reconnect:
                 self._connected_ns[session_id] = now_ns
+            # A session that has connected and disconnected between two calls has no entry yet. Its time starts now.
             elif now_ns > self._connected_ns.setdefault(session_id, now_ns) + ABANDONED_NS:
                 run.note("explore expires a session that has no connection", now_ns, session.program)
                 run.zookeeper.ended_by_us.add(session_id)
                 await self._proxy.expire(session_id)
+                # This restarts the idle time, so that an instance that waits for the session's znodes can react.
                 run.zookeeper.progressed("expiry", now_ns)
 
     async def stop(self, within_s: float) -> None:
