@@ -17,6 +17,7 @@ from brokerdemo.topic_partition import PartitionKey
 AUTO_COMMIT_S = 5.0
 """The default auto-commit interval of most clients. Any other interval may be the program's own timer."""
 AUTO_COMMIT_JITTER_S = 0.2
+"""The margin by which a pause between two commits may differ from `AUTO_COMMIT_S` and still count as that interval."""
 TIMED_OUT_NS_MIN = NS_PER_S
 """A commit this long after an unacknowledged write may follow a timeout of that write."""
 CAUSED_WITHIN_NS = NS_PER_S // 2
@@ -33,6 +34,7 @@ def on_skipped_input(findings: Findings, history: ProgramHistory) -> Iterator[Ad
     asked_for_end = {partition for entry in history.requests for partition in entry.latest}
     for name, records in findings.skipped.items():
         partition = records[0][:2]  # the first skipped record stands for all
+        # A record can have expired without an OFFSET_OUT_OF_RANGE so far, if the group has not fetched since.
         if partition in history.reads.out_of_range or records[0] in findings.expired:
             yield _on_retention(name, records[0])
             if partition in asked_for_end and _has_skipped_beyond_retention(records, findings, history):
@@ -75,6 +77,8 @@ def _on_jump_to_end(group: Group, partition: PartitionKey) -> Iterator[Advice]:
     The client asks for it by itself only if the group has no committed offset. Otherwise the program has sought.
     """
     cursor, where = group.cursors[partition], "{}/{}".format(*partition)
+    # Both flags are set if the group had an offset at one OffsetFetch and none at another, which suffices for a reset.
+    # Neither is set if its OffsetFetch came before the history began. Only a commit then shows that it has an offset.
     if cursor.had_no_offset:
         why = f"the group {group.name} had no committed offset for {where}, and asked for the end of the log"
         yield Advice("auto.offset.reset=earliest", why)
@@ -123,6 +127,7 @@ def _on_commits_of(violations: list[Violation], comparison: Comparison, history:
         why = f"{commits} came as a consumer gave up its partitions in a rebalance"
         return Advice("", f"{why}: when partitions are revoked, finish their pending records before committing")
     for violation in comparison.at_risk:
+        # Only a certain violation is quoted: any other may have been paired with the output of another input.
         batch = violation.output.batch if violation.output else None
         # A client reports a batch with acks=0 as delivered at once, so waiting for the report would not help.
         if violation.is_certain and batch is not None and batch.acks:
@@ -165,8 +170,10 @@ def _on_output_in_flight(comparison: Comparison, history: ProgramHistory) -> Adv
     if not _begin_with_a_commit([*comparison.at_risk, *comparison.gone]):
         return None
     first = comparison.gone[0]
+    # Without a kill after the commit, the producer still had time to deliver. `killed_ns` is 0 if there was no kill.
     if history.killed_ns < first.committed_ns:
         return None
+    # The request log has no values to match with the input, so any unacknowledged output is taken to be the input's.
     for batch in history.writes.batches:
         is_output = batch.partition[0] in comparison.expectation.output_topics
         if is_output and batch.lacks_acknowledgement and batch.sent_ns[0] < history.killed_ns:
@@ -194,7 +201,10 @@ def _on_early_commit(violation: Violation, output: SentBatch, group: Group) -> A
 
 
 def _commits_automatically(group: Group) -> bool:
-    """Return whether at least half of the pauses between a group's commits are the default auto-commit interval."""
+    """Return whether at least half of the pauses between a group's commits are the default auto-commit interval.
+
+    The other pauses may differ, because a client also commits at a rebalance and in `close()`.
+    """
     pauses_s = [(after - before) / NS_PER_S for before, after in pairwise(group.commits_ns)]
     regular = [pause_s for pause_s in pauses_s if abs(pause_s - AUTO_COMMIT_S) < AUTO_COMMIT_JITTER_S]
     return bool(regular) and 2 * len(regular) >= len(pauses_s)
@@ -220,7 +230,10 @@ def on_repeated_input(records: int, history: ProgramHistory) -> Iterator[Advice]
 
 
 def _never_commits(group: Group) -> bool:
-    """Return whether a group has had members for two auto-commit intervals, and has not tried to commit in any way."""
+    """Return whether a group has had members for two auto-commit intervals, and has not tried to commit in any way.
+
+    The second interval is a margin: a younger group may have auto-commit enabled, with its first commit yet to come.
+    """
     has_tried = bool(group.commits_ns or group.producer_ids)
     return bool(group.members) and not has_tried and group.lifetime_s > 2 * AUTO_COMMIT_S
 

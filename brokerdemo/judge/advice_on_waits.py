@@ -74,6 +74,7 @@ def _has_held_up(member: Member, join: LogEntry) -> bool:
     if member.has_left or member.last_ns >= join.asked_ns:
         return False
     expired_ns = member.last_ns + member.session_timeout_ns
+    # The request log does not show the expiry itself, so a response close to its computed time is the evidence.
     return abs(join.t_ns - expired_ns) < SILENCE_NS
 
 
@@ -106,6 +107,8 @@ def _late_failover(wait: Wait, history: ProgramHistory, events: Sequence[Event])
     requests = [entry for entry in history.requests if entry.client_id == wait.client_id]
     if (failover := _failover_during(wait, requests, events)) is None:
         return
+    # A silent broker holds up the pending request of any client. After a fault such as a kill, the client learns of
+    # the failure at once, so the delay lies in how it finds the new leader.
     if failover.fault["kind"] in _SILENT_FAULTS:
         cause = _waited_for_silent_broker(failover, events)
     elif wait.verb != "write":
@@ -141,6 +144,7 @@ def _failover_during(wait: Wait, requests: Sequence[LogEntry], events: Sequence[
         return None  # the client had not used the partition, or another broker has failed
 
     at_new_leader = [entry for entry in attempts if entry.broker == new_leader and entry.t_ns >= begin_ns]
+    # The wait may have ended without a request to the new leader, as when the producer gave the record up.
     end_ns = min(at_new_leader[0].arrived_ns, wait.end_ns) if at_new_leader else wait.end_ns
     # A request may have arrived before `begin_ns`, and have been answered after it. The client was not late then.
     return _Failover(its_faults[-1], new_leader, begin_ns, max(begin_ns, end_ns))
@@ -205,6 +209,7 @@ def _reconnected_late(failover: _Failover, requests: Sequence[LogEntry], events:
     if not any(one["broker"] == leader and one["kind"] not in _SILENT_FAULTS for one in _broker_faults(events)):
         return None
     contacts_ns = [entry.arrived_ns for entry in failover.requests_during(requests) if entry.broker == leader]
+    # Any request proves a connection. Without one, the client was disconnected for the whole failover.
     if min(contacts_ns, default=failover.end_ns) - failover.begin_ns <= SILENCE_NS:
         return None
     return Advice("reconnect.backoff.max.ms", f"it had not reconnected since broker {leader} was down")
@@ -225,4 +230,5 @@ def _had_one_connection(failover: _Failover, requests: Sequence[LogEntry]) -> bo
     following = next((entry for entry in requests if entry.t_ns > failed_ns and entry.broker != failed_broker), None)
     if following is None or following.api != "ApiVersions":
         return False
+    # The connection itself must be late. If it came promptly, the delay arose afterwards and has another cause.
     return following.t_ns - failover.begin_ns > IDLE_SCAN_NS

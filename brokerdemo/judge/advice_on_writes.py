@@ -37,6 +37,7 @@ def on_lost_batches(lost: list[SentBatch], history: ProgramHistory) -> Iterator[
         awaited = "replication" if weak[0].acks else "an acknowledgement"
         yield Advice("acks=all", f"{_were(weak)} sent with acks={weak[0].acks}, which does not wait for {awaited}")
     # Example: librdkafka aborts a transaction, and gives its next batch the sequence number of an aborted one.
+    # A batch with weaker acks is already explained above.
     if reused := [batch for batch in lost if batch.acks == ACKS_ALL and history.writes.reuses_sequence(batch)]:
         yield Advice(
             "",
@@ -90,7 +91,11 @@ class _Abandoned:
 
     @property
     def last_response(self) -> str:
-        """The last response as the client saw it. The late error of a single attempt came after its timeout."""
+        """The last response as the client saw it.
+
+        The late error of a single attempt is taken to have come after the client's timeout. With several attempts, the
+        batch's age includes the earlier ones and their backoffs, so it does not show that the response was late.
+        """
         was_retried = len(self.most_sent.sent_ns) > 1
         if self.error and (was_retried or self.failed_after_ns < PROMPT_NS):
             return self.error.name
@@ -170,6 +175,8 @@ def _on_retries_or_timeout(abandoned: _Abandoned) -> Advice:
     # Example: two batches are each rejected twice within 1.2 s. So few can have equal attempts by chance.
     if len(abandoned.batches) <= 2:
         return hedged("delivery.timeout.ms", "retries")
+    # Equal attempts in three or more batches point to `retries`. A timeout remains possible only if the records are
+    # few, or if they all failed at about the same age.
     if abandoned.records_by_attempts.total() < RECORDS_FOR_A_PATTERN or _have_similar_ages(abandoned):
         return hedged("retries", "delivery.timeout.ms")
     return Advice("retries", why)
@@ -205,7 +212,7 @@ def _had_retries_left(abandoned: _Abandoned) -> bool:
 def _attempts_proved(batch: SentBatch) -> int:
     """Return how many attempts the settings of a batch's producer allow at least."""
     if batch.producer is not None:
-        return max(2, len(batch.sent_ns))  # most libraries require retries for idempotence
+        return max(2, len(batch.sent_ns))  # most libraries require at least one retry for idempotence
     return len(batch.sent_ns)
 
 

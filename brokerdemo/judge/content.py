@@ -18,6 +18,7 @@ and `present` only requires that the field exists.
 """
 _SEPARATORS = re.compile(rb"[,;|\s]+")
 _SMALL_NUMBER = re.compile(rb"\d{1,9}(\.\d+)?")
+"""A number that may be a counter. With ten digits or more, `_VOLATILE` takes it for a timestamp or an id."""
 _VOLATILE = re.compile(
     rb"""\d{4}-\d\d-\d\d[T ][\d:.]+                   # a date with a time
     | (?<![\da-f])(\d{10}|\d{13})\.\d+           # seconds or milliseconds since 1970, with a fraction
@@ -27,6 +28,7 @@ _VOLATILE = re.compile(
 )
 _MASK = b"\0"
 _MASK_OR_SHORT_ID = rb"(?:\0|[\da-fA-F]{4,})"
+"""A placeholder, or an id that is too short for `_VOLATILE`. A random id hardly ever has under four digits."""
 
 
 def exact(record: TopicRecord) -> Hashable:
@@ -35,7 +37,7 @@ def exact(record: TopicRecord) -> Hashable:
 
 
 def mask(data: bytes | None) -> bytes | None:
-    """Replace anything that looks like a timestamp or a random id with a placeholder."""
+    """Replace anything that looks like a timestamp or a random id with a placeholder. A tombstone stays None."""
     return data and _VOLATILE.sub(_MASK, data)
 
 
@@ -59,11 +61,12 @@ def _fields_in(texts: Iterable[tuple[str, str, str]]) -> Iterator[tuple[Field, b
     `("field at", "masked")` with a placeholder, and `("field at", "present")` with no content.
     """
     for part, name, text in texts:
-        data = text.encode(errors="replace")
+        data = text.encode(errors="replace")  # a JSON string may hold a lone surrogate, which UTF-8 cannot encode
         for place, word in _words(part, name, data):
             yield (f"{part} {place}", "exact"), word
         for place, word in _words(part, name, mask(data) or b""):
             yield (f"{part} {place}", "masked"), word
+        # This reveals a JSON field that has become null or absent, even if its content differs in every run.
         if part == "field":
             yield (f"{part} {name}", "present"), b""
 
@@ -89,6 +92,7 @@ def changed_fields(record: TopicRecord, clean: TopicRecord, compared: Container[
     changes: dict[FieldChange, FieldChange] = {}
     for label in dict.fromkeys(label for label, _ in clean_contents | contents):
         field: Field
+        # A `present` field has no content of its own, so the record that has the field shows its exact content.
         if (label, "exact") in differing or (label, "present") in differing:
             field = label, "exact"
         elif (label, "masked") in differing:
@@ -122,6 +126,7 @@ class Shapes:
         self._known: defaultdict[Field | None, set[bytes]] = defaultdict(set)
         """The contents of each masked field, and under None the masked values as a whole."""
         for record in records:
+            # A tombstone counts as an empty value.
             self._known[None].add(mask(record.value) or b"")
             for name, text in fields(record):
                 if name[1] == "masked":
@@ -198,6 +203,7 @@ def broken_constants(found: frozenset[tuple[Field, bytes]], constants: Mapping[F
 
 def _is_grown_counter(constant: bytes, text: bytes) -> bool:
     """Return whether a constant is the initial value of a counter, and `text` is a higher number."""
+    # A counter begins at 0 or 1. `0.0` is the same zero, written as a float.
     if constant not in (b"0", b"1", b"0.0") or not _SMALL_NUMBER.fullmatch(text):
         return False
     return float(text) > float(constant)
@@ -210,6 +216,7 @@ def result_fields(samples: Sequence[Groups]) -> set[Field]:
     numbers such as `INV-001`, `INV-002` are left out too, because a correct program may restart them after a crash. The
     presence of a JSON field always counts as a result, even if its value cannot be compared.
     """
+    # The first run stands for all, because only the fields on which all runs agree are returned.
     records = sum(map(len, samples[0].values()))
     columns = {name: {text for _, text in column} for name, column in _columns(samples[0]).items()}
     results = {name for name, texts in columns.items() if len(texts) > 1 and not _is_running_number(texts, records)}
@@ -227,7 +234,8 @@ def _columns(groups: Groups) -> Mapping[Field, set[tuple[Hashable, bytes]]]:
 
 def _is_running_number(texts: set[bytes], records: int) -> bool:
     """Return whether these values are a running number, such as `INV-007` to `INV-018` for 12 `records`."""
-    # Only the last 18 digits count, because `int` rejects a very long number. A text without digits counts as 0.
+    # `int` rejects a number with thousands of digits, so only the last 18 count, which is ample for a running number.
+    # A text without digits counts as 0.
     numbers = {int(b"0" + re.sub(rb"\D", b"", text)[-18:]) for text in texts}
     has_no_gap = len(numbers) == max(numbers) - min(numbers) + 1
     return has_no_gap and len(numbers) == records

@@ -145,9 +145,11 @@ def compare_commits(
 ) -> Comparison:
     """Compare matched inputs and outputs with the commits of the service's consumer group."""
     groups = _service_groups(expectation, history, [one.batch for one in outputs.values() if one.batch])
+    # None stands for a service that reads its input without a consumer group.
     candidates: list[Group | None] = [*groups] or [None]
     comparisons = [_compare_group(expectation, group, matching, outputs, until_ns) for group in candidates]
-    # The service is the group whose commits best follow the outputs. On a tie, prefer the one with violations.
+    # The service is the group whose commits best follow the outputs. On a tie, prefer the one with more violations,
+    # so that a group which commits nothing does not hide a service whose commits are all too early.
     best = max(comparisons, key=lambda one: (one.safe, len(one.gone) + len(one.at_risk)))
     best.rivals = [group.name for group in groups if group is not best.group]
     # Both checks need the offsets of the inputs without an output, which mere counting does not show.
@@ -161,6 +163,7 @@ def _is_new_and_before_start(record: TopicRecord, group: Group, history: Program
     """Return whether a record was written during the fault, and a group without offsets then began after it.
 
     Example: the orders 0 and 1 are written, and then a new group with `auto.offset.reset=latest` begins at offset 2.
+    Older records are left out, because a service may be meant to ignore what the topic held before.
     """
     cursor = group.cursors.get(record[:2])
     if cursor is None or cursor.start is None or not cursor.had_no_offset:
@@ -196,15 +199,17 @@ def _is_swapped(matching: Matching, sent: Mapping[TopicRecord, Output], history:
     Example: the user writes `--expect orders=invoices`, and a test's consumer does read `invoices`.
     """
     if matching.only_counted:
-        return False
+        return False  # no output is tied to an input, so there are no times to compare
 
     def written_ns(record: TopicRecord) -> int:
         if batch := sent.get(record, Output()).batch:  # with acks=0 there is no acknowledgement to go by
             return batch.sent_ns[0]
+        # An input, or an output that no client under test has sent, goes by the time of its acknowledgement.
         return history.reads.written_ns(record[:2], record.offset)
 
     sample = every_nth([one for one in matching.matches if one.outputs], at_most=200)
     swapped = [one for one in sample if max(map(written_ns, one.outputs)) < min(map(written_ns, one.inputs))]
+    # The limit is a margin: a few matches may have the opposite order, as when an identifier agrees by chance.
     return len(swapped) > 0.9 * len(sample)
 
 
@@ -260,6 +265,7 @@ def _add_skipped_by_successor(
     if not restarts:
         return
     already_gone = {one.record for one in comparison.gone}
+    # With `inf`, outputs of any age count. No retry is awaited, because the old group has ended.
     for record in _left_out(matching, outputs, inf):
         if record in already_gone:
             continue
@@ -274,7 +280,7 @@ def _falls_between(record: TopicRecord, old: Group, new: Group) -> bool:
     """Return whether a record comes after the last commit of the old group, and before the start of the new one."""
     before, after = old.cursors.get(record[:2]), new.cursors.get(record[:2])
     if before is None or after is None or after.start is None:
-        return False
+        return False  # one of the groups has not read this partition
     return before.committed <= record.offset < after.start
 
 
@@ -339,6 +345,7 @@ def _pair_commits_with_outputs(
 def _left_out(matching: Matching, outputs: Mapping[TopicRecord, Output], until_ns: float) -> list[TopicRecord]:
     """Return the inputs that have no output although an earlier and a later input of their partition have one.
 
+    Inputs before the first output may precede the service's start, and those after the last may still be in progress.
     Only outputs that are older than `RETRY_NS` count, so that a retry of the missing output has had its time.
     """
     done: defaultdict[int, list[int]] = defaultdict(list)  # by partition: the offsets that have an output

@@ -62,6 +62,7 @@ class Findings:
         named_by_input: Counter[str] = Counter()  # for each output topic, how many missing records are in `inputs`
         for comparison in self.comparisons:
             inputs.update(one.record for one in comparison.gone)
+            # Of several output topics, the first is taken to lack the output. The others may be dead-letter topics.
             named_by_input[comparison.expectation.output_topics[0]] += len(comparison.gone)
         if self.is_complete:
             for difference in self.differences:
@@ -98,6 +99,7 @@ class Findings:
             lines += _finding(expired, f"deleted before the group {group} had fetched them")
         for comparison in self.comparisons:
             topic = comparison.expectation.outputs
+            # `committed_ns` is 0 for an input that the service has skipped without committing it.
             verb = "committed" if any(one.committed_ns for one in comparison.gone) else "left out"
             lines += _finding(sorted(one.record for one in comparison.gone), f"{verb} with no output in {topic}")
             early = f"committed before the copy in {topic} was acknowledged"
@@ -135,6 +137,7 @@ def _records_of(batches: Sequence[SentBatch]) -> list[TopicRecord]:
 def _finding(records: Sequence[TopicRecord], what: str) -> Iterator[str]:
     """Yield one line that counts the records and names the first few, or nothing if there are none."""
     if records:
+        # Records that were never stored have no offset, so several of them can have the same name.
         names = list(dict.fromkeys(map(str, records[:RECORDS_SHOWN])))
         more = ", ..." if len(records) > RECORDS_SHOWN else ""
         yield f"{records_were(len(records))} {what}: {', '.join(names)}{more}"
@@ -228,12 +231,14 @@ class Judge:
         reads = self.history.reads
         for group in reads.groups.values():
             skipped = []
+            # `logs` lacks a partition that has no leader, or whose topic was deleted.
             for partition in sorted(group.cursors.keys() & logs.keys()):
                 log = logs[partition]
                 for begin, end in reads.skipped(group, partition, log.start):
                     expired = self._expired_records(partition, range(begin, min(end, log.start)))
                     findings.expired.update(expired)
                     skipped += [*expired, *log.between(begin, end)]
+            # Only the position identifies a record, because it has lost its content if it has expired since its report.
             if new := [record for record in skipped if (group.name, record[:3]) not in self._reported]:
                 findings.skipped[group.name] = new
 
@@ -291,13 +296,16 @@ class Judge:
         self._accept_dead_letters(references, findings)
         for reference, difference in zip(references, findings.differences, strict=True):
             # The clean runs show which inputs need an output, which is all that `--expect` would say.
+            # A match has no inputs left if a dead letter has replaced its output. There are no matches at all if the
+            # outputs cannot be tied to single inputs.
             matches = [one for one in difference.matches if one.inputs]
             if not matches:
                 continue
             input_topic = matches[0].inputs[0].topic
+            # There are no commits to check if the program commits nothing, or gets its input from outside Kafka.
             if input_topic in history.reads.committed_topics:
                 expectation, matching = Expectation(reference.topic, input_topic), Matching(reference.method, matches)
-                written = outputs.get(reference.topic, {})
+                written = outputs.get(reference.topic, {})  # this run may have written nothing to the topic
                 findings.comparisons.append(compare_commits(expectation, matching, written, history, until_ns))
 
     def _accept_dead_letters(self, references: Sequence[Reference], findings: Findings) -> None:
@@ -332,6 +340,7 @@ class Judge:
         if is_aborted and any(failed.fields.producer_id in group.producer_ids for group in reads.groups.values()):
             return False
         # An expectation notices a missing output, unless an input has several, of which any one satisfies it.
+        # It also needs a group: without commits, it notices only a gap between two outputs.
         for comparison in findings.comparisons:
             if topic in comparison.expectation.output_topics and comparison.group and comparison.is_one_to_one:
                 return bool(comparison.gone)
