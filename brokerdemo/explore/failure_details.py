@@ -46,6 +46,7 @@ def symptoms(outcome: Outcome[Run]) -> str:
         "reordered": f"{plural(evidence.reordered, 'record')} out of order",
         "check": "the check failed",
     }
+    # `evidence.changed` counts these znodes too, so it is not a number of records.
     if outcome.run.wrong_znodes:
         texts["changed"] = "the tree differs"
     return ", ".join(texts.get(name, name) for name in evidence.failures)
@@ -54,8 +55,10 @@ def symptoms(outcome: Outcome[Run]) -> str:
 def details(outcome: Outcome[Run]) -> list[str]:
     """Return the evidence for a failed run, and how to reproduce it from the shell and in a test."""
     run = outcome.run
+    # The user has named this failure with `--accept`, and so knows it already.
     if outcome.status is Status.ACCEPTED:
         return []
+    # The only warning without a failure is for a service that has refused input during an outage.
     if outcome.status is Status.WARNING and not outcome.evidence.failures:
         lines = [*_on_rejected_input(run)]
     elif not outcome.evidence.failures:  # for example, the point was not reached or could not be judged
@@ -80,6 +83,7 @@ def _on_records(outcome: Outcome[Run]) -> Lines:
             yield "note", f"{difference.topic} is only counted, so the lost records may be others than these"
     for text in run.wrong_znodes[:RECORDS_NAMED]:
         yield "tree", text
+    # In an unfinished run these differences are no failure, because its last values are out of date.
     if "changed" in failures:
         for difference in differences:
             yield from _on_wrong_content(difference)
@@ -97,6 +101,7 @@ def _on_wrong_content(difference: Difference) -> Lines:
         changes = changed_fields(record, clean, difference.compared)
         field_names += map(_field_name, changes)
         yield "wrong", f"{record}: {'; '.join(_contrasts(record, clean, changes))}"
+    # `changed[0]` is a pair: the first wrong record, and the one that the clean runs wrote instead.
     is_json = any((record.value or b"").startswith(b"{") for record in difference.changed[0])
     # `--id-field` names a JSON field, and has an effect only if outputs are matched to inputs.
     if difference.matches and is_json:
@@ -152,6 +157,7 @@ def _on_timed_commit(outcome: Outcome[Run]) -> Lines:
     if records := records_fetched_before_commit(kafka.history):
         interval_s = kafka.baseline.commit_interval_ns / NS_PER_S
         yield "early", f"{records_were(records)} fetched just before this commit, which comes every {interval_s:.1f} s"
+        # `_on_cause` shows the judge's advice. This general one is for a run that gets none.
         if not advice(outcome):
             yield "advice", "commit or store an offset only after the work on its record has finished"
 
@@ -177,6 +183,7 @@ def outage_warning(outcome: Outcome[Run]) -> OutageWarning | None:
         reaction = Reaction.STALLS
     else:
         reaction = Reaction.REJECTS_INPUT
+    # As in `_on_cause`, a known client bug takes the place of any advice on a setting.
     setting = "" if outcome.known_bug else next((one.setting for one in advice(outcome)), "")
     return OutageWarning(reaction, outcome.point.outage_ms, setting)
 
@@ -191,6 +198,8 @@ def _on_destination(run: Run) -> Lines:
         when = "connections were refused" if point.error else "their write was held"
         yield "early", f"{done} while {when}: {_named(records)}"
         yield "advice", f"{do} an input only after the destination has confirmed its write"
+    # The probe is fed alone, but the next instalment may be written as one batch. A lost reply (`after`) then closes
+    # the connection in the middle of that batch. `probe` is 0 in a run without a probe.
     was_in_batch_after_probe = 0 < destination.probe < destination.struck.instalment
     if point.after and was_in_batch_after_probe:
         yield "note", "several inputs were being written; after a reconnect, repeat the whole batch"
@@ -265,6 +274,8 @@ def _on_cause(outcome: Outcome[Run]) -> Lines:
     yield "cause", outcome.cause
     history = outcome.run.kafka.history
     has_v2 = any(client.would_use_transactions_v2 for client in history.clients.values())
+    # `expire` lets a transaction time out, unless its point is at ZooKeeper, where no Kafka request is struck. The
+    # client may react differently to that timeout in the other version of the protocol.
     if history.strike and outcome.point.action is Action.EXPIRE and has_v2:
         yield "note", "this is version 1 of the transaction protocol; on Kafka 4 the client uses version 2"
 
@@ -339,4 +350,5 @@ def _text(data: bytes, width: int = VALUE_WIDTH) -> str:
 def _named(records: Sequence[TopicRecord]) -> str:
     """Name the first few records with their values, such as `orders/0 offset 3 key 'anna' (100004)`."""
     names = (f"{one} ({_text(one.value, VALUE_WIDTH // 2)})" if one.value else str(one) for one in records)
+    # A record is listed once for each surplus copy or missing output, but is named only once.
     return some(dict.fromkeys(names), RECORDS_NAMED)

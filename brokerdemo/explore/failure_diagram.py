@@ -23,6 +23,7 @@ _OWN_COMMANDS = ("setup", "feed", "check")
 def diagram(outcome: Outcome[Run]) -> list[Message]:
     """Return a sequence diagram of the requests around the fault, followed by the affected records."""
     run = outcome.run
+    # The result is a note in the program's column. ZooKeeper diagrams have a column for each instance.
     if run.zookeeper.point:
         program, messages = FIRST, _around_zookeeper_fault(run)
     elif run.destination.struck:
@@ -60,9 +61,11 @@ def _around_destination_fault(run: Run) -> list[Message]:
         *_exchanges_until_fault(destination),
         fault,
     ]
+    # Each of these messages has a time. `or 0`, here and below, is only for the type checker.
     messages.sort(key=lambda message: message.ms or 0)
     at_fault = messages.index(fault)
     shown = messages[max(0, at_fault - DESTINATION_ROWS_BEFORE) : at_fault + ROWS_AFTER]
+    # Later requests are left out, but not our own actions and the program's exits, such as the kill after a hold.
     shown += [message for message in messages[at_fault + ROWS_AFTER :] if message.kind is Kind.NOTE]
     while shown[0].kind is Kind.RESPONSE:
         del shown[0]  # start with a request, so that the program's column comes first
@@ -75,6 +78,7 @@ def _exchanges_until_fault(destination: DestinationObservations) -> Iterator[Mes
     for request in destination.requests:
         if not request.number or request.sent_ns > destination.struck_ns:
             continue
+        # With `after`, the request arrives and only its reply is dropped, which leaves `replied_ns` at 0.
         is_lost = request is destination.struck and not destination.point.after
         kind = Kind.LOST if is_lost else Kind.REQUEST
         yield Message(PROGRAM, "destination", f"request {request.number}", kind, request.sent_ns / NS_PER_MS)

@@ -71,6 +71,7 @@ class FeedCommand:
         """
         kafka, began_ns = self._run.kafka, time.monotonic_ns()
         while kafka.input.is_offering and not kafka.baseline.feed_needs_program and not kafka.input.offers.refusal:
+            # The limit applies to each call of the command. `offered_ns` is 0 until the first call has begun.
             if time.monotonic_ns() > max(began_ns, kafka.input.offers.offered_ns) + WITHOUT_PROGRAM_NS:
                 return
             await trio.sleep(POLL_S)
@@ -85,6 +86,7 @@ class FeedCommand:
             await command.start(stdin=record_file)
             await command.wait()
         finally:
+            # The command is still running if `stop` has cancelled the wait.
             await command.kill()
         if command.exit_code in _NOT_EXECUTED:
             do = "check that the command runs in a shell in this directory"

@@ -35,6 +35,7 @@ def wants_input_before_fault(kafka: KafkaObservations, now_ns: int) -> bool:
         # Heartbeats are seconds apart. Without this wait, little input would be left when the fault comes. Half
         # of `pause_ns_max` is long, but ends well before the program would count as stuck.
         return idle_ns > kafka.pause_ns_max // 2
+    # No commit can show that such a program, for example an HTTP service, is done with an instalment.
     if not kafka.input.topics:
         return idle_ns > reaction_wait_ns(kafka, usual_ns=QUIET_NS)
     if kafka.input.is_committed:
@@ -50,12 +51,15 @@ def wants_input_after_fault(kafka: KafkaObservations, now_ns: int) -> bool:
     assert kafka.point is not None
     if not _can_take_input(kafka, now_ns):
         return False
+    # The fault came before any input, as it can at the JoinGroup of a program that is fed only once it fetches.
     if not kafka.input.records_fed:
         return True
     # `disconnect=1s` closes the connection only when it has been idle for 1 s, so even a commit is too soon for input.
     if kafka.input.is_committed and kafka.point.action is not Action.DISCONNECT:
         return True
     idle_ns = _idle_since_error_ns(kafka, now_ns)
+    # Without that commit, wait until the program is idle. One that has yet to fetch gets longer, but is fed well before
+    # it would count as stuck at `pause_ns_max`.
     has_yet_to_fetch = bool(kafka.input.topics) and not kafka.input.positions
     if has_yet_to_fetch:  # for example, it has been restarted and is joining its group
         return idle_ns > kafka.pause_ns_max // 2
@@ -90,6 +94,7 @@ def _wait_for_missing_commit_ns(kafka: KafkaObservations) -> float:
     """Return how long a service that has read an instalment without committing it must be idle to get the next."""
     expects_commit = kafka.baseline.commits_each_instalment
     if kafka.point is None:
+        # A clean run finds out whether the service commits each instalment, and cannot rely on `settling_ns` yet.
         return commit_wait_ns(kafka) if expects_commit else FLUSH_NS
     # A service that has committed each instalment in the clean runs must do so now, or it is stuck.
     return inf if expects_commit else kafka.settling_ns
@@ -103,6 +108,7 @@ def _idle_since_error_ns(kafka: KafkaObservations, now_ns: int) -> int:
     point, strike = kafka.point, kafka.history.strike
     assert point is not None
     idle_ns = kafka.activity.idle_ns(now_ns)
+    # There is no strike if the fault is not at a Kafka request, but for example at ZooKeeper or the destination.
     if strike is None or not point.error:
         return idle_ns
     was_restarted = kafka.activity.started_ns >= strike.t_ns
@@ -128,6 +134,7 @@ def reaction_wait_ns(kafka: KafkaObservations, usual_ns: int) -> float:
     may_read_topic = kafka.point is None and kafka.plan.has_feed_command and bool(history.fed_ends)
     if has_reacted and not may_read_topic:
         return usual_ns
+    # `startup_ns` is set without any Kafka request if the program has accepted a record from the feed command.
     has_started = bool(history.requests or kafka.activity.startup_ns)
     return kafka.longest_wait_ns if has_started else inf
 
@@ -137,4 +144,5 @@ def commit_wait_ns(kafka: KafkaObservations) -> int:
     has_asked_for_offsets = any(group.cursors for group in kafka.history.reads.groups.values())
     if not has_asked_for_offsets:
         return FLUSH_NS  # it stores them elsewhere, so no commit will come
+    # A user whose service commits even more rarely than Kafka Streams can extend the wait with `--within`.
     return max(COMMIT_NS, kafka.plan.within_ns)

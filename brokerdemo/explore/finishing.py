@@ -35,6 +35,7 @@ def needs_comparison(kafka: KafkaObservations, now_ns: int) -> bool:
         return False
     if not kafka.plan.inputs and kafka.baseline.kind is not Kind.SOURCE:
         return False  # its exit, or its ZooKeeper requests, show when it has finished
+    # A program that is busy with uncommitted input is not about to finish, so its logs need not be read yet.
     return kafka.input.is_committed or kafka.activity.idle_ns(now_ns) > QUIET_NS
 
 
@@ -66,6 +67,7 @@ def _has_late_request(kafka: KafkaObservations, now_ns: int) -> bool:
     its delayed first attempt is still going to be appended to the log.
     """
     point = kafka.point
+    # With `after`, only the response is late, and the request has already taken effect.
     is_delayed = point is not None and point.action is Action.DELAY and not point.after
     return is_delayed and now_ns < kafka.activity.fault_end_ns + QUIET_NS
 
@@ -103,6 +105,7 @@ def _must_commit(kafka: KafkaObservations) -> bool:
     if not baseline.commits_everything:
         return False
     # 2. The next commit is far off, as with the 30 s of Kafka Streams, and the fault has left its consumer group alone.
+    #    That is known only if it has struck a Kafka request that names no group, such as a Produce.
     if _works_rarely(kafka) and history.strike is not None and not history.strike.group:
         return False
     # 3. Since the last input was fed, it has committed a part of it, or the fault has hit a request. For example, the
@@ -115,6 +118,7 @@ def _is_quiet_after_commit(kafka: KafkaObservations, now_ns: int) -> bool:
     """Return whether a service that has committed all input has had the time to write any output that it buffers."""
     idle_ns = kafka.activity.idle_ns(now_ns)
     since_commit_ns = now_ns - kafka.history.reads.committed_ns
+    # This limit leaves time for a flush as rare as a commit of Kafka Streams, and for the longest allowed pause.
     if since_commit_ns > max(COMMIT_NS, kafka.pause_ns_max):
         return True  # it will never be quiet, for example because it writes heartbeat records
     if kafka.point is None:
@@ -126,6 +130,7 @@ def _is_quiet_after_commit(kafka: KafkaObservations, now_ns: int) -> bool:
     if kafka.lacks_output:
         # A write that fails is no progress, but it shows that the program is still retrying.
         silent_ns = min(idle_ns, now_ns - kafka.history.writes.last_sent_ns)
+        # Allow for one retry, and for twice the time by which writes followed the commit in the clean runs.
         return silent_ns > RETRY_NS + 2 * kafka.baseline.late_write_ns
     # Give the effects that `--check` verifies as much time after the commit as they had in a clean run.
     return since_commit_ns >= QUIET_NS or not kafka.plan.has_check
@@ -136,7 +141,9 @@ def _has_written_results(kafka: KafkaObservations) -> bool:
 
     Example: with `--topic invoices`, a record in `audit` is no result.
     """
+    # A declared topic that the program fetches from is taken for an input, such as the one of a feed command.
     declared_outputs = set(kafka.plan.topics) - {topic for topic, _ in kafka.history.positions}
+    # If the rest are only topics that may stay empty, such as `orders-dlq`, the results go to an undeclared topic.
     if declared_outputs & kafka.plan.expected_outputs:
         return bool(kafka.written_topics & declared_outputs)
     return bool(kafka.written_topics)
@@ -149,6 +156,7 @@ def _fed_service_rule(kafka: KafkaObservations, now_ns: int) -> bool:
     """Return whether a service that has accepted all input from the feed command has no backlog, and is quiet."""
     if kafka.point is not None:
         return not _has_backlog(kafka) and _is_quiet_after_fault(kafka, now_ns)
+    # Until a clean run has shown the service's usual pauses, allow for a periodic flush.
     is_first_run = not kafka.baseline.startup_ns
     usual_ns = FLUSH_NS if is_first_run else kafka.retry_wait_ns
     return kafka.activity.idle_ns(now_ns) > reaction_wait_ns(kafka, usual_ns)
@@ -205,6 +213,7 @@ def _is_quiet_after_fault(kafka: KafkaObservations, now_ns: int) -> bool:
     wait_ns = RETRY_NS if _works_rarely(kafka) else kafka.retry_wait_ns
     if kafka.activity.is_restarting:
         wait_ns += with_margin(kafka.baseline.startup_ns)
+    # With a short `--within`, these waits could otherwise last until the program counts as stuck.
     return idle_ns > min(wait_ns, kafka.longest_wait_ns)
 
 

@@ -52,6 +52,7 @@ async def prepare_cluster(cluster: Cluster, options: UpOptions) -> None:
 
 async def reset_cluster(cluster: Cluster, previous: Run | None, topics: Sequence[TopicSpec]) -> None:
     """Remove the topics, groups and open transactions of the previous run, and create fresh topics."""
+    # For example, the fault of the previous run has left a broker dead.
     if (await cluster.refresh()).not_steady():
         await cluster.heal()
     history = previous.kafka.history if previous else ProgramHistory(0)
@@ -147,6 +148,7 @@ class KafkaDriver:
         if point.action is Action.KILL_CLIENT and run.plan.instances > 1:
             # The request may be that of another instance, which survives and needs it. The restart releases it.
             point = replace(point, action=Action.HOLD, ms=0)
+        # A run may never send the request. Its point is then reported as not reached, which is no error.
         fault = RequestFault(Rule(point), None, self._cluster, must_strike=False)
         async with fault, trio.open_nursery() as nursery:
             assert fault.tally is not None
@@ -160,6 +162,7 @@ class KafkaDriver:
 
     def release(self) -> None:
         """Release the request that the fault holds."""
+        # There is no tally unless `armed` has armed a fault at a Kafka request.
         if self._tally:
             self._tally.release()
 
@@ -193,5 +196,6 @@ class KafkaDriver:
         if any(len(row["replicas"]) < 3 for topic in topics for row in topic["partitions"]):
             with suppress(NotRecovered):
                 await self._cluster.recovered(strike, within="5s")
+            # The run may end at any moment, and must not leave the next run a broker that is half started.
             with trio.CancelScope(shield=True):
                 await self._cluster.restart(strike.target, within=CLUSTER_WITHIN)

@@ -66,6 +66,7 @@ class KafkaObservations(RunContext):
 
     def accepted(self, now_ns: int) -> None:
         """Record that the feed command has delivered the next record."""
+        # `_got_input` restarts the idle time, after which earlier progress would no longer be recorded.
         self.note_progress()
         self.input.offers.accept(now_ns, self.history.fed_ends)
         if self.input.feed_needs_program and not self.activity.startup_ns:
@@ -116,6 +117,8 @@ class KafkaObservations(RunContext):
     @property
     def ends_when_idle(self) -> bool:
         """True if no commit shows that the program has done its work, because it has no input topic."""
+        # `program_kind` is SOURCE for any program without input. Only the baseline tells a real source from a batch
+        # job, or from a service that gets its work from ZooKeeper.
         return self.baseline.kind is Kind.SOURCE or self.input.program_kind is Kind.FED_SERVICE
 
     @property

@@ -23,6 +23,7 @@ def may_have_ended_too_soon(run: Run, evidence: Evidence) -> bool:
 
     This does not apply to a program that uses ZooKeeper, because its results are checked repeatedly while it runs.
     """
+    # Only in FINISHED have we ended the run of a program that seemed done, and that might have written more.
     if run.state is not State.FINISHED or run.zookeeper.is_used:
         return False
     output = run.kafka.output
@@ -47,8 +48,10 @@ def control_linger(run: Run) -> Linger:
 
 def has_waited_long(run: Run) -> bool:
     """Return whether a run that lacks output has waited as long as a control would."""
+    # A run that ends without its records has used up `for_output_ns`, which `longer_linger` may have raised.
     if _lacks_records(run):
         return run.kafka.lingering.linger.for_output_ns >= control_linger(run).for_output_ns
+    # Only the check has failed, so what counts is how long the program had been idle before it.
     return run.kafka.lingering.final_idle_ns >= control_linger(run).always_ns
 
 
@@ -62,6 +65,8 @@ def longer_linger(linger: Linger, too_short: Run) -> Linger:
     longest = control_linger(too_short)
     if _lacks_records(too_short):
         return linger._replace(for_output_ns=longest.for_output_ns)
+    # A run can end right after a commit, so doubling alone may add almost nothing. And another point may have raised
+    # `linger` since `too_short` began, which must not be undone.
     doubled_ns = max(FLUSH_NS, 2 * too_short.kafka.lingering.final_idle_ns, linger.always_ns)
     return linger._replace(always_ns=min(doubled_ns, longest.always_ns))
 

@@ -79,6 +79,7 @@ def _odd_input(exploration: Exploration) -> Iterator[str]:
         return
     plan = exploration.subject.plan
     is_input_written_by_us = bool(plan.inputs) and not plan.has_feed_command
+    # `--odd-input` needs a topic that we write. Nor is it suggested with `--at`, where the user has chosen the faults.
     if exploration.odd_input:
         yield "--odd-input (--at names none of its points)"
     elif is_input_written_by_us and not exploration.are_chosen:
@@ -104,6 +105,7 @@ def _effects_outside_kafka(exploration: Exploration) -> Iterator[str]:
 def _other_deployments(exploration: Exploration) -> Iterator[str]:
     """Yield the ways in which production may differ from the runs: more instances, and another Kafka."""
     clean = exploration.clean
+    # With `--instances 2`, every run has had a second instance. With `--at`, the user has chosen the faults.
     if clean.baseline.runs_alone and clean.plan.instances == 1 and not exploration.are_chosen:
         yield f"a second instance ({clean.baseline.runs_alone})"
     if clean.would_use_transactions_v2 and exploration.cluster.kafka_version < 4:
@@ -123,5 +125,6 @@ def _faults_without_points(exploration: Exploration) -> Iterator[str]:
         yield "a change of the controller at an admin request (NOT_CONTROLLER)"
     if clean.uses_kafka:
         yield "the closing of all idle connections (connections.max.idle.ms)"
+    # There is a reference for each topic to which the clean runs have written, so the program has a producer.
     if clean.references:
         yield "enough load to fill a producer's buffer during an outage (certify)"
