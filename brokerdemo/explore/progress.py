@@ -21,6 +21,7 @@ class Progress:
     began_s: float
     jobs: int = 1
     _done_before: int = field(init=False)
+    """The number of points that had an outcome at the start, as after `--resume`."""
     _logged_s: float | None = None
 
     def __post_init__(self) -> None:
@@ -38,9 +39,10 @@ class Progress:
         results = self.results
         done, left = len(results.outcomes), len(results.remaining)
         text = f"{done} of {plural(len(results.points), 'point')}, {len(results.failures)} failed"
+        # There is no estimate before a point has been timed. Those that `--resume` has loaded took none of this time.
         if done == self._done_before or not left:
             return text
-        # When the first of several parallel points ends, the others are nearly done too.
+        # When the first of several parallel points ends, the others are nearly done too. At most `left` are running.
         done_or_nearly = max(done - self._done_before, min(self.jobs, left))
         left_s = (now_s - self.began_s) * left / done_or_nearly
         estimate = f"{ceil(left_s)} s" if left_s <= SECONDS_SHOWN_MAX else f"{round(left_s / 60)} min"
@@ -49,7 +51,7 @@ class Progress:
     def line_for_log(self, now_s: float) -> str:
         """Return `line` after the first point, and then every few seconds. Otherwise return an empty string."""
         is_too_soon = self._logged_s is not None and now_s < self._logged_s + LOG_EVERY_S
-        if is_too_soon or not self.results.remaining:
+        if is_too_soon or not self.results.remaining:  # after the last point, the summary has the counts
             return ""
         self._logged_s = now_s
         return self.line(now_s)

@@ -57,6 +57,7 @@ def _with_paths_in_word(word: str, before: str, locate: Locate, *, expects_path:
     result = ""
     for part in re.split("([=:])", text):
         looks_like_path = expects_path or bool(re.search("[./]", part))
+        # A part is empty after the colon of `-cp lib:`, for example. It must not become the project's directory.
         is_relative_path = looks_like_path and part != "" and not os.path.isabs(part)
         located = locate(part, before + result) if is_relative_path else part
         if located != part and not is_quoted:  # the shell must still expand a wildcard in the last name
@@ -76,13 +77,14 @@ def _exists(path: str, origin: Path) -> bool:
 def missed_file(output: str, origin: Path, working_directory: Path) -> str:
     """Return a file or a Python module that a command's output reports as missing although it is in `origin`, or ""."""
     for line in filter(_NOT_FOUND.search, output.splitlines()):
+        # A message may give the absolute path in the working directory, of which we need the relative part.
         words = re.findall(r"[\w./-]*\w", line.replace(f"{working_directory}/", ""))
         for word in reversed(words):  # most messages end with the name
             # `data` is a name in "open data: no such file", but not in "the data was not found".
             is_name = re.search("[./]", word) or re.search(f"{word}['\":]", line)
             if not is_name:
                 continue
-            for name in (word, f"{word}.py"):
+            for name in (word, f"{word}.py"):  # "No module named 'app'" means app.py
                 if _exists(name, origin) and not _exists(name, working_directory):
                     return name
     return ""
@@ -90,6 +92,7 @@ def missed_file(output: str, origin: Path, working_directory: Path) -> str:
 
 def environment_for(command: str, origin: Path) -> dict[str, str]:
     """Return the environment variables that let `python -m` find the modules in `origin`."""
+    # `python -m app` searches the working directory, which is the run's, and it names no path that we could rewrite.
     if " -m " not in command:
         return {}
     return {"PYTHONPATH": os.pathsep.join(filter(None, [os.fspath(origin), os.environ.get("PYTHONPATH")]))}

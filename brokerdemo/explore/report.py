@@ -142,7 +142,7 @@ def _verdict_line(exploration: Exploration, paint: Paint) -> str:
     verdict = f"verdict    {paint(label, _ROLES.get(label, 'warn'))}"
     warnings = sum(one.status in (*WARNINGS, Status.WARNING) for one in exploration.outcomes)
     if not exploration.clean.baseline.can_check_fail:
-        warnings += 1
+        warnings += 1  # the warning that `_on_comparison` prints
     if exploration.failures:
         verdict += f": {_on_symptoms(exploration)}"
     elif doubt := _doubt(exploration):
@@ -214,6 +214,7 @@ def junit(exploration: Exploration, error: str = "") -> str:
 def page(exploration: Exploration) -> str:
     """Return an HTML page with the diagram and the program's output of each failed run, and the table of all points."""
     # A failure that `repeats` the cause of an earlier one gets only its row in the table.
+    # So does one that `--accept` tolerates, which has no `details`.
     failed = [one for one in exploration.outcomes if one.evidence.failures and one.run.details and not one.repeats]
     sections = []
     for outcome in sorted(failed, key=lambda one: not exploration.is_failure(one)):  # warnings come last
@@ -228,6 +229,7 @@ def page(exploration: Exploration) -> str:
 
 def _output_sections(directory: Path) -> Iterator[Section]:
     """Yield the end of what each instance and the check have printed."""
+    # By stem, output.txt of instance 1 comes before output-2.txt. check.txt is missing if no check has run.
     for path in (*sorted(directory.glob("output*.txt"), key=lambda path: path.stem), directory / "check.txt"):
         with suppress(OSError), path.open("rb") as file:
             size = file.seek(0, os.SEEK_END)

@@ -153,6 +153,7 @@ class Run:
         """Enter the state that follows an event. If the program has finished, record how it has behaved."""
         self.state, self._entered_ns = TRANSITIONS[self.state][event], now_ns
         if self.state in (State.FINISHED, State.EXITED):
+            # `committed_ns` is 0 if the program has never committed.
             writes_after_commit = 0 < self.kafka.history.reads.committed_ns < self.destination.last_request_ns
             self._observed = replace(self.kafka.finished(now_ns), writes_after_commit=writes_after_commit)
 
@@ -171,6 +172,7 @@ class Run:
         kafka.note_progress()
         was_awaiting_destination = kafka.awaits_destination
         kafka.awaits_destination = self.destination.awaits_recovery
+        # The idle time restarts only once the destination is reached, so a program that never reconnects is stuck.
         has_just_reached_destination = was_awaiting_destination and not kafka.awaits_destination
         if has_just_reached_destination or self.fault.awaits_rebalance(now_ns):
             kafka.activity.disturbed(now_ns)
@@ -204,6 +206,7 @@ class Run:
         """Decide during the fault. The proxy carries out a ZooKeeper fault, and `self.fault` the steps of any other."""
         if self.zookeeper.is_injecting:
             return self._feed_or_wait(now_ns)
+        # The time is 0 after a ZooKeeper fault and for odd input, neither of which has any steps.
         if self._fault_struck_ns and (step := self.fault.next_step(now_ns, self._fault_struck_ns)):
             self.zookeeper.disturbed(now_ns)
             return step
@@ -217,12 +220,14 @@ class Run:
             return Event.TAKEN_OVER
         if waited_ns > self.zookeeper.pause_ns_max:
             return self._time_out(f"{FIRST} was down, and no other instance had taken over {vacant[0]}", waited_ns)
-        return Step.START if self.to_start else Step.WAIT
+        return Step.START if self.to_start else Step.WAIT  # another instance may have exited, and be due to restart
 
     def _await_recovery(self, now_ns: int) -> Event | Step:
         """Wait until instance 1 has recovered its ZooKeeper session. Without a ZooKeeper fault, there is no wait."""
+        # `_decide` makes any restart first, so an instance that is not running here has finished.
         if not self.instances[FIRST].is_running or self.zookeeper.has_recovered(now_ns):
             return Event.RECOVERED
+        # A restart gives it the full time again. If it lacks no session, `has_recovered` ends the wait by itself.
         waited_ns = now_ns - max(self._entered_ns, self.instances[FIRST].starts_ns[-1])
         if waited_ns > self.zookeeper.pause_ns_max and self.zookeeper.lacks_session:
             return self._time_out(f"{FIRST} kept running, and had no ZooKeeper session again", waited_ns)
@@ -237,7 +242,7 @@ class Run:
         # A program without input that uses ZooKeeper gets its work from there, so only ZooKeeper shows its end.
         has_kafka_work = bool(self.plan.inputs) or not self.zookeeper.is_used
         if has_kafka_work and (decision := self._await_kafka_work(now_ns)):
-            self.zookeeper.disturbed(now_ns)
+            self.zookeeper.disturbed(now_ns)  # ZooKeeper's waiting times begin when the work in Kafka is done
             return decision
         if self.zookeeper.is_used:
             return self._await_zookeeper_work(now_ns)
@@ -246,6 +251,7 @@ class Run:
     def _await_kafka_work(self, now_ns: int) -> Event | Step | None:
         """Feed the program and wait for it. Return None once it has finished, and the run has lingered."""
         kafka, lingering = self.kafka, self.kafka.lingering
+        # With ZooKeeper, the run does not end here: `_await_zookeeper_work` goes on to wait for a batch job's exit.
         awaits_fault = self.point is not None and self.state is State.BEFORE_FAULT and not self.zookeeper.is_used
         if not lingering.has_begun and seems_finished(kafka, now_ns, awaits_fault=awaits_fault):
             lingering.begin()
@@ -254,6 +260,7 @@ class Run:
         if kafka.transactions.are_due_for_abort(now_ns):
             return Step.ABORT
         step = self._feed_or_wait(now_ns)
+        # A program that lingers has finished, so it is expected to be idle.
         if step is Step.WAIT and not lingering.has_begun and is_overdue(kafka, now_ns):
             return self._time_out("it kept running, and had made no more progress", kafka.activity.idle_ns(now_ns))
         return step
@@ -284,15 +291,18 @@ class Run:
         It also has a time limit, because a program that polls its destination never stops sending requests.
         """
         destination, committed_ns = self.destination, self.kafka.history.reads.committed_ns
+        # The run has no probe, the request numbers no longer matter after the fault, or no commit has come first.
         if not destination.probe or destination.struck or not committed_ns:
             return False
         records_fed = self.kafka.input.records_fed
         if records_fed == destination.probe:  # the probe comes next
             commits_first = self.baseline.writes_after_commit
         elif records_fed == destination.probe + 1:  # the probe was the latest instalment
+            # This is also true if the write of the probe has not even begun.
             commits_first = all(request.sent_ns > committed_ns for request in destination.probe_requests)
         else:
             return False
+        # Half of `RETRY_NS` is the 1 s without a request.
         has_written_and_stopped = committed_ns < destination.last_request_ns < now_ns - RETRY_NS // 2
         has_had_its_time = self.kafka.activity.idle_ns(now_ns) >= self.kafka.retry_wait_ns
         return commits_first and not has_written_and_stopped and not has_had_its_time
@@ -307,6 +317,7 @@ class Run:
     def note(self, text: str, now_ns: int, name: str = FIRST) -> None:
         """Record an action of ours, or an exit, for the diagram."""
         self.notes.append((now_ns, text if name == FIRST else f"{name} {text}"))
+        # The diagram of a ZooKeeper run leaves out the steps long before the fault, unless they are pinned.
         self.zookeeper.history.add(name, None, text).is_pinned = True
 
     def started(self, name: str, now_ns: int) -> None:
@@ -325,6 +336,7 @@ class Run:
         instance = self.instances[name]
         instance.exit_codes.append(code)
         self.note("killed with SIGKILL" if code == -signal.SIGKILL else f"ends with exit code {code}", now_ns, name)
+        # The fault may have been triggered, and have ended the process, since the last call of `next_step`.
         if self.state is State.BEFORE_FAULT and self._has_struck:
             self._apply(Event.FAULT_TRIGGERED, now_ns)
         if name == FIRST and self._fault_struck_ns:  # otherwise the fault may still come after the restart
@@ -356,6 +368,7 @@ class Run:
         as the kill, because a kill an instant earlier would have had the same effect.
         """
         is_kill = self.point is not None and self.point.action is Action.KILL_CLIENT
+        # A ZooKeeper fault holds only requests of instance 1, and the proxy kills that instance itself.
         return is_kill and self.plan.instances > 1 and self.state is State.IN_FAULT and not self.zookeeper.point
 
     def _may_finish(self, name: str) -> bool:
@@ -380,6 +393,7 @@ class Run:
     def _crashed(self, name: str, code: int, now_ns: int) -> None:
         """Record an exit before the work was done. Restart the instance once, if the run can still show something."""
         is_after_restart = len(self.instances[name].starts_ns) > 1
+        # A run has one fault, which excuses at most one exit of an instance.
         is_allowed = self._may_exit(name) and not is_after_restart
         self.crashes.append(Crash(name, code, is_after_restart, is_allowed, now_ns))
         # A crash that is not allowed has failed the run. With Kafka alone, a restart still shows what it has lost.
@@ -398,12 +412,13 @@ class Run:
         if self.point is None:
             return False
         if self.zookeeper.point:
-            return name == FIRST and self._has_struck and self.point.is_lasting
+            return name == FIRST and self._has_struck and self.point.is_lasting  # it hits only the first instance
         # Any instance may have sent the Kafka request, but only the first gets signals.
         return self.point.is_lasting or (name == FIRST and self.point.action in SIGNALS_CLIENT)
 
     def _restart(self, name: str, now_ns: int) -> None:
         """Start an instance again: at once, or when others have taken over the ephemeral znodes of instance 1."""
+        # A takeover is required only after the fault. An exit before it is followed by a restart at once.
         if name == FIRST and self.state is not State.BEFORE_FAULT and (vacant := self._awaited_znodes):
             self.note(f"is kept down until another instance owns {vacant[0]}", now_ns)
             self._apply(Event.OWNER_EXITED, now_ns)
@@ -460,6 +475,7 @@ class Run:
 
     def is_starting(self, now_ns: int) -> bool:
         """Return whether a process is still starting, and so needs a core to itself."""
+        # In Kafka, a start ends with a fetch or a write, which a program that uses ZooKeeper may never send.
         if self.zookeeper.baseline.is_known:
             return self.zookeeper.is_starting(now_ns)
         return self.kafka.activity.is_starting(now_ns)
@@ -501,6 +517,7 @@ class Run:
         if self.point is None or self.state is not State.FINISHED or not self.kafka.ends_when_idle:
             return False
         is_missing = any(difference.missing for difference in self.kafka.output.findings.differences)
+        # If the program has been restarted, as after a kill, a new process has already had that chance.
         return is_missing and len(self.instances[FIRST].starts_ns) == 1
 
     @property
@@ -530,6 +547,7 @@ class Run:
             input_topics=known.input_topics | observed.input_topics,
             followed_topics=known.followed_topics | observed.followed_topics,
             exiting=known.exiting | {name for name, instance in self.instances.items() if instance.has_finished},
+            # The latest clean run decides. `or` would always give True, which is the default before the first run.
             commits=observed.commits,
             commits_each_instalment=known.commits_each_instalment and observed.commits_each_instalment,
             commits_everything=known.commits_everything and observed.commits_everything,

@@ -58,6 +58,8 @@ class RunContext:
         """The topics to which the program has written a record that it has not fetched."""
         topics = set()
         for batch in self.history.writes.batches:
+            # Without a position, the current process has not fetched from the partition. A batch that is not delivered
+            # may never become readable, for example if its transaction was aborted.
             position = self.history.positions.get(batch.partition, 0)
             if batch.is_delivered and position < batch.offset + batch.records:
                 topics.add(batch.partition[0])

@@ -83,6 +83,7 @@ class RunFiles:
         """The originals that the program names, and in whose place the setup has written to the working directory."""
         self._in_project = [command for command in (*helpers, *programs) if _runs_in_project(command)]
         self._of_helpers = [mention for mention in self._mentions(helpers) if not mention.is_code]
+        # A path of a program that is not in the project stays relative, and so names a file in the working directory.
         self._of_programs = [mention for mention in self._mentions(programs) if os.path.exists(mention.path)]
         self.left_out: list[Path] = []
         self.shared = self._named_by_both()
@@ -123,6 +124,7 @@ class RunFiles:
             with_paths(command, collect)
             directories = map(self._original, _DIRECTORY_BEFORE_VARIABLE.findall(command))
             mentions.extend(_Mention(directory, is_code=False, is_output=True) for directory in directories)
+        # The file itself need not exist: a helper may create `data/new.txt` for a program that lists `./data`.
         in_existing_directories = (mention for mention in mentions if os.path.exists(mention.path.parent))
         return [mention for mention in in_existing_directories if not self._origin.is_relative_to(mention.path)]
 
@@ -133,6 +135,7 @@ class RunFiles:
             return []
         wildcard = path[len(stem) :]
         matches = glob.glob(glob.escape(stem) + wildcard, root_dir=self._origin)
+        # Nothing matches a file that is yet to be written, or `spool/*` while that directory is empty.
         originals = map(self._original, matches or [stem])
         is_output = bool(_BEFORE_OUTPUT.search(before))
         return [_Mention(original, self._is_code(original, before), is_output) for original in originals]
@@ -215,6 +218,7 @@ class RunFiles:
         original = self._original(path)
         if _is_within(original, self.shared):
             return self._path_of_copy(path)
+        # What the setup has written is in the working directory, so its path stays relative.
         return path if _is_within(original, self._written_by_setup) else ""
 
     def _path_of_copy(self, path: str) -> str:
@@ -229,7 +233,7 @@ class RunFiles:
 
         The neighbours let a copied script, such as `tools/setup.py`, still import `tools/helpers.py`.
         """
-        for original in sorted(self.originals):
+        for original in sorted(self.originals):  # `data` before `data/a`, since `_copy` skips an existing directory
             self._copy(original)
         sizes = {neighbour: _size(neighbour) for neighbour in self._neighbours()}
         total = _Size(0, 0)
@@ -257,6 +261,7 @@ class RunFiles:
                 return False  # such as .git and .venv
             if not neighbour.is_relative_to(self._origin):
                 return False  # such as the hidden files of $HOME
+        # The directory of the runs may lie in the project, and must not be copied into itself.
         contains_the_copies = self._root.is_relative_to(neighbour)
         is_copied = os.path.lexists(self._copy_of(neighbour))
         return not contains_the_copies and not is_copied and not self._is_installed_program(neighbour)
@@ -264,6 +269,7 @@ class RunFiles:
     def _copy(self, original: Path, *, is_named: bool = True) -> None:
         """Copy a file or a tree. Symbolic links are followed, because a write to a link would reach its target."""
         copy, target = self._copy_of(original), Path(os.path.realpath(original))
+        # It has been copied with its directory, or the copy would never end: it links to a parent, or holds the copies.
         if os.path.lexists(copy) or _is_cycle(original) or target == self._root.resolve():
             return
         if not os.access(target, os.R_OK):
@@ -276,7 +282,7 @@ class RunFiles:
             os.utime(copy, (0, 0))  # so that a change within the same clock tick is noticed
         elif target.is_file() and not self._is_installed_program(original):
             shutil.copy2(target, copy)
-        elif is_named:
+        elif is_named:  # a mere neighbour gets no link, as the links lead out of the copies
             copy.symlink_to(target)  # a socket or an installed program works only in its place
 
     def _current_versions(self) -> dict[str, tuple[int, int]]:
@@ -304,6 +310,7 @@ class RunFiles:
         """Return the files among the copies that have been created, written or deleted, except Python's caches."""
         before, now = self._versions, self._current_versions()
         changed = (Path(name) for name in before.keys() | now.keys() if before.get(name) != now.get(name))
+        # A mere import writes `__pycache__`, and thereby also changes the modification time of the directory above it.
         return [path for path in changed if "__pycache__" not in (path.name, path.parent.name) and not path.is_dir()]
 
     def _links(self) -> Iterator[tuple[Path, Path]]:
@@ -324,6 +331,8 @@ class RunFiles:
             is_shared = _is_within(_without_sqlite_suffix(original), self.shared)
             is_only_a_neighbour = not _is_within(original, self.originals)
             is_unchanged = version == self._versions.get(name)
+            # A shared copy stays where all commands use it. A link is left by an earlier move, or leads to a socket or
+            # an installed program.
             if is_shared or is_only_a_neighbour or is_unchanged or copy.is_symlink():
                 continue
             moved = self._working_directory / relative
@@ -337,6 +346,7 @@ class RunFiles:
     def remove(self) -> None:
         """Delete the copies. The shared ones are results of the run, so they move to the working directory."""
         for copy, own in self._links():
+            # The program may have replaced the link with a file of its own, or have deleted the link or the copy.
             if own.is_symlink() and copy.exists():
                 own.unlink()
                 copy.replace(own)
@@ -387,6 +397,7 @@ def _is_cycle(path: Path) -> bool:
 def _size(tree: Path) -> _Size:
     """Return the size of a file or a directory. The count stops as soon as it exceeds the limits."""
     files, size, remaining = 0, 0, [tree]
+    # Each path that is yet to be visited counts as one file, so a huge directory ends the count once it is listed.
     while remaining and _Size(files + len(remaining), size).share_of_limits <= 1:
         path = remaining.pop()
         files += 1
