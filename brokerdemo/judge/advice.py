@@ -85,6 +85,7 @@ def _downtimes(events: Sequence[Event]) -> Iterator[Downtime]:
     """Yield the time from each fault of a broker until the end of that broker's registration."""
     failed_ns: dict[int, int] = {}
     for event in events:
+        # A fault of a coordination server has no `broker`.
         if event["event"] == "fault_injected" and "broker" in event:
             failed_ns[event["broker"]] = event["t_ns"]
         elif event["event"] == "registration_ended" and event["broker"] in failed_ns:
@@ -113,6 +114,7 @@ def portability_warnings(history: ProgramHistory) -> list[Advice]:
     """Return warnings about client behaviour that this cluster accepts but Apache Kafka rejects by default."""
     warnings: dict[object, Advice] = {}  # the key is the subject, such as a group, so that each is named once
     for entry in history.requests:
+        # The timeout is 0 for a request that carries none, such as a Produce.
         if 0 < (timeout_ms := entry.session_timeout_ms) < KAFKA_SESSION_TIMEOUT_MS_MIN:
             why = f"the group {entry.group} uses {timeout_ms}; Apache Kafka rejects less than 6000 by default"
             warnings[entry.group] = Advice("session.timeout.ms", f"{why} (group.min.session.timeout.ms)")

@@ -104,6 +104,7 @@ class Interference:
         run.replied(call, time.monotonic_ns())
         if self._is_new_claim(call) and call.error != "NoNode":  # the claim is repeated once its parent exists
             self._claims[name].add(_kind(call))
+            # With the long head start, the others are held until the winner is idle, so it must not wait for them.
             if name == run.winner and not run.is_first_slow:
                 await self._let_run(run.plan.names, partial(self._has_had_turn_to_claim, call))
         if self._triggers_fault(call, after=True):
@@ -132,6 +133,7 @@ class Interference:
                 return False
             if name in run.starting_ns and run.is_starting(now_ns):
                 return True  # its turn begins with its first request
+            # The 0 only gives `max` a second argument if the instance has sent no request.
             last_new_request_ns = max(began_ns, *self._first_sent_ns[name].values(), 0)
             return now_ns < last_new_request_ns + turn_ns
 
@@ -167,6 +169,7 @@ class Interference:
             elif point.action is Action.EXPIRE:
                 await self._proxy.expire(call.session)
             else:
+                # This is the delay of a reply, or the wait before a kill; see `KILL_CLIENT_AFTER_MS`.
                 await trio.sleep(point.duration_ms / 1000)
                 if point.action is Action.KILL_CLIENT:
                     await self._first.kill()
@@ -182,6 +185,7 @@ class Interference:
         """
         due_ns = time.monotonic_ns() + work_ns
         _, cpu_before_ns = _scheduling(self._first.pid)
+        # Reading /proc counts towards `work_ns`, and on a busy machine may use up all of it.
         await trio.sleep(max(0, due_ns - time.monotonic_ns()) / NS_PER_S)
 
         def is_starved(_now_ns: int) -> bool:
@@ -189,6 +193,7 @@ class Interference:
             return is_runnable and cpu_ns < cpu_before_ns + work_ns // 2
 
         await _wait_while(is_starved, TURN_NS)
+        # The next request is expected `work_ns` after `due_ns`, or later. Half of that is the tolerance.
         self._run.is_mistimed = time.monotonic_ns() > due_ns + work_ns // 2
 
     async def _pause(self, point: ZooKeeperPoint) -> None:
@@ -206,6 +211,8 @@ class Interference:
             await self._evict()
             are_others_busy = partial(self._are_others_busy, time.monotonic_ns())
 
+            # Instances with periodic progress, such as a heartbeat, never become quiet. The limit leaves them the time
+            # to take over and to do the work of a clean run; the factor 2 is a margin.
             await _wait_while(are_others_busy, TAKEOVER_NS + run.quiet_ns + 2 * run.baseline.work_ns)
             run.resumed_ns = time.monotonic_ns()
             self._first.send_signal(signal.SIGCONT)
@@ -216,6 +223,7 @@ class Interference:
     def _are_others_busy(self, paused_ns: int, now_ns: int) -> bool:
         """Return whether the other instances may still react, if instance 1 has had no session since `paused_ns`."""
         run = self._run
+        # This also holds if instance 1 is the only instance.
         if run.exited.issuperset(run.plan.names[1:]):
             return False
         if run.is_starting(now_ns):

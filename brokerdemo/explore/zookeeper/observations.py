@@ -153,6 +153,7 @@ class ZooKeeperObservations:
 
     def session_connected(self, name: str, now_ns: int) -> None:
         """Record that an instance has established or resumed a session."""
+        # ZooKeeper faults hit only instance 1, so only its recovery is tracked.
         if name != FIRST:
             return
         is_first_since_fault = self.struck is not None and not self.has_reconnected
@@ -183,10 +184,13 @@ class ZooKeeperObservations:
 
     def progressed(self, kind: str, now_ns: int) -> None:
         """Record progress. Its `kind` is a write such as `create /jobs/`, or `file`, `record`, `exit` or `expiry`."""
+        # The 0 only gives `max` a second argument before the first progress.
         last_active_ns = max(self._since_ns, *self.progress_ns.values(), 0)
         self._pause_ns = max(self._pause_ns, now_ns - last_active_ns)
         self.progress_ns[kind] = now_ns
         is_outside_zookeeper = kind in ("file", "record")
+        # `resumed_ns` is 0 until a pause ends. For a record, `now_ns` comes from the brokers' request logs, and may be
+        # earlier than the SIGCONT.
         has_resumed_but_not_reconnected = self._connected_ns < self.resumed_ns <= now_ns
         if is_outside_zookeeper and has_resumed_but_not_reconnected:
             self.has_acted_unaware = True
@@ -229,6 +233,7 @@ class ZooKeeperObservations:
         The Java client waits up to 2 s before it reconnects, and Curator backs off again before it retries. A program
         that ends the clean runs without a session need not reconnect.
         """
+        # Without a ZooKeeper fault, or with a reply that is only late, we have closed no connection.
         if self.point is None or self.point.action is Action.DELAY:
             return True
         if self.has_reconnected:
@@ -278,6 +283,7 @@ class ZooKeeperObservations:
         if self._idle_ns(now_ns) > idle_ns_max:
             return True
         # A program that keeps writing without getting anywhere is never idle.
+        # The factor 2 is a margin: a correct one may need its usual time for the work, and the longest idle time too.
         return self.waited_ns(now_ns) > 2 * (idle_ns_max + self.baseline.work_ns)
 
     @property
@@ -309,6 +315,8 @@ class ZooKeeperObservations:
         By default it ends if the program still writes after 10 s, or if it has been idle for 15 s.
         """
         last_progress_ns = max(self.progress_ns.values(), default=0)
+        # `learned` takes the progress in the last `_patience_ns` of this run as periodic. Twice that time leaves as
+        # long before it for the work that is done only once.
         writes_forever = last_progress_ns > self._since_ns + 2 * self._patience_ns
         if writes_forever:
             return True
@@ -330,6 +338,7 @@ class ZooKeeperObservations:
         """True if `--check` may run now, while the service is still running."""
         if self.baseline.is_checked_late:
             return False
+        # Without a baseline, nothing shows what normal service looks like, so the check runs at the first inspection.
         return self._is_serving or not self.baseline.is_known
 
     def has_finished(self, now_ns: int, *, is_complete: bool) -> bool:
@@ -338,9 +347,11 @@ class ZooKeeperObservations:
         If its results are not complete yet, it is given `_patience_ns` to complete them before its run ends.
         """
         if not self.baseline.is_known:
+            # `_may_first_run_have_settled` has decided to end the run, and there is nothing to compare it with.
             return True
         if not self._is_serving:
             return False
+        # With a check, `_is_serving` ignores missing ephemeral znodes. They still get this time to come back.
         return (is_complete and not self.differences.vacant) or self._is_overdue(now_ns, self._patience_ns)
 
     def is_stuck(self, now_ns: int) -> bool:
@@ -358,6 +369,7 @@ class ZooKeeperObservations:
             periodic = frozenset(kind for kind, t_ns in self.progress_ns.items() if t_ns > near_end_ns)
             changing = frozenset(path for path, t_ns in self._written_ns.items() if t_ns > near_end_ns)
         last_work_ns = max((t_ns for kind, t_ns in self.progress_ns.items() if kind not in periodic), default=0)
+        # `lacks_session` can fail a run, so a session is required only if every clean run has ended with one.
         earlier_runs_kept_session = known.keeps_session or not known.is_known
         operations = (one for calls in self.history.calls.values() for call in calls for one in call.operations)
         return replace(
@@ -365,12 +377,14 @@ class ZooKeeperObservations:
             is_known=True,
             exits=exits,
             keeps_session=self._has_session and earlier_runs_kept_session,
+            # This replaces the known value, which before the first run is only the assumption True.
             has_ephemerals=any(operation.ephemeral for operation in operations),
             ownership=self.ownership.learned(known.ownership),
             periodic=periodic,
             changing=changing,
             startup_ns=max(known.startup_ns, self._startup_ns),
             pause_ns=max(known.pause_ns, self._pause_ns),
+            # The difference is negative if no such progress came after `_since_ns`; the known value then stays.
             work_ns=max(known.work_ns, last_work_ns - self._since_ns),
         )
 
@@ -379,11 +393,13 @@ class ZooKeeperObservations:
     @property
     def differences(self) -> Differences:
         """How the current `tree` differs from those of the clean runs."""
+        # There is no `reference` until clean runs of a program that uses ZooKeeper have been added as samples.
         return self.reference.differences(self.tree) if self.reference else Differences()
 
     @property
     def misuses(self) -> list[str]:
         """A sentence for each use of ephemeral znodes that no clean run shows, such as deleting a foreign lock."""
+        # Before there are samples, the usual use is not known, and an intended eviction would count as a misuse.
         if self.reference is None:
             return []
         return list(self.ownership.misuses(self.baseline.ownership, self.ended_by_us))
@@ -399,6 +415,7 @@ class ZooKeeperObservations:
         Example: the reply to `create /m (ephemeral)` is lost, so the program may not know that it owns `/m`.
         """
         struck = self.struck
+        # The error is None if the fault dropped the request. Neither that nor a failed request has created a znode.
         if struck is None or struck.error != "":
             return []
         if struck.session in self.ended_by_us:

@@ -60,6 +60,7 @@ class Ownership:
     def replied(self, call: Call, live: Collection[int], connected: Collection[int]) -> None:
         """Record a request with its reply, given the ids of the `live` sessions and of the `connected` ones."""
         for operation in call.operations:
+            # A create that has failed counts too, because it shows who contends for the znode.
             if operation.ephemeral:
                 self._claimed(call, operation)
             elif call.error:
@@ -74,6 +75,7 @@ class Ownership:
     def _claimed(self, call: Call, create: Operation) -> None:
         """Record an attempt to create an ephemeral znode: its sender is now the owner, or waits for the owner."""
         path, owner = create.path, _Owner(call.program, call.session)
+        # Each sequential create gets a path of its own, so nobody contends for it.
         if not create.sequence:
             self._claims.add((path, call.program))
         if call.error == "NodeExists":
@@ -90,10 +92,13 @@ class Ownership:
     def _deleted(self, call: Call, path: str, live: Collection[int], connected: Collection[int]) -> None:
         """Record a delete. It is an eviction if it takes an ephemeral znode away from another live session."""
         owner = self._owners.get(path)
+        # In the second case, an earlier znode with this path was ephemeral, and has been deleted.
         if owner is None or path not in self._owned[owner]:
             return  # the znode was persistent
         self._owned[owner].remove(path)
         self._released.add(path)
+        # A session stops being `live` when the proxy sees or sends its close, before the server deletes its znodes. A
+        # delete in between takes nothing away from it.
         if owner.session == call.session or owner.session not in live:
             return
         # An instance that has abandoned its session may delete the `/master` of that session, and create it again.

@@ -91,6 +91,7 @@ def _points(run: ZooKeeperObservations) -> Iterator[tuple[object, ZooKeeperPoint
                 continue
             yield (kind, fault), replace(point, nth=nth)
             if fault.action is Action.PAUSE_CLIENT and (delay_ms := _delay_of_later_pause_ms(run, index)):
+                # The key leaves out the delay, which is measured, and so differs between the clean runs.
                 yield (kind, "later"), replace(point, nth=nth, ms=delay_ms)
 
 
@@ -100,13 +101,17 @@ def _first_of_each_kind(calls: Sequence[Call]) -> dict[_RequestKind, int]:
     further_siblings = _further_siblings(calls)
     for index, call in enumerate(calls):
         name, path = name_and_path(call)
+        # A request has no reply if its connection or the run ended first. Its kind depends on whether it succeeds.
         has_reply = call.error is not None
+        # These znodes hold none of the program's data. Curator, for example, reads one by itself when it connects.
         is_zookeepers_own = path.startswith("/zookeeper/")  # such as `/zookeeper/config`
         if not has_reply or is_zookeepers_own or pattern(path) in further_siblings:
             continue
         kind = _RequestKind(
             name,
             pattern(path),
+            # This tells an ephemeral create from a persistent one. A multi that begins with a `check` counts as not
+            # ephemeral, although `path` is that of its first write.
             is_ephemeral=call.requested[0].ephemeral,
             sets_watch=bool(call.watched),
             is_successful_write=call.is_write and not call.error,
@@ -145,6 +150,7 @@ def _further_siblings(calls: Sequence[Call]) -> set[str]:
 
 def _printable(path: str) -> str:
     """Replace with `*` the characters of a path that would not survive being printed and pasted."""
+    # Trailing spaces are stripped when a point is parsed. A `*` matches any text, so the point still applies.
     return "".join(character if character.isprintable() else "*" for character in re.sub(r" +$", "*", path))
 
 

@@ -75,6 +75,7 @@ def _applied_change_twice(retry: _Retry) -> bool:
     """
     if retry.original.verb != "set" or retry.error or not retry.is_for_same_znode:
         return False
+    # If the program has stalled or given up, that is its failure, and a wrong value does not explain it.
     return retry.repeat.value != retry.original.value and retry.evidence.is_finished
 
 
@@ -112,6 +113,7 @@ def _has_taken_queue_item(retry: _Retry) -> bool:
 
     A queue item is persistent, and has been read. The znode of a lock is ephemeral, and deleting it twice is harmless.
     """
+    # A consumer that has not finished may lack the item only because it has stopped too soon.
     if retry.original.verb != "delete" or not retry.evidence.is_finished:
         return False
     uses = _operations_on(retry.original.path, retry.run.calls)

@@ -35,6 +35,8 @@ class Server:
 
     async def address(self) -> str:
         """Return the connect string. The first call starts the server."""
+        # The caller is a connection of the proxy, which may be cancelled. An interrupted start would leave a server
+        # whose port is unknown, and the next call would start a second one.
         with trio.CancelScope(shield=True):
             async with self._starting:
                 self._port = self._port or await self._start()
@@ -45,8 +47,10 @@ class Server:
         with tempfile.NamedTemporaryFile("w", suffix=".properties") as properties:
             digest = f"zookeeper.DigestAuthenticationProvider.superDigest={generate_digest(self._credential)}"
             # No limit on the connections from one address, and in effect no deletion of empty container znodes.
+            # All connections come from 127.0.0.1, and a periodic deletion would make the final tree depend on timing.
             print("maxClientCnxns=0", f"znode.container.checkIntervalMs={2**31 - 1}", digest, sep="\n", file=properties)
             properties.flush()
+            # `-P` keeps a module in the working directory from shadowing one that the server imports.
             command = [sys.executable, "-P", "-m", "coordination", "serve", "--in-memory", "--props", properties.name]
             command += ["--host", "127.0.0.1", "--port", "0", "--ready-fd", "1"]
             command += [f"--{limit}-session-timeout={SESSION_TIMEOUT_MS}" for limit in ("min", "max")]
@@ -57,6 +61,7 @@ class Server:
             async with self._process.stdout as ready:
                 if not (line := await ready.receive_some()):
                     raise ClusterError(Code.ENVIRONMENT, "the coordination server did not start", "", "")
+        # The line is `ready PORT`; see `--ready-fd`.
         return int(line.split()[1])
 
     async def stop(self) -> None:
@@ -96,6 +101,7 @@ class Server:
                 if path == "/zookeeper" or is_deleted:
                     continue
                 value, stat = data.decode(replies.data)
+                # A client may store null as the data of a znode.
                 text = (value or b"").decode(errors="backslashreplace")
                 znodes.append(Znode(path, text, is_ephemeral=stat.ephemeral_owner != 0))
                 paths += [f"{path.rstrip('/')}/{child}" for child in children.decode(replies.children)]

@@ -110,6 +110,7 @@ class TreeReference:
             group = None if name in changing else self._agreed([sample[name] for sample in samples])
             if group is not None:
                 self._expected[name] = group
+            # Under the last mask, the paths of a group are compared but its values are not, so it is listed as well.
             if group is None or group.mask.in_value == _EVERYTHING:
                 self.unjudged.append(name)
         counts = [self._ephemerals(tree) for tree in trees]
@@ -147,6 +148,7 @@ class TreeReference:
         for name in sorted(groups.keys() | self._expected.keys()):
             if name not in self._expected and name.startswith(varying_parents):
                 continue
+            # No clean run has a znode of a pattern that gets the empty group, so all such znodes are surplus.
             expected = self._expected.get(name, _Group(_STRICTEST, Counter()))
             differences = expected.differences(groups[name])
             missing += differences.missing
