@@ -142,6 +142,7 @@ class DestinationProxy:
                 # A request ends with its reply or, if the server never replies, with the next instalment of input.
                 if connection.request is None or connection.request.instalment != self._observations.instalment:
                     connection.request = self._observations.requested(self._clock())
+                # The fault affects every connection, not only the one whose request has triggered it.
                 if self._observations.is_injecting:
                     await self._withhold(connection)
                 await connection.server.send_all(data)
@@ -162,6 +163,7 @@ class DestinationProxy:
         with suppress(*_CLOSED):
             async for data in connection.server:
                 request, connection.request = connection.request, None
+                # No request is waiting if this is a further part of a reply, or the server's greeting.
                 if request and not self._observations.replied(request, self._clock()):
                     return
                 await connection.client.send_all(data)

@@ -49,6 +49,7 @@ def is_void(run: Run) -> bool:
         return True
     has_missed_commit = is_aimed_at_commit(run.kafka) and not records_fetched_before_commit(run.kafka.history)
     is_mistimed = run.zookeeper.has_missed_point or has_missed_commit
+    # `is_compared` has no effect on `failures`, so either value would do.
     return is_mistimed and not evidence_of(run, is_compared=True).failures
 
 
@@ -72,6 +73,7 @@ def rests_on_timeout(run: Run, evidence: Evidence) -> bool:
         return False
     if "stuck" in evidence.failures:
         return True
+    # A crash that came without the fault may stem from the load, for example from a slow first connection.
     if evidence.has_crashed:
         return not evidence.is_triggered  # one of its own timeouts may have ended it
     # We end the run of a ZooKeeper service after a time without progress, unless a commit shows that it is done.
@@ -87,8 +89,10 @@ def has_crashed_after_early_commit(run: Run) -> bool:
 
 def may_depend_on_timing(run: Run) -> bool:
     """Return whether a run's differences may stem from timing, such as batching, which more clean runs would show."""
+    # Such a run has failed whatever further clean runs would show.
     if run.is_stuck or run.gave_up:
         return False
+    # These count against what the clean runs have left so far, and another clean run may leave the same.
     if surplus(run) or run.wrong_znodes:
         return True
     return any(difference.may_depend_on_timing for difference in run.kafka.output.findings.differences)
@@ -123,6 +127,8 @@ def _must_not_repeat(run: Run) -> bool:
         return True  # any additional output stems from the aborted record
     if not run.plan.once:
         return False
+    # After a restart, a program must know what it has done: a consumer from its committed offsets, a source from its
+    # own state, such as an outbox table, and a ZooKeeper program from its znodes.
     can_resume = bool(run.plan.inputs) or run.baseline.kind is Kind.SOURCE or run.zookeeper.point is not None
     if can_resume:
         return True

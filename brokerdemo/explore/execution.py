@@ -81,6 +81,7 @@ class Subject:
     def asks_for_zookeeper(self) -> bool:
         """True if the user has said that the program is to use our ZooKeeper server."""
         commands = (self.command, self.check, self.setup, self.feed_command)
+        # With `--instances`, copies that use ZooKeeper are taken to coordinate through our server.
         return any(ZOOKEEPER in command for command in commands) or self.plan.instances > 1
 
     @property
@@ -187,6 +188,7 @@ class Execution:
             self._release_core()
             for program in filter(None, (*self._instances.programs.values(), self._second)):
                 await program.kill()
+        # The check of a run that was stuck or gave up has no effect on its verdict; see `evidence_of`.
         has_failed_in_zookeeper = run.zookeeper.is_used and (run.is_stuck or run.gave_up)
         async with around_check or nullcontext():
             if not self._is_checked and not has_failed_in_zookeeper:
@@ -200,6 +202,7 @@ class Execution:
         run = self._run
         if run.crashes:
             return run.last_output
+        # The feed command has records left. It has no `refusal` unless its latest call has failed.
         if run.kafka.input.is_offering:
             return run.kafka.input.offers.refusal or run.last_output
         return run.check_failure or run.last_output
@@ -352,6 +355,7 @@ class Execution:
     def _is_watched(self, name: str) -> bool:
         """Return whether to report an exit of an instance now. One during a ZooKeeper fault waits for its end."""
         run = self._run
+        # The proxy carries out that fault on instance 1, which must not be restarted before the proxy is done.
         is_in_zookeeper_fault = name == FIRST and run.zookeeper.is_injecting
         return run.instances[name].is_running and not run.is_over and not is_in_zookeeper_fault
 
@@ -370,6 +374,7 @@ class Execution:
         await self._instances.close_sessions(name)
         # End the outage, so that it does not also make the restarted process exit.
         self._end_fault_of_destination()
+        # The rest prepares the restart. The exit has cut the fault short, so a second instance may still be running.
         if run.is_over or run.instances[name].has_finished:
             return
         await self._stop_second()
@@ -416,6 +421,7 @@ class Execution:
 
     async def _feed(self, indexes: range) -> None:
         """Write these records to the input topic, or leave them to the feed command, which runs in the background."""
+        # A fault such as an outage asks for more input even if the program takes none.
         if not self._run.plan.inputs:
             return
         if not self._subject.feed_command:
@@ -440,6 +446,7 @@ class Execution:
         """
         self._kafka.read_requests()
         await self._remove_members()
+        # A fault that has not struck yet stays armed, because its request may come after the restart.
         if self._run.kafka.history.strike:
             # Disarm the fault, so that a persistent error does not also make the restarted process exit.
             self._kafka.disarm()
@@ -473,6 +480,7 @@ class Execution:
             return
         fault, history = self._run.fault, self._run.kafka.history
         await self._second.stop(self._run.plan.within_ns / NS_PER_S)
+        # If it has crashed, `_observe_second` has already stored its output in `last_output`.
         if not fault.second_has_crashed and has_error(output := self._second.excerpt()):
             self._run.second_output = output
         self._second = None
@@ -525,6 +533,7 @@ class Execution:
             is_right = run.point is not None and kafka.output.is_all_found and not has_wrong_records(run)
             # If nothing that the program does at SIGTERM can change the verdict, there is no need to wait for it.
             may_shutdown_matter = run.plan.once or run.plan.has_check or not is_right
+            # That is also so if one instance has crashed for good: the run has failed, whatever the others do.
             await self._stop(STOP_WITHIN_S if may_shutdown_matter and not run.gave_up else 0)
             self._kafka.read_requests()
             if not is_right:
@@ -556,6 +565,7 @@ class Execution:
         self._note("the run is over, and its process group gets SIGTERM")
         await self._instances.stop(within_s)
         if run.instances[FIRST].is_running:
+            # The process has ended, so it has an exit code: `or 0` only rules out None for the type checker.
             run.instances[FIRST].exit_codes.append(self._first.exit_code or 0)
 
     async def _compare(self) -> None:

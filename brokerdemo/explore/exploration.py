@@ -199,6 +199,8 @@ class _Explorer:
         affordable = capacity.affordable_jobs(self._controls.cores_per_run, exploration.cores, self._load.per_core)
         jobs = exploration.jobs if exploration.are_jobs_chosen else min(affordable, exploration.jobs)
         isolated_jobs = min(affordable, exploration.zookeeper_jobs)
+        # `zookeeper_jobs` exceeds `jobs` only if the runs take turns by default. Runs that need isolation have a test
+        # of their own, in `_try_all_points`, and a single remaining point gains nothing from more jobs.
         may_be_more = isolated_jobs > exploration.jobs and not exploration.subject.needs_isolation
         if may_be_more and len(exploration.remaining) > 1:
             if not self._clean.zookeeper.tree:
@@ -217,6 +219,7 @@ class _Explorer:
         exploration, controls = self._exploration, self._controls
         is_fixed = exploration.are_jobs_chosen or exploration.are_chosen or exploration.strict
         is_measured = bool(controls.cores_per_run)  # once the first clean run has ended
+        # A usual limit of 1 may mean that runs share state, which no amount of idle CPU time changes.
         if is_fixed or self._clean.zookeeper.tree or self._usual_jobs == 1 or not is_measured:
             return self._usual_jobs
         jobs = capacity.waiting_jobs(
@@ -253,6 +256,8 @@ class _Explorer:
         for runner in idle_runners:
             nursery.start_soon(self._work, runner, nursery.cancel_scope)
         # Most runs wait most of the time, so add a runner whenever a core is idle.
+        # A new runner may have to start a cluster, which does not pay if the others are about to take the last points.
+        # Half a point for each runner is only a rough threshold for that.
         while len(pool.runners) < self._exploration.jobs and len(self._remaining) > len(pool.runners) // 2:
             await trio.sleep(IDLE_CORE_S)
             # The entrance is locked while a run is made alone, or waits for that. The cores then only seem to be idle.
@@ -387,12 +392,14 @@ class _Explorer:
                 outcomes += await self._attempts(point, repeats)
                 continue
             # The load of other runs may have caused a timeout.
+            # A control gets more time instead. Made alone, its long wait would hold up all other runs.
             alone = not is_control and any(outcome.rests_on_timeout for outcome in outcomes)
             outcomes.append(await self._attempt(runner, point, alone=alone, is_control=is_control))
         return outcomes
 
     def _repeats_at_once(self, outcomes: Sequence[Outcome[Run]]) -> int:
         """Return how many runs to make in parallel for a point that has survived so far, or 0 for a single run."""
+        # After any other outcome, `next_point` decides on each further run from the result of the previous one.
         if self._parallel_repeats == 1 or any(one.status is not Status.SURVIVED or one.is_void for one in outcomes):
             return 0
         return min(self._parallel_repeats, SPARE_RUNS - len(outcomes))
@@ -429,6 +436,8 @@ class _Explorer:
         limit_at_start = exploration.jobs
 
         def is_crowded() -> bool:
+            # Runners are added gradually, so there may be fewer than the limit. The limit at the start counts, because
+            # the failure of another run may have lowered it since.
             return min(limit_at_start, len(self.pool.runners)) > self._usual_jobs
 
         outcome = None
@@ -456,11 +465,13 @@ class _Explorer:
         async with self._slots:
             await self.pool.execute(runner, run, clean.references_of(run), alone=alone)
             await self._controls.compare_with_more_samples(runner, run)
+        # The further clean runs may have changed how a topic is compared. `--list` reports no progress.
         if clean.methods != self._methods and not self._exploration.only_lists:
             self._methods = clean.methods
             self._notify(None)
         evidence = evidence_of(run, is_compared=not clean.doubt)
         is_invalid = await self._is_void(runner, point, run, evidence)
+        # The directory is kept only if the user may need it: for a failure, or for a loss that could go unnoticed.
         if not evidence.failures and not doubts(run):
             shutil.rmtree(run.directory, ignore_errors=True)
         bug = known_bug(run.kafka.history, evidence.failures, run.last_output)
@@ -492,6 +503,8 @@ class _Explorer:
         if evidence.has_crashed and await self._controls.is_batch_job(runner, run):
             return True  # its exit was no crash, and the next run treats it as a batch job
         # A derived point that kills the program between an early commit and its write passes only if it hit that gap.
+        # The other early-commit points are at the destination, whose writes we cannot match with their input. A point
+        # of `--at` only names a request, and does not have to hit the gap.
         is_aimed_at_write = point in self._early_commits and point.request == "Produce"
         if not is_aimed_at_write or self._exploration.are_chosen or evidence.failures:
             return False
