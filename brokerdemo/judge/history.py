@@ -82,10 +82,13 @@ class Recurrence:
         """Record one occurrence. Pass `is_usual=False` if a fault may have caused the pause before it."""
         if self._times_ns and is_usual:
             self.pause_ns = max(self.pause_ns, t_ns - self.last_ns)
+        # A broker takes an entry's time before it writes the line, so the entry can be read after a later one of
+        # another broker. `has_resumed` needs the list sorted.
         self._times_ns.append(max(t_ns, self.last_ns))
 
     def is_alive(self, now_ns: int) -> bool:
         """Return whether the activity is still going on: it has not paused for much longer than usual."""
+        # The factor is a margin. It must be above 1, because a pause may be a little longer than any seen so far.
         return bool(self._times_ns) and now_ns - self.last_ns <= max(ALIVE_NS, 2 * self.pause_ns)
 
     def has_resumed(self, since_ns: int) -> bool:
@@ -167,6 +170,7 @@ class ProgramHistory:
 
     def add(self, entry: LogEntry) -> None:
         """Add the next entry of the request logs. Entries must be added in causal order."""
+        # The writes of our own clients count here too: they are the input that the program has to read.
         for response in entry.produced:
             if not response.error:
                 self.reads.written(response.key, response.offset, entry.t_ns)
@@ -176,6 +180,7 @@ class ProgramHistory:
         connection = entry.broker, entry.client
         if entry.api == "ApiVersions":  # a new process may have been given the port of a dead one
             self._dead_connections.discard(connection)
+        # Only fetches are dropped. A write or a commit of a killed program takes effect all the same.
         if entry.fetched and connection in self._dead_connections and entry.t_ns > self.killed_ns:
             return  # the client was dead, so it never received this response
         self.requests.append(entry)
@@ -210,11 +215,14 @@ class ProgramHistory:
     def _fed(self, entry: LogEntry) -> None:
         """Update `fed_ends` for a write of our own clients. The request has its size, and the response its offset."""
         for batch in entry.batches:
+            # `batch[:2]` is the topic and the partition.
             self._fed_records[entry.client, batch[:2]] = batch.records
         for response in entry.produced:
-            # If the size is not known, the response still proves that there is a record at its offset.
+            # The size is not known if the request arrived before the history began. The response still proves that
+            # there is a record at its offset.
             records = self._fed_records.pop((entry.client, response.key), 1)
             if not response.error:
+                # The response to an idempotent retry has the batch's original offset, which may be below the end.
                 self.fed_ends[response.key] = max(self.fed_ends.get(response.key, 0), response.offset + records)
 
     def _took_effect(self, entry: LogEntry) -> None:
@@ -223,6 +231,8 @@ class ProgramHistory:
             self.reads.commit_request(entry)
         elif entry.step:
             self.reads.membership(entry)
+            # Each new process with a `group.instance.id` gets a new member id, which therefore tells the instances
+            # apart. A first join that was rejected has none.
             if entry.step == "join" and entry.instance and entry.member:
                 self._claims_ns[f"group.instance.id={entry.instance}"].setdefault(entry.member, entry.t_ns)
         elif entry.producer and not entry.error:  # EndTxn
@@ -230,6 +240,7 @@ class ProgramHistory:
             self.writes.transaction_ended(entry.producer, committed_ns)
             self.reads.transaction_ended(entry.producer, committed_ns)
         elif entry.api == "InitProducerId" and entry.transactional_id and not entry.error:
+            # Producers with one transactional id have no member id, so their connections tell them apart.
             self._claims_ns[f"transactional.id={entry.transactional_id}"].setdefault(entry.client, entry.t_ns)
             self.transaction_timeout_ns = entry.transaction_timeout_ms * NS_PER_MS
 
@@ -257,7 +268,8 @@ class ProgramHistory:
         def is_consumed(batch: SentBatch) -> bool:
             if batch.partition not in consumed:
                 return False
-            # A batch with acks=0 has no known offset.
+            # A batch with acks=0 has no known offset, so it is assumed to be consumed. Any other batch has the
+            # offset -1 until it is acknowledged, and then counts as consumed if its last record was.
             return not batch.acks or 0 <= batch.offset <= consumed[batch.partition] - batch.records
 
         self.writes.forget(is_consumed)
@@ -300,8 +312,10 @@ class ProgramHistory:
         would have sent it right after the first.
         """
         previous = self._previous.get((batch.client_id, batch.partition))
+        # While the previous batch is unacknowledged, this one may really have been queued behind it.
         if previous is None or not previous.acked_ns:
             return False
+        # The second is a margin. It must be above the time that a producer takes to send a batch from its queue.
         was_idle = previous.acked_ns < batch.sent_ns[0] - NS_PER_S
         return was_idle and self._created_ns(batch) <= self._created_ns(previous)
 
@@ -320,6 +334,7 @@ class ProgramHistory:
         delivery = self.reads.fetched(entry, fetched)
         self._fetching[partition].add(t_ns, is_usual=not self.fault_ns)
         self.positions[partition] = fetched.next_offset or fetched.offset  # an empty response has no next offset
+        # A program that rereads the same records in a loop is working (`progress_ns`), but it does not advance.
         if delivery.records > delivery.repeated:
             self._advanced_ns = t_ns
         if delivery.records:
@@ -371,6 +386,7 @@ class ProgramHistory:
             if batch.is_delivered:
                 ends[batch.partition] = max(ends.get(batch.partition, 0), batch.offset + batch.records)
         input_topics = {topic for topic, _ in inputs}
+        # Before the first commit of an input topic, the loop below would find no input partition to check.
         if not any(input_topics & group.committed_topics for group in self.groups):
             return False
         for group in self.groups:
@@ -396,6 +412,7 @@ class ProgramHistory:
         if batch.client_id not in self._sets_timestamps:
             return self._created_ns(batch)
         sent_ns = min(self._first_sent_ns.get((batch.partition, one), batch.sent_ns[0]) for one in batch.fields.ids)
+        # A client that cannot reach the leader sends nothing, so its first attempt may come long after the write.
         return min(sent_ns, self._next_write_ns) if self._expects_writes else sent_ns
 
     @property
@@ -419,6 +436,7 @@ class ProgramHistory:
         that runs.
         """
         for batch in given_up:
+            # If the last attempt got no response, `answered_ns` is 0 or belongs to an earlier attempt.
             self._note_unfinished_write(batch, max(batch.sent_ns[-1], batch.answered_ns))
         if not runs:
             return
@@ -426,6 +444,7 @@ class ProgramHistory:
             self._note_unfinished_write(batch, now_ns)
         # A regular writer that has been silent for two of its pauses has a record that no request shows.
         is_write_overdue = self._expects_writes and now_ns > self._next_write_ns + self._writing.pause_ns
+        # Its partition is not known, so that of the last write is named. `topic_deleted` may have removed all batches.
         if is_write_overdue and self.writes.batches:
             self._note(Wait("write", self.writes.batches[-1].partition, self._next_write_ns, now_ns, is_over=False))
         for partition in self._expected_fetches:
@@ -457,6 +476,7 @@ class ProgramHistory:
     def groups(self) -> list[Group]:
         """The consumer groups that have been active since the program was last started."""
         groups = self.reads.groups.values()
+        # A group with neither members nor commits may only have had its offsets looked up, as by a lag monitor.
         return [group for group in groups if group.last_ns > self._run_ns and (group.members or group.committed_topics)]
 
     @property
@@ -483,6 +503,7 @@ class ProgramHistory:
         """Mark the start of a fault: reset the counters, and note which activities the program must resume."""
         self.fault_ns, self.stopped_ns = now_ns, 0
         self.activity = Activity()
+        # A pause takes two writes. A program that has written only once, as at its start, need not write again.
         has_written_repeatedly = self._writing.pause_ns > 0
         self._expects_writes = has_written_repeatedly and self._writing.is_alive(now_ns)
         self._expected_fetches = [partition for partition, one in self._fetching.items() if one.is_alive(now_ns)]
@@ -515,6 +536,7 @@ class ProgramHistory:
         """
         targets = {group: self._commit_targets(group, since_ns) for group in self._groups_that_must_commit()}
         with_new_input = {partition for offsets in targets.values() for partition in offsets}
+        # After a kill, `groups` is empty until the new process uses a group. That must not count as nothing to commit.
         has_lost_its_groups = self._expects_commits and not targets
         lacks_commit = has_lost_its_groups or any(_is_behind(group, targets[group], since_ns) for group in targets)
         # A commit of new input proves that the program is not just draining a buffer, so one write is enough.
@@ -563,6 +585,7 @@ class ProgramHistory:
 
     def _unsettled_writes(self, since_ns: int, now_ns: int) -> Iterator[str]:
         """Yield one phrase that names the partitions with a pending write from before `since_ns`, if there are any."""
+        # Later writes do not count, because a busy producer nearly always has one in flight.
         if pending := {batch.partition for batch in self.writes.unsettled(now_ns) if batch.sent_ns[0] <= since_ns}:
             yield f"to write to {_names(pending)}"
 
@@ -571,6 +594,8 @@ class ProgramHistory:
         topics, targets = group.committed_topics, {}
         for partition, cursor in group.cursors.items():
             offset = self.reads.first_written_after(partition, since_ns)
+            # No commit is expected for a topic that the group reads without ever committing it, nor for a partition
+            # without a start: its offset was looked up, but the group has not been seen to consume it.
             if partition[0] in topics and cursor.start is not None and offset is not None:
                 targets[partition] = offset
         return targets
@@ -578,6 +603,7 @@ class ProgramHistory:
 
 def _has_ended(group: Group, fault_ns: int) -> bool:
     """Return whether all members of a group had left before the fault."""
+    # A group whose consumers use `assign()` commits without ever having members, so it cannot be seen to end.
     return bool(group.members) and not group.has_member and group.last_ns < fault_ns
 
 
@@ -587,6 +613,7 @@ def _is_behind(group: Group, targets: dict[PartitionKey, int], since_ns: int) ->
     A group with a large backlog may need long to reach them. So it also counts as resumed once it has been committing
     for `BUSY_NS`, unless it has caught up on some partitions and has committed nothing on another.
     """
+    # A committed offset names the next record to read, so it must be above the target to cover that record.
     behind = [partition for partition, offset in targets.items() if group.cursors[partition].committed <= offset]
     commits_ns = {
         partition: [commit.t_ns for commit in group.cursors[partition].commits if commit.t_ns > since_ns]

@@ -46,6 +46,7 @@ def _offsets_are_never_fetched_again(point: Point, strike: LogEntry, history: Pr
     others = _topics_of_other_consumers(strike, history)
     for entry in [*history.sent("OffsetFetch", strike.t_ns), *history.sent("Fetch", strike.t_ns)]:
         topics = {result.topic for result in (*entry.positions, *entry.fetched)}
+        # A response without topics, such as an OffsetFetch that failed again, may be the affected consumer's own.
         is_of_another_consumer = bool(topics) and topics <= others
         if not is_of_another_consumer:
             return None
@@ -59,8 +60,10 @@ def _topics_of_other_consumers(strike: LogEntry, history: ProgramHistory) -> set
     that the affected consumer has recovered.
     """
     earlier = [entry for entry in history.requests if entry.t_ns < strike.t_ns]
+    # The entry of an OffsetFetch has no `group` from version 8 on, but the JoinGroup on the same connection has.
     on_its_connection = (entry for entry in earlier if (entry.broker, entry.client) == (strike.broker, strike.client))
     own_groups = {entry.group for entry in on_its_connection if entry.group}
+    # If the consumer's group is not known, as when it has not joined one, any topic may be its own.
     if not own_groups:
         return set()
     topics = {result.topic for entry in earlier for result in entry.fetched}
@@ -84,9 +87,11 @@ def _sequence_is_reused_after_abort(point: Point, strike: LogEntry, history: Pro
 
 def _commit_follows_rejection(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
     """Match a producer that commits a transaction although a write in it got an error such as MESSAGE_TOO_LARGE."""
+    # After a retriable error the client sends the batch again, so it may be right to commit.
     if point.request != "Produce" or not point.error or ErrorCode[point.error].retriable:
         return None
     ends = [end for end in history.sent("EndTxn", strike.t_ns) if end.transactional_id == strike.transactional_id]
+    # The first EndTxn after the fault ends the transaction that had the rejected write.
     return strike.client_id if ends and ends[0].commits else None
 
 
@@ -95,6 +100,7 @@ def _sequence_stays_out_of_order(point: Point, strike: LogEntry, history: Progra
     if point.request != "Produce" or not point.error or strike.transactional_id:
         return None
     answered = [batch for batch in history.writes.batches if batch.answered_ns > strike.t_ns + HANG_NS]
+    # Only the last batch counts: a program that has since replaced its producer has got past the bug.
     if answered and answered[-1].error == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER:
         return answered[-1].client_id
     return None
@@ -268,7 +274,9 @@ def _has_hung(client_id: str, strike: LogEntry, history: ProgramHistory) -> bool
     Such a test fails by its own assertion, not as "stuck". Only a group member or a transactional producer counts.
     """
     requests = [entry for entry in history.requests if entry.client_id == client_id]
+    # Any other client, such as one that only looks up a group's offsets, may be silent because it has finished.
     is_at_work = any(entry.member or entry.transactional_id for entry in requests)
+    # Only the marker sets `observed_until_ns`, so the result is False for a run of the `explore` command.
     return is_at_work and history.observed_until_ns > strike.t_ns + HANG_NS
 
 
@@ -279,6 +287,7 @@ def _is_affected(bug: KnownBug, client_id: str, history: ProgramHistory) -> bool
         return False
     # aiokafka reveals its version only in the default client id of a consumer.
     version = version or max(one.library.version for one in history.clients.values() if one.library.name == name)
+    # So an aiokafka program without such a consumer has no version, and is assumed to have the bug.
     if bug.is_proved_by_requests or (name == "aiokafka" and not version):
         return True
     return bug.versions[0] <= version <= bug.versions[1]

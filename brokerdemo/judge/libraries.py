@@ -96,6 +96,7 @@ class Client:
     request_versions: set[tuple[str, int]] = field(default_factory=set)
 
     def add(self, entry: LogEntry) -> None:
+        # Some entries lack the software name, such as the one that marks a triggered fault.
         self.client_id, self.software = entry.client_id, entry.software or self.software
         self.request_versions.add((entry.api, entry.version))
 
@@ -129,6 +130,7 @@ class Client:
             return Library("aiokafka", _version(self.client_id))
         for name, peculiar_versions in _REQUEST_VERSIONS:
             if peculiar_versions <= self.request_versions:
+                # A number in an id that the program has chosen, such as `billing-2.1`, is not the library's version.
                 return Library(name, _version(self.client_id) if self.client_id.startswith(name) else ())
         return Library("")
 
