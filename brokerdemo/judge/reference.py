@@ -120,6 +120,7 @@ class Reference:
         """True if every record has a key, and each key ends with the same `_last_fields` in all clean runs."""
         self._by_input = _by_identifier(inputs, self._clean, id_field)
         """The method that ties outputs to inputs, or None if they share no identifier."""
+        # With `--id-field`, the user allows the content to differ from the clean runs, so no field must stay constant.
         self._constants = {} if id_field else constant_fields(list(map(_by_content, samples)))
         self.method = self._choose_method(has_check)
         """The description of the comparison for the user, or an empty string if the topic cannot be judged."""
@@ -159,11 +160,13 @@ class Reference:
     def is_reduced(self) -> bool:
         """True if some input may have no record in this topic."""
         tied = self.tied_inputs
+        # The number of records alone can mislead: of twelve inputs, six may have two outputs each, and the others none.
         return self._is_reduced or (tied is not None and len(tied) < len(self._inputs))
 
     @property
     def shows_duplicates(self) -> bool:
         """True if the comparison notices a record that was written twice."""
+        # `BY_LAST_VALUE` sees only the last record of each key, which a second copy does not change.
         return self._method is not _NO_METHOD and self._method.name != BY_LAST_VALUE
 
     def _inputs_of(self, records: Records) -> set[TopicRecord] | None:
@@ -178,10 +181,12 @@ class Reference:
 
         Example: one clean run wrote twelve invoices, and another wrote eleven or none. A check cannot make up for that.
         """
+        # A plain producer has no inputs to disagree on.
         if not self._inputs:
             return False
         has_empty_run = not all(self._samples)
         if self.is_reduced:  # the output of a batch may name only one of its inputs, and any one
+            # So only a run without any output contradicts the others, and only if their outputs name inputs at all.
             return self.tied_inputs is not None and has_empty_run
         return has_empty_run or any(self._inputs_of(sample) != self.tied_inputs for sample in self._samples)
 
@@ -204,6 +209,7 @@ class Reference:
         yield from self._methods_for_filters_and_aggregates()
         if not self._is_reduced:
             # The outputs share an identifier with those of another clean run, as those of a plain producer may.
+            # If there is only one clean run, it is matched with itself.
             other = next((sample for sample in self._samples if sample is not self._clean), self._clean)
             if by_shared := _by_identifier(self._clean, other, self._id_field):
                 yield replace(by_shared, is_by_input=False)
@@ -230,6 +236,8 @@ class Reference:
         # Each trial compares a whole run, and `BY_LAST_VALUE` has a trial for every key, so their number is limited.
         losses = list(islice(self._trial_losses(sample), 20))
         differences = (self.compare([one for one in sample if one not in lost]) for lost in losses)
+        # An empty clean run has nothing to lose, and so proves nothing. If a key of an aggregate loses its last record,
+        # it ends with an earlier value, which is reported as changed and not as missing.
         return bool(losses) and all(one.missing or one.changed for one in differences)
 
     def _trial_losses(self, sample: Records) -> Iterator[Records]:
@@ -242,6 +250,7 @@ class Reference:
             copies = _by_content(sample)
             yield from (copies[exact(last)] for last in _last_of_each_key(sample))
             return
+        # `_by_identifier` always has the group None, for the records without a known identifier, even if it is empty.
         groups = [(key, records) for key, records in self._method.groups(sample).items() if records]
         for key, records in groups[:1] + groups[-1:]:
             # The number of copies of an input's output may vary, as long as there is one.
@@ -302,6 +311,8 @@ class Reference:
         lacks records, because it is already reported as missing.
         """
         for group in groups:
+            # The group None of a method by input holds the records that name no input. A group that the clean run
+            # lacks has no content to compare with.
             is_tied = self._method.is_counted or (self._method.is_by_input and group.key is not None)
             if is_tied and self._clean_groups.get(group.key) and len(group.found) >= len(group.required):
                 yield group
@@ -393,6 +404,7 @@ class Reference:
         wrong = [
             last
             for last in _last_of_each_key(records)
+            # A key that the clean run lacks has no value to compare with.
             if last.key in expected and self._last_content(last) not in allowed
         ]
         if self._method.is_by_input:
@@ -407,6 +419,8 @@ class Reference:
         """True if the topic may be an aggregate, and the user has not allowed its contents to differ."""
         if not self._has_last_values:
             return False
+        # The user's permission applies only where each output names its input, so that a lost one shows without a look
+        # at the contents.
         if self._method.is_by_input and (self._id_field or self._may_renumber):
             return False
         # An aggregate has fewer records than inputs, or several records for a key, as a running total has.
@@ -426,6 +440,8 @@ class Reference:
         # 2, a key may have 2 and then 1, but not 1 twice.
         written = set(map(self._last_content, records))
         complete_keys = {final.key for final in finals if self._last_content(final) in written}
+        # A key without its final value gets no allowed content. This is skipped above if records are missing, because
+        # the final value may be among them.
         return {self._last_content(one) for one in self._clean if one.key in complete_keys}
 
     def reordered(self, records: Records) -> list[tuple[TopicRecord, TopicRecord]]:
@@ -445,7 +461,7 @@ class Reference:
     def shows_order(self) -> bool:
         """True if the order can be checked: some key has several records, and the clean runs agree on their order."""
         if self._method.name == BY_LAST_VALUE:
-            return True
+            return True  # a key that ends with an earlier value is reported as changed, so `reordered` is not needed
         # The inputs define the order if they are known. Otherwise the clean runs do, and they must agree on it.
         is_stable = self._method.is_by_input or not any(map(self.reordered, self._samples))
         return is_stable and any(len(sequence) > 1 for sequence in self._sequences(self._clean))
@@ -464,6 +480,7 @@ class Reference:
         if self._method is _NO_METHOD or self._method.name == BY_LAST_VALUE:
             return ()
         clean, sequences = self._clean_groups, defaultdict(list)
+        # A group that the clean run lacks has no place in the expected order. The group None may be empty.
         firsts = [
             (copies[0], group) for group, copies in self._method.groups(records).items() if clean.get(group) and copies
         ]
@@ -525,6 +542,7 @@ def _check_nothing_is_repeated(difference: Difference, groups: Sequence[_Group])
     """Check that no group has more records than in a clean run. A group is named once for each surplus record."""
     for group in groups:
         surplus = len(group.found) - group.most
+        # A group that requires nothing is in no clean run, so its records are unexpected and not repeated.
         if group.required and surplus > 0:
             difference.twice += [group.required[0]] * surplus
 
@@ -550,6 +568,7 @@ def _by_identifier(anchors: Records, outputs: Records, id_field: str | None) -> 
         known = {record for group in matched.values() for record in group}
         return matched | {None: [record for record in records if record not in known]}
 
+    # Inputs without an output, such as those that a filter drops, may share an identifier.
     is_unique = all(len(one.inputs) == 1 for one in matching.matches if one.outputs)
     return _Method(matching.method, groups, is_by_input=is_unique, is_counted=not is_unique)
 

@@ -23,6 +23,7 @@ def for_their_libraries(advice: Iterable[Advice], history: ProgramHistory) -> li
     Example: for sarama, `retries` becomes `Producer.Retry.Max`, and the advice `acks=all` ends with
     `(in sarama: Producer.RequiredAcks = WaitForAll)`.
     """
+    # A client whose library was not recognised has an empty name. `Library("")` keeps the Java client's settings.
     names = {client.library.name for client in history.clients.values() if client.library.name}
     library = Library(names.pop() if len(names) == 1 else "")
     translated = []

@@ -58,6 +58,7 @@ def explain_expiry(comparison: Comparison, history: ProgramHistory, downtime: Do
 def _first_fetched_ns(record: TopicRecord, history: ProgramHistory) -> int | None:
     """Return when a Fetch response first contained a record, or None if none has."""
     for entry in history.requests:
+        # The `key` of a fetched range is its topic and partition, which are also the first two fields of a record.
         if any(one.key == record[:2] and one.offset <= record.offset < one.next_offset for one in entry.fetched):
             return entry.t_ns
     return None
@@ -79,6 +80,7 @@ def _has_written_everywhere(outputs: list[SentBatch], downtime: Downtime) -> boo
     accepting = {
         one.partition for one in outputs if downtime.includes(one.sent_ns[0]) and downtime.includes(one.acked_ns)
     }
+    # If no output was sent at all, the two empty sets are equal, but no partition has accepted anything.
     return bool(outputs) and accepting == {one.partition for one in outputs}
 
 
@@ -90,4 +92,5 @@ def _has_kept_older_record(
     Example: a producer's buffer fills up. It keeps its oldest records and rejects the new ones, whereas a timeout drops
     the oldest ones first.
     """
+    # The last attempt counts: a batch that is retried after the outage has not expired, whenever it was first sent.
     return any(history.wanted_ns(one) < fetched_ns and one.sent_ns[-1] > downtime.ended_ns for one in outputs)

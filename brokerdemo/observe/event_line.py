@@ -87,10 +87,12 @@ def _plan(event: "AssignmentPlanned") -> str:
 
 
 def _fault(event: "FaultInjected") -> str:
+    # Only a request fault has `strike`, and only the deletion of a broker's ephemeral znode by a client has `znode`.
     if "strike" in event:
         return f"at {process_name(event['target'])}, {event['strike']}"
     if "znode" in event:
         return f"{event['znode']} of {process_name(event['target'])} was deleted"
+    # A fault of a link or a disk, as opposed to a signal.
     if kind_of(event).part:
         return lasting_fault(event)
     roles = ", ".join(str(role) for role in event.get("roles", ()))
@@ -99,6 +101,7 @@ def _fault(event: "FaultInjected") -> str:
 
 
 def _exit(event: JSON) -> str:
+    # The prober and the coordination servers have no broker id. A process that a signal has killed has no code.
     name = f"broker {event['broker']}" if event.get("broker") is not None else str(event.get("process", "process"))
     code = event.get("exit_code", event.get("code", "?"))
     return f"{name}: signal {event['signal']}" if event.get("signal") else f"{name}: exit {code}"
@@ -109,6 +112,7 @@ def _pairs(settings: JSON) -> str:
 
 
 def _changed(event: "ConfigApplied") -> str:
+    # `changed` is empty if a znode was written with the values that it already had.
     changed: object = event.get("changed")
     what = _pairs(changed) if isinstance(changed, Mapping) else str(changed or "-")
     delay = f"  after {event['delay_ms']:.1f} ms" if "delay_ms" in event else ""
@@ -158,6 +162,7 @@ def _about_faults(e: "Event") -> str | None:
         case "fault_healed":
             return f"{e['kind']} of {process_name(e['target'])} is over"
         case "fault_recovered":
+            # Example: a short pause is over before the broker's session has expired.
             if e["ms"] is None:
                 return "there is no failover to wait for"
             return f"{SERVING} after {readable_ms(e['ms'])}" + (
@@ -177,6 +182,8 @@ def _about_faults(e: "Event") -> str | None:
         case "process_exited":
             return _exit(e)
         case "session_closed":
+            # A death certificate: the supervisor closes the session of a broker whose exit the kernel has confirmed, so
+            # that the failover need not wait for the session timeout.
             return f"death certificate of broker {e['broker']} served ({e.get('certainty', 'proven')})"
     return None
 
@@ -226,6 +233,7 @@ def _about_partitions(e: "Event") -> str | None:
         case "follower_started":
             return f"broker {e['broker']} follows {partition_of(e)} at leader epoch {e['leader_epoch']}"
         case "log_truncated":
+            # `to_offset` is the previous log end offset, which is one past the last removed record.
             offsets = f"offsets {e['from_offset']} to {e['to_offset'] - 1}"
             return f"broker {e['broker']} removes {offsets} of {partition_of(e)}, which the leader does not have"
         case "log_discarded":
@@ -237,6 +245,7 @@ def _about_partitions(e: "Event") -> str | None:
         case "unclean_election":
             return f"broker {e['leader']} leads {partition_of(e)}, and may lack acknowledged records"
         case "records_given_up":
+            # `records` is empty if the leader of an unclean election has turned out to lack nothing.
             return "; ".join(describe_given_up(e["records"])) or f"the new leader of {e['elected']} has all its records"
         case "records_lost":
             ranges = (f"{one['partition']} offsets {one['first']} to {one['last']}" for one in e["records"])

@@ -69,6 +69,7 @@ def problems(event: Mapping[str, Any]) -> list[str]:
 
     name = event.get("event")
     messages = [f"no field {field!r}" for field in EVERY if field not in event]
+    # The default keeps a missing `t_ns` from being reported a second time.
     if not isinstance(event.get("t_ns", 0), int):
         messages.append("t_ns is not a whole number of nanoseconds")
     kind = _catalogue().get(name) if isinstance(name, str) else None
@@ -135,6 +136,7 @@ def describe_given_up(records: Iterable[JSON]) -> list[str]:
     """Return a sentence for each cause of lost records, with the partitions and their offsets."""
     by_cause: dict[str, dict[str, str]] = {}
     for one in records:
+        # `last` is None if only a broker on another host knows where the records ended.
         offsets = (
             f"from offset {one['first']} on" if one["last"] is None else f"offsets {one['first']} to {one['last']}"
         )
@@ -163,6 +165,7 @@ class SafetyOff:
             case "cluster_starting":
                 self._by = {name: text for name, text in UNSAFE.items() if name == event.get("unsafe")}
             case "config_applied" if isinstance(event.get("changed"), Mapping):
+                # `changed` has only the settings that have changed, with None for one that was removed.
                 if UNCLEAN_ELECTIONS not in event["changed"]:
                     return
                 self._by.pop(event["znode"], None)

@@ -65,12 +65,14 @@ def roles_of(reports: Sequence[FaultReport]) -> str:
 def has_chart(fault: FaultReport) -> bool:
     """Return True for the failover of one broker that has not waited for a repair, and that no later fault overlaps."""
     # The stages are those of one broker's replacement. A deletion of `/master` replaces no broker.
+    # A coordination server is a target with a name, and `injected_with` means that one command hit several processes.
     if not isinstance(fault.get("target"), int) or "injected_with" in fault or fault.get("znode") == znodes.MASTER:
         return False
     # The bars would include the effects of the next fault. Example: broker 1 is paused, and before its session has
     # expired, the links of broker 3 are slowed down.
     if following := fault.get("next_fault"):
         last_stage_ms = max(filter(None, fault["stages_ms"].values()), default=0.0)
+        # Both times count from this fault. A failover that has not settled is still going on during the next fault.
         if not fault["settled"] or last_stage_ms > following["ms"]:
             return False
     # One bar would show how long a broker was away. Example: a partition is offline until a restart after 12 s.
@@ -79,6 +81,7 @@ def has_chart(fault: FaultReport) -> bool:
     if fault["stages_ms"].get("detected") is not None:
         return True
     # Nothing was detected. If a signal is still in effect, the chart shows which stages are missing.
+    # A fault of a link or a disk has a `part`, and need not cause a failover at all.
     return not kind_of(fault).part and not fault.get("recovered") and fault.get("healed_ms") is None
 
 
@@ -91,9 +94,11 @@ def stages_of(fault: FaultReport, recovery: Recovery) -> list[Stage]:
         end_ms = fault["stages_ms"].get(name)
         detail, applies = (_unseen(name, fault), True) if end_ms is None else _detail(name, fault)
         stages.append(Stage(name, start_ms, end_ms, detail, applies))
+        # After a stage that was not observed, the next one starts where the last observed one ended.
         start_ms = end_ms or start_ms
     # Clients may have to wait beyond the last stage. Example: the new leader rejects writes until a follower is back.
     # If faults overlap, that wait may be due to another one, and gets no row.
+    # `recovery.ms` is None for a fault that is judged by its stages alone, if none of them has a time.
     if recovery.verdict is Verdict.RECOVERED and (recovery.ms or 0) > start_ms and not recovery.overlapping:
         stages.append(Stage("writable", start_ms, recovery.ms, WRITABLE))
     return stages
@@ -120,6 +125,7 @@ def _detail(name: str, fault: FaultReport) -> tuple[str, bool]:
             return "no replica can take over", True
         case "reassigned" if fault.get("led") == []:
             return "removed from the ISRs" if fault.get("follows") else f"it was in no ISR{of_yours}", True
+        # The target led partitions, and none is offline, but no new leader has been seen to serve yet.
         case "reassigned":
             return "the new states are written", True
         case "serving" if fault.get("led") == []:
@@ -147,6 +153,7 @@ def _controller(fault: FaultReport) -> tuple[str, bool]:
     # A controller that is asked to stop writes the new leaders itself, so no client waits for its successor.
     if before and fault.get("handed_over"):
         return f"broker {before['id']} handed over first", False
+    # No controller was known when the fault began, and no election is attributed to it.
     if not now:
         return "not seen", False
     if fault.get("external"):  # Kafka's API does not show the controller epoch
@@ -167,4 +174,5 @@ def _how_detected(fault: FaultReport) -> str:
         return "by its controlled shutdown"
     # After a real power cut, no kernel is left to confirm the exit, and the session would have to expire.
     simulated = " (simulated)" if by == "certificate" and fault.get("damage") == POWER_CUT else ""
+    # The default is for `unknown`: the registration has ended, and no event shows why.
     return _DETECTED.get(by or "", "its registration is gone") + simulated
