@@ -154,6 +154,8 @@ class Matcher:
         real identifier only until the service restarts. The choice is reconsidered at most once, and only if it was
         settled.
         """
+        # Choosing parses all records, which is too slow to repeat for every loss. An unsettled choice is made again by
+        # the next `match` anyway.
         if self._is_reconsidered or not self._is_settled:
             return False
         self._is_settled, self._is_reconsidered = False, True
@@ -218,7 +220,8 @@ def _tokens(part: str, name: str, text: str) -> Iterator[tuple[_Place, str]]:
             continue  # this place would only repeat that of the whole part
         for position, piece in enumerate(pieces[:WORDS_MAX]):
             yield _Place(part, name, token, position), piece
-    if part != "header":  # a header counts only at a fixed place
+    # A header counts only at a fixed place, so that a number in some trace header is not taken for an identifier.
+    if part != "header":
         anywhere = _Place("key" if part == "key" else "value", "", "word", ANYWHERE)
         for piece in {*words, *numbers}:
             yield anywhere, piece
@@ -252,6 +255,7 @@ def parts_of(record: TopicRecord) -> Iterator[tuple[str, str, str]]:
             fields = list(_fields(json.loads(text), "")) if text.lstrip().startswith(("{", "[")) else []
         except (ValueError, RecursionError):
             fields = []  # it only began like JSON
+        # Plain text, a bare JSON number or string, and JSON without a leaf, such as `{}`, count as one whole value.
         yield from fields or [("value", "", text)]
 
 
@@ -267,6 +271,7 @@ def _fields(value: object, path: str) -> Iterator[tuple[str, str, str]]:
         for inner in value:
             yield from _fields(inner, path)
     elif value is not None:
+        # A boolean keeps JSON's spelling, `true`, instead of Python's.
         yield "field", path, str(value).lower() if isinstance(value, bool) else str(value)
 
 
@@ -309,6 +314,7 @@ class _Candidate:
             method = f"by {self.input_place}"
         else:
             method = f"by {self.input_place} of the input and {self.output_place} of the output"
+        # There are at least two inputs per identifier, as when the key is the customer and not the order.
         if self.uniqueness <= 0.5:
             method += ", which several inputs share, so a duplicate can hide a loss"
         return method
@@ -323,12 +329,14 @@ class _Candidate:
         matches: defaultdict[str | None, Match] = defaultdict(lambda: Match([], []))
         for record in inputs:
             identifiers = values(record, self.input_place)
+            # An input belongs to one match, so of the values of a field inside a JSON array, only the first counts.
             matches[identifiers[0] if identifiers else None].inputs.append(record)
         for record in outputs:
             # One output may cover several inputs, as `{"orders": [0, 1, 2]}` does.
             known: list[str | None] = [one for one in {*values(record, self.output_place)} if one in matches]
             for identifier in known or [None]:
                 matches[identifier].outputs.append(record)
+        # This drops the unmatched outputs if every input has an identifier.
         return [one for one in matches.values() if one.inputs]
 
     def pairs(
@@ -347,6 +355,7 @@ class _Candidate:
         """
         source, target = self.input_place, self.output_place
         pairs = self.pairs(inputs, every_nth(outputs, at_most=_SAMPLE), contents)
+        # There are no pairs if the sample misses all of the outputs that this candidate matches.
         common_words = mean([len(_words(contents[one]) & _words(contents[other])) for one, other in pairs] or [0])
         # The most important criterion comes first. Rounding leaves near ties to the later ones.
         return (
@@ -464,6 +473,8 @@ def _keeps_order(pairs: Sequence[tuple[TopicRecord, ...]]) -> bool:
     routes: defaultdict[tuple[int, int], list[int]] = defaultdict(list)
     for source, target in sorted(pairs, key=lambda pair: pair[0].offset):
         routes[source.partition, target.partition].append(target.offset)
+    # The pairs grow quadratically, so 40 records (780 pairs) are a limit on the cost. Two offsets are equal if one
+    # output covers both inputs.
     samples = (every_nth(offsets, at_most=40) for offsets in routes.values())
     ascending = [early <= late for offsets in samples for early, late in combinations(offsets, 2)]
     if len(ascending) < 15:

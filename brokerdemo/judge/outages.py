@@ -57,6 +57,7 @@ def headline(warnings: Iterable[OutageWarning]) -> str:
     """Return one clause for a verdict's line, such as `it exits if a failover takes 10s, ...; check ...`."""
     warnings = list(warnings)
     reactions = " or ".join(dict.fromkeys(one.reaction for one in warnings))
+    # The warnings may come from outages of different lengths. The shortest is already enough to cause a reaction.
     outage_ms = min(one.outage_ms for one in warnings)
     text = f"it {reactions} if a failover takes {format_ms(outage_ms)}"
     if outage_ms == KAFKA_OUTAGE_MS:
@@ -95,6 +96,7 @@ def _transaction_timeout_is_shorter(outage: Outage) -> Advice | None:
     aborts the transaction and fences the producer, unless the client gives up first.
     """
     timeout_ns = outage.history.transaction_timeout_ns
+    # The timeout is 0 if the program has no transactional producer.
     if not 0 < timeout_ns < outage.ended_ns - outage.began_ns + RETRY_NS:
         return None
     why = f"its transactions time out after {timeout_ns / NS_PER_S:g} s"
@@ -108,6 +110,7 @@ def _write_was_abandoned(outage: Outage) -> Advice | None:
     carries that setting, and an exit after `flush(5)` looks the same, so the advice names both. The dead broker need
     not be the leader: a write with `acks=all` also waits for a dead follower.
     """
+    # No request shows when a write was given up, so it counts as waiting until the exit, or else the end of the outage.
     until_ns = outage.ended_ns if outage.exited_ns is None else outage.exited_ns
     # A write that was sent just before the broker died may still have been waiting for its response.
     writes = (
@@ -144,6 +147,7 @@ def _session_timeout_is_shorter(outage: Outage) -> Advice | None:
     join = next((one for one in joins if one.t_ns < outage.began_ns and one.session_timeout_ms), None)
     if join is None:
         return None  # the dead broker was not the group's coordinator
+    # The group lacks a coordinator only until the outage ends, even if the program exits later than that.
     until_ns = outage.ended_ns if outage.exited_ns is None else min(outage.exited_ns, outage.ended_ns)
     earliest_expiry_ns = outage.began_ns - _HEARTBEAT_NS + join.session_timeout_ms * NS_PER_MS
     if earliest_expiry_ns > until_ns:

@@ -212,11 +212,13 @@ class Reads:
 
     def first_written_after(self, partition: PartitionKey, t_ns: int) -> int | None:
         """Return the offset of the first batch that was acknowledged after this time."""
+        # The list is sorted by offset. This relies on a leader acknowledging its batches in that order.
         index = bisect_right(self._written[partition], t_ns, key=lambda batch: batch[1])
         return self._written[partition][index][0] if index < len(self._written[partition]) else None
 
     def waiting_since_ns(self, partition: PartitionKey, offset: int) -> int | None:
         """Return when the first batch at or after this offset was acknowledged."""
+        # The -1 sorts before every time, so a batch that begins exactly at `offset` is included.
         index = bisect_right(self._written[partition], (offset, -1))
         return self._written[partition][index][1] if index < len(self._written[partition]) else None
 
@@ -232,6 +234,8 @@ class Reads:
     def membership(self, entry: LogEntry) -> None:
         """Record a join, sync, heartbeat or leave request of either group protocol."""
         group, step = self._group(entry.group, entry), entry.step
+        # A rejected request changes no membership. A successful one lacks the member id if it is a LeaveGroup that
+        # names a static member only by its `group.instance.id`, as an administrator's does.
         if entry.error or not entry.member:
             return
         member = group.members.setdefault(entry.member, Member(entry.asked_ns))
@@ -263,6 +267,7 @@ class Reads:
             cursor.start = position.offset
         elif cursor.start is not None and max(cursor.start, cursor.committed) < position.offset <= cursor.end:
             # A commit took effect, and its coordinator died before it could log that.
+            # An offset beyond `end` is not taken for such a commit, because the reader has not fetched that far.
             cursor.commits.append(Commit(position.offset, entry.asked_ns))
 
     def fetched(self, entry: LogEntry, fetched: PartitionResult) -> Delivery:
@@ -271,6 +276,7 @@ class Reads:
         end = fetched.next_offset or offset  # an empty response has no next offset
         has_records = end > offset
         cursor = self._cursor(entry, partition, offset)
+        # A reader that seeks back to before its start becomes responsible for those records too.
         cursor.start = offset if cursor.start is None else min(offset, cursor.start)
 
         # A fetch from offset 5 proves that the response with the offsets 0 to 4 has arrived. If the reader asks for
@@ -278,6 +284,7 @@ class Reads:
         for begin, received_end in cursor.received:
             if begin < offset <= received_end:
                 cursor.passed.add(begin, offset)
+        # A transaction marker occupies an offset but is no record, so it is left out of both counts.
         repeated_markers = sum(cursor.passed.common(at, at + 1) for at in fetched.markers)
         delivery = Delivery(
             records=end - offset - len(fetched.markers),
@@ -293,6 +300,7 @@ class Reads:
             self.topics.add(partition[0])
             self._received[entry.client_id, partition].add(offset, end)
             cursor.received.add(offset, end)
+        # An empty response sets the time only if it is the reader's first, or its first since all members left.
         if has_records or not cursor.delivered_ns:
             cursor.delivered_ns = t_ns
         cursor.asked, cursor.end, cursor.fetched_ns = max(offset, cursor.asked), max(end, cursor.end), t_ns
@@ -313,6 +321,8 @@ class Reads:
         """
         self.out_of_range.setdefault(fetched.key, fetched.offset)
         cursor, first = self._cursor(entry, fetched.key, fetched.offset), self.first_written(fetched.key)
+        # If nothing has been written yet, the fetch after `auto.offset.reset` sets the start. The fetch offset is above
+        # `first` if the consumer wanted to begin at a later record, so it is not responsible for those before that.
         if cursor.start is None and first is not None:
             cursor.start = max(first, fetched.offset)
 
@@ -349,6 +359,8 @@ class Reads:
         # A consumer continues at a new leader. Of several at this offset, the longest silent one has lost its leader.
         readers = [group.cursors.get(partition) for group in self.groups.values() if client_id in group.client_ids]
         readers.append(self._ungrouped.get((client_id, partition)))
+        # It asks for `end` if its last response arrived, and for `asked` again if not. A cursor that has never fetched
+        # has 0 for both, and must not claim a fetch from offset 0.
         continuing = [one for one in readers if one and one.fetched_ns and one.asked <= offset <= one.end]
         if continuing:
             return min(continuing, key=lambda one: one.fetched_ns)
@@ -357,6 +369,7 @@ class Reads:
     def commit_request(self, entry: LogEntry) -> None:
         """Record an offset commit. A transactional commit takes effect later, in `transaction_ended`."""
         group = self._group(entry.group, entry)
+        # Of the two commit requests, only TxnOffsetCommit names a producer.
         if entry.producer:
             group.producer_ids.add(entry.producer[0])
             self._in_transaction[entry.producer].append(entry)
@@ -381,12 +394,16 @@ class Reads:
             if cursor.start is None:
                 cursor.start = self._start_before_first_commit(group, entry, committed)
             group.coordinator = entry.broker
+            # An idle consumer may commit the same offset again, and one that seeks back a lower one. Neither is
+            # progress, and `commit_of` needs the commits in ascending order.
             if offset > cursor.committed:
                 cursor.commits.append(Commit(offset, t_ns))
                 self.committed_ns = t_ns
                 self.topics.add(partition[0])
                 if offset < cursor.end:
+                    # Example: it has fetched 500 records and commits the first 10, so it is busy and not stalled.
                     _note_backlog(group, t_ns)
+            # A consumer that uses `assign()` commits without a member id, and so does an older transactional producer.
             if entry.member in group.members:
                 group.members[entry.member].has_committed = True
 
@@ -406,13 +423,16 @@ class Reads:
     def unread_since_ns(self, partition: PartitionKey) -> int | None:
         """Return since when a record has been waiting for the idle readers of a partition, or None if no record is."""
         cursors = [cursor for key, cursor in self._by_connection.items() if key[2] == partition]
+        # A record waits only if no reader has fetched it. There are no cursors just after the topic was deleted.
         written_ns = self.waiting_since_ns(partition, max((cursor.end for cursor in cursors), default=0))
         if written_ns is None:
             return None
+        # The wait begins no earlier than the last time at which a reader had other records to process.
         return max([written_ns, *(cursor.delivered_ns for cursor in cursors)])
 
     def consumed_until(self, partition: PartitionKey) -> int:
         """Return the offset up to which a partition was committed or, if no group commits its topic, fetched."""
+        # The reader that is furthest ahead decides. One that has not read this partition counts as being at 0.
         if partition[0] in self.committed_topics:
             return max(group.cursors.get(partition, Cursor()).committed for group in self.groups.values())
         return max((cursor.end for key, cursor in self._by_connection.items() if key[2] == partition), default=0)
@@ -427,6 +447,7 @@ class Reads:
             return []
         if not group.members and not cursor.commits:
             return []  # a consumer that neither joins nor commits is free to seek
+        # A group moves past a record by committing a higher offset, or by fetching from one, as after a seek.
         position = max(cursor.committed, cursor.asked)
         if group.has_member:
             position = max(position, log_start)
@@ -456,5 +477,7 @@ def _rereads_before_commit(group: Group, failed_ns: int) -> bool:
 def _note_backlog(group: Group, t_ns: int) -> None:
     """Record that a group is still processing records that it has fetched, so that it has no reason to fetch more."""
     for cursor in group.cursors.values():
+        # A time of 0 means that nobody is fetching the partition, and must stay. `t_ns` is when the commit arrived, so
+        # a Fetch response that was logged before the commit's response may have a later time.
         if cursor.delivered_ns and cursor.committed < cursor.end:
             cursor.delivered_ns = max(cursor.delivered_ns, t_ns)

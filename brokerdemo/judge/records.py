@@ -160,6 +160,7 @@ class Log:
             ]
             self._segments.append((prefix + b"".join(batch.data for batch in new), batches + new))
         self._batches = [batch for _, batches in self._segments for batch in batches]
+        # An empty log ends at `start` if the caller has given no `active_start`.
         self.end = self._batches[-1].header.last_offset + 1 if self._batches else max(start, active_start)
 
     def header_at(self, offset: int) -> BatchHeader | None:
@@ -194,6 +195,7 @@ class Log:
         for batch in reversed(self._batches):
             header = batch.header
             if header.is_control:
+                # A broker writes a marker as a batch of one record, which always has a key.
                 commits = all((one.key or b"")[2:4] == _COMMIT_MARKER for one in batch.records)
                 next_marker_commits[header.producer_id] = commits
                 continue
@@ -235,6 +237,7 @@ class Writes:
 
     def sent(self, entry: LogEntry, fields: Batch) -> SentBatch:
         """Record a batch from a Produce request, and return it, or the original batch if this is a retry."""
+        # `fields[:2]` is the topic and the partition. `acks` is None only in entries without batches.
         batch = SentBatch(fields[:2], entry.client_id, entry.acks or 0, fields, list(range(len(fields.ids))))
         equal = self._equal_batch(batch)
         # A client retries nothing with acks=0, and nothing that was acknowledged on the same connection. On another
@@ -246,6 +249,7 @@ class Writes:
         batch.sent_ns.append(entry.t_ns)
         self.last_sent_ns = entry.t_ns
         if batch.acks:
+            # `produced` looks the batch up when its response comes. With acks=0, none does.
             self._by_request[entry.request, batch.partition] = batch
         return batch
 
@@ -271,6 +275,7 @@ class Writes:
         for content in batch.fields.contents:
             self._by_content[batch.partition[0], content].append(batch)
         if batch.acks:
+            # A batch with acks=0 awaits no acknowledgement, so `lost` checks it instead of `given_up`.
             self._open[batch] = None
         if batch.fields.transactional:
             self._in_transaction[batch.producer].append(batch)
@@ -292,6 +297,8 @@ class Writes:
         if (batch := self._by_request.get((entry.request, response.key))) is None:
             return None  # the request came before the history began
         batch.error, batch.answered_ns = response.error, entry.t_ns
+        # If the client never got the first acknowledgement, its retry gets a second one, at a new offset unless the
+        # producer is idempotent. The client relies on the latest offset, but the batch counts as written only once.
         if not batch.error:
             batch.acked_to, batch.offset = entry.client, response.offset
         if batch.error or batch.acked_ns:
@@ -334,6 +341,7 @@ class Writes:
         """
         if batch.producer is None:
             return False
+        # The lists of attempts compare by their first element, the time at which each batch was first sent.
         earlier = (one for one in self.batches if one.partition == batch.partition and one.sent_ns < batch.sent_ns)
         return any(one.producer == batch.producer and one.fields.sequence == batch.fields.sequence for one in earlier)
 
@@ -344,6 +352,7 @@ class Writes:
     def _is_left(self, batch: SentBatch, now_ns: int) -> bool:
         """Return whether the client has stopped retrying a batch and has since written later records."""
         last_attempt_ns = batch.sent_ns[-1]
+        # Silence alone proves nothing: a client holds a batch for as long as its partition has no leader.
         has_written_since = last_attempt_ns < self.last_acked_ns.get(batch.partition, 0)
         return has_written_since and last_attempt_ns < now_ns - RETRY_NS
 
@@ -359,6 +368,7 @@ class Writes:
             # An identical record is no retry if it was acknowledged, or last sent, before this batch was first sent.
             is_later = min(other.acked_ns, other.sent_ns[-1]) >= batch.sent_ns[0]
             has_same_producer_epoch = batch.producer is not None and other.producer == batch.producer
+            # A client library retries in the same partition. An identical record elsewhere is a write of its own.
             if other.partition == batch.partition and is_later and not has_same_producer_epoch:
                 missing -= other.ids
         return missing
@@ -368,6 +378,7 @@ class Writes:
     def lost(self, logs: Mapping[PartitionKey, Log], until_ns: int) -> Iterator[SentBatch]:
         """Yield the batches that a leader had accepted by `until_ns` and that are missing from the log."""
         for batch in self.batches:
+            # There is no log to compare with if the partition has no leader now, or its topic was deleted.
             if (log := logs.get(batch.partition)) is None:
                 continue
             if 0 < batch.acked_ns <= until_ns and log.has_lost(batch):
@@ -385,6 +396,7 @@ class Writes:
         skipped = set(pending)
         yielded: defaultdict[PartitionKey, Counter[int]] = defaultdict(Counter)
         for batch in self._open:
+            # A partition has no log in `logs` if it has no leader now, or its topic was deleted.
             if batch.partition not in logs or batch in skipped:
                 continue
             if logs[batch.partition].has(batch):
@@ -404,6 +416,7 @@ class Writes:
         """
         before, after = set[int](), set[int]()
         for content in set(failed.fields.contents):
+            # The whole topic is searched, because a record that is produced again may get another partition.
             for batch in self._by_content[failed.partition[0], content]:
                 if not batch.is_delivered:
                     continue
@@ -418,13 +431,13 @@ class Writes:
         if partition not in self.partitions:
             return
         copies = Counter[tuple[Signature, int]]()  # how often each batch has occurred in the log so far
-        unacknowledged = Counter[
-            int
-        ]()  # the ids of the records so far whose producer does not know that they are stored
+        # The ids of the records so far whose producer does not know that they are stored.
+        unacknowledged = Counter[int]()
         for stored, _ in log.data_batches:
             header = stored.header
             if not (writes := self._stored_as(partition, header)):
                 continue  # no client under test has sent it
+            # There are several `writes` if the program wrote identical batches on purpose. The first stands for all.
             batch, identity = writes[0], (_signature(header), header.crc)
             copies[identity] += 1
             # A retry byte for byte: the log has the batch more often than the program has written it.
