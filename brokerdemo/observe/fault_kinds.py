@@ -223,4 +223,5 @@ def are_cut(faults: Iterable[JSON], one: object, other: object) -> bool:
 def lasting_fault(fault: JSON) -> str:
     """Describe an active fault in a sentence, such as `broker 2 is cut from 1, 3`."""
     text = fill(kind_of(fault).sentences[fault.get("direction", "both")], fault)
+    # `status` gives `left_ms` only for a fault that is healed automatically after a set time.
     return text + (f" for another {fault['left_ms'] / 1000:.0f} s" if "left_ms" in fault else "")

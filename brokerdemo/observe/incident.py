@@ -21,6 +21,7 @@ def incident_of(model: ClusterModel, fault: Fault, now_ns: int | None = None, *,
     index = fault.incident.index(fault)
     faults = fault.incident[max(0, index - NEIGHBOURS_MAX) : index + NEIGHBOURS_MAX]
     first = faults[0]
+    # The list ends where the next command's first fault begins. Without such a command, it runs up to now.
     end_ns = min((later.t0_ns for later in faults[-1].next_faults), default=None)
     if verbose:
         listed = all_changes(model, first.t0_ns, end_ns)
@@ -80,6 +81,7 @@ def rows_of(model: ClusterModel, changes: list[Observed], charted: Fault | None 
 def _is_in_chart(one: Observed, fault: Fault) -> bool:
     """Return True for a step of a broker's failover that its chart, or the lines below it, also show."""
     stages = fault.failover.stages
+    # Only a completed failover counts. A change that is more than a burst after its last stage is no step of it.
     if stages.serving is None or one.t_ns > max(filter(None, stages)) + BURST_NS:
         return False
     match one.statement:

@@ -29,4 +29,5 @@ def junit_xml(name: str, cases: Iterable[Case], seconds: float, not_judged: str 
         suite.set(attribute, str(len(list(suite.iter(tag)))))
     root = ElementTree.Element("testsuites")
     root.append(suite)
+    # XML cannot contain control characters, such as colour codes in a program's output. ElementTree lets them pass.
     return f'<?xml version="1.0" encoding="utf-8"?>\n{visible_lines(ElementTree.tostring(root, encoding="unicode"))}\n'

@@ -129,6 +129,7 @@ def of_moments(fault: "FaultReport") -> dict[str, Value]:
     moments = fault["moments"]
     writable_ms, replicated_ms = moments["writable_ms"], moments["replicated_ms"]
     # A network or disk fault can stop writes again after the first recovery. The end of the last outage counts.
+    # Each of these outages is `(begin_ms, end_ms)`, and `end_ms` is None while it lasts.
     if later := moments.get("later_outages"):
         writable_ms = later[-1][1]
     partitions = [name for outage in moments["outages"] for name in outage["partitions"]]
@@ -145,6 +146,7 @@ def _no_first_ack(fault: "FaultReport", why: str) -> str:
     """Return why a fault has no `first_ack_ms`. `why` is the reason for which its other stages are missing."""
     if fault["stages_ms"]["serving"] is None:
         return why
+    # `acked` comes from the prober's check of this fault, so it is None if no prober has made one.
     if fault.get("acked") is None:
         return "there was no load"
     if fault.get("refused"):
@@ -154,6 +156,8 @@ def _no_first_ack(fault: "FaultReport", why: str) -> str:
 
 def _no_wait(fault: "FaultReport", why: str) -> str:
     """Return why a fault has no `unavailable_ms`. `why` is the reason for which its stages are missing."""
+    # A running prober is asked for its check when the fault settles. Only from then on does a missing result mean
+    # that there was no prober.
     if fault.get("waiting_ms") is None:
         return "there was no load" if fault["settled"] else why
     return f"still waiting, more than {fault['waiting_ms']:.0f} ms"
@@ -168,6 +172,7 @@ def of_records(events: Iterable[JSON]) -> dict[str, Value]:
     for event in cast("Iterable[Event]", events):
         if event["event"] == "process_exited" and event.get("process") == "prober" and not event.get("expected"):
             return dict.fromkeys(("acked_lost", "duplicates"), "the prober ended, and what it had written is not known")
+        # A check about a fault counts only the losses and duplicates that were found since that fault.
         if event["event"] == "records_checked" and "fault" not in event:
             last[event["prober_ns"]] = event
     if not last:

@@ -135,6 +135,7 @@ class ClusterModel:
 
     def _feed_faults(self, event: Event, update: Update) -> None:
         """Pass an event to the faults that it can still change."""
+        # The latest faults are fed even after their failover: a cut that still lasts may cost another broker.
         faults = self._recovering | {fault.id: fault for fault in self.latest}
         if (named := self.faults.get(event.get("fault", ""))) is not None:
             _apply_to_named_fault(named, event, update)
@@ -164,10 +165,12 @@ class ClusterModel:
                         fault.impact.check = None
             case "records_given_up":
                 for fault in self.latest:  # once all replicas are in sync again, a loss has another cause
+                    # A fault without moments never gets a `replicated_ns`, so it would be charged with every loss.
                     if fault.has_moments and fault.moments.replicated_ns is None:
                         fault.impact.given_up += event["records"]
                         update.advance(fault)
             case "records_lost" if self.latest:
+                # The faults of one command share their incident, so any of them will do.
                 update.touch_incident(self.latest[0])
             case "brokers_sampled":
                 self._note_producers(event, update)
@@ -180,6 +183,7 @@ class ClusterModel:
         for fault in self.latest:
             # Gaps are measured once for a command such as `kill 1 2`, under the id of its first fault.
             own = {name: gap for name, gap in gaps.items() if gap["fault"] == self.latest[0].id}
+            # A producer that is waiting has a rate of 0, but its gap shows that it is not idle.
             active = (one for name, one in sample["producers"].items() if name in own or one["records_per_s"])
             written = fault.impact.written.union(*(one.get("partitions", ()) for one in active))
             if (own, written) != (fault.impact.gaps, fault.impact.written):
@@ -203,6 +207,8 @@ class ClusterModel:
     def _add_fault(self, injected: FaultInjected, update: Update) -> None:
         """Begin to follow a fault. It joins the latest incident if that is not over."""
         is_same_command = self._is_of_latest_command(injected)
+        # An incident is over once clients can write again and no cut, pause or the like is in effect. `state` has
+        # already seen this fault, which must not count.
         other_lasting_faults = self.state.faults.keys() - {injected["fault"]}
         overlaps = is_same_command or self._awaiting_writable or other_lasting_faults
         fault = Fault(injected, self.state, self.latest[0].incident if overlaps else [])
@@ -210,6 +216,7 @@ class ClusterModel:
         if not is_same_command:
             preceding, self.latest = self.latest, []
             for earlier in preceding:
+                # The list is shared, so it also gets the faults of this command that are still to come.
                 earlier.next_faults = self.latest
                 update.touched[earlier.id] = earlier
         self.latest.append(fault)
@@ -270,6 +277,8 @@ class ClusterModel:
         self._awaiting_replicated += writable
         while self.outages.is_replicated and self._awaiting_replicated:
             fault = self._awaiting_replicated.pop()
+            # If no replica fell behind, `caught_up_ns` is from before the fault. This moment is never earlier than the
+            # one at which clients can write.
             fault.moments.replicated_ns = max(self.outages.caught_up_ns, fault.moments.writable_ns or 0)
             update.touched[fault.id] = fault
 
@@ -278,6 +287,7 @@ class ClusterModel:
     @property
     def needs_checks(self) -> bool:
         """True while a check of the partitions can change the moments of a fault."""
+        # A fault that is still in effect may act late, and `_revise` then withdraws its moments.
         may_be_revised = any(fault.has_moments and fault.is_lasting for fault in self.latest)
         return self._at_shutdown is None and bool(
             self._awaiting_writable or self._awaiting_replicated or may_be_revised
@@ -298,6 +308,7 @@ class ClusterModel:
             "after_seq": after_seq,
             "outages": self.ongoing_outages(now_ns),
             "replicated": self.outages.is_replicated,
+            # 0 if the cluster has not had an outage yet.
             "writable_ns": spans[-1].ended_ns if spans else 0,
             "replicated_ns": self.outages.caught_up_ns,
         }
@@ -334,6 +345,7 @@ class ClusterModel:
     def changes_since(self, t_ns: int) -> list[Change]:
         """Return the recent changes of the state that happened at or after `t_ns`, in the order of their arrival."""
         late_ns = 1_000 * NS_PER_MS  # how much later than other events an event may arrive
+        # The history is in order of arrival, so the backward search must not stop at the first entry before `t_ns`.
         recent = takewhile(lambda entry: time_of(entry) >= t_ns - late_ns, reversed(self.history))
         return [entry for entry in recent if isinstance(entry, Change) and time_of(entry) >= t_ns][::-1]
 
@@ -384,6 +396,7 @@ def _roles_of_broker(broker: int, state: State, *, has_prober: bool) -> TargetRo
     led: dict[str, int] = {}
     follows: list[str] = []
     probed: dict[str, int] = {}  # the prober's partitions exist only for measuring, so they give a broker no role
+    # A replica outside the ISR gives no role: the controller has no leader or ISR to change for it in a failover.
     for key in sorted(key for key, partition in state.partitions.items() if broker in partition.isr):
         partition = state.partitions[key]
         if partition.leader == broker:
@@ -394,6 +407,7 @@ def _roles_of_broker(broker: int, state: State, *, has_prober: bool) -> TargetRo
     has_role = {"controller": is_controller, "leader": bool(led), "follower": bool(follows)}
     roles = [role for role, has in has_role.items() if has]
     fields: TargetRoles = {"broker": broker, "roles": roles, "led": led, "follows": follows}
+    # The prober's topic can exist while no prober runs. Without this field, the failover awaits no write of it.
     if has_prober:
         fields["probed"] = probed
     if not state.broker(broker).is_registered:

@@ -155,6 +155,7 @@ class Partition(NamedTuple):
 
     def has_started(self, broker: int) -> bool:
         """Return True if a broker has taken up its role in the current leader epoch."""
+        # `started` can be ahead: a `follower_started` that names no leader does not advance `leader_epoch`.
         return broker in self.started and self.started[broker] >= self.leader_epoch
 
     def has_same_status(self, other: "Partition") -> bool:
@@ -216,6 +217,7 @@ class BrokerChange(NamedTuple):
     def is_loss(self) -> bool:
         """True if the broker's registration has ended. A recording may first mention a broker when it is lost."""
         if self.before is None:
+            # A new broker that is starting is not registered either, but it has had no registration to lose.
             return self.after is None or not (self.after.is_registered or self.after.process is Process.STARTING)
         return self.before.is_registered and not (self.after and self.after.is_registered)
 

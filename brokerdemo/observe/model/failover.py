@@ -86,6 +86,7 @@ class Failover:
         if is_signal(injected):
             self._is_fatal = True
             # Example: `pause 1,3`, when the session of broker 3 has already ended. Only broker 1 can still fail over.
+            # A kill of such a broker still awaits the exit of its process: see `_note_event_of_target`.
             if was_lost and injected.get("signal") == "STOP":
                 self.seen.dismissed, self.phase = self.t0_ns, Phase.DONE
             return
@@ -114,6 +115,8 @@ class Failover:
     def apply(self, event: Event, changes: Sequence[Change]) -> None:
         """Note the milestones that an event shows, and advance the stages and the phase."""
         seen = self.seen
+        # A deleted znode has no rival, as it is recorded only once the znode is gone. For any other fault, what begins
+        # after the loss was detected cannot have caused it.
         if "znode" in self._injected:
             event = self._date_deletion(event)
         elif self.reached.detected is None and seen.rival is None and self._is_rival(event, changes):
@@ -125,6 +128,7 @@ class Failover:
         if seen.returned is None and is_before_exit:
             self.partitions.note_own_takeovers(partition_changes)
 
+        # An event from before the fault may arrive after it, as the processes report independently.
         if event["t_ns"] >= self.t0_ns and not self._is_from_victim(event):
             self._note_milestone(event)
             # Unless the target is leaving, the controller can only have changed its partitions for other reasons.
@@ -162,6 +166,7 @@ class Failover:
         if self.reached.detected is None:
             epoch = self._injected["controller"]["epoch"] if self._is_master_deletion else None
             self.t0_ns = min([self.t0_ns, *signs_of_deletion([event], self._injected["broker"], epoch)])
+        # `t0_ns` is an estimate, so a real effect of the deletion may be dated before it. `apply` would ignore that.
         dated = event.copy()
         dated["t_ns"] = max(event["t_ns"], self.t0_ns)
         return dated
@@ -172,6 +177,7 @@ class Failover:
         """Return True if the event begins something other than this fault that can end the target's session."""
         stops_target = any(_is_stop_of(self._target, change) for change in changes)
         match event["event"]:
+            # The faults of one command, such as `kill 1 2`, are not rivals of each other.
             case "fault_injected" if event["fault"] not in self._injected.get("injected_with", ()):
                 # Example: broker 1 is paused, and killed 500 ms later. The kill ends its session, not the pause.
                 return stops_target or self._competes_with(event)
@@ -212,6 +218,7 @@ class Failover:
         """
         if event["event"] == "assignment_written" and shuts_down(self._injected):
             return False  # a controller that was asked to stop chooses the new leaders itself
+        # A victim that is running is believed: it is only cut off or shutting down, or it is back already.
         victims = {self._target, *self._injected.get("together", ())}
         return any(event.get("source") == f"broker {b}" and not self._state.broker(int(b)).is_running for b in victims)
 
@@ -247,6 +254,7 @@ class Failover:
                 seen.disk_failed = seen.disk_failed or t_ns
             case "session_given_up":
                 seen.gave_up = seen.gave_up or t_ns
+            # With the outcome `already_expired`, the session had ended before the supervisor could close it.
             case "session_closed" if event.get("outcome") == "closed":
                 seen.certificate = seen.certificate or t_ns
             case "registration_ended":
@@ -290,15 +298,19 @@ class Failover:
         seen = self.seen
         if seen.lost is not None or seen.unreported is not None or self._state.has_live_controller:
             return
+        # Closing the session deletes the znode. The supervisor may get the reply or the watch event first.
         seen.unreported = unregistered_ns if seen.certificate is None else min(unregistered_ns, seen.certificate)
 
     def _note_controller(self, event: ControllerElected) -> None:
         """Note the first election with a higher epoch than that of the controller before the fault."""
+        # If the fault began while there was no controller, any election counts.
         before = self._injected.get("controller")
         if self.new_controller is not None or event["controller_epoch"] <= (before["epoch"] if before else 0):
             return
         self.new_controller = event
+        # `_registered` counts from the fault. If no loss was detected, the failover has not waited for that broker.
         self.controller_has_returned = event["broker"] in self._registered and self.reached.detected is not None
+        # `/master` may have gone before the fault, as when a broker is killed during an election.
         self.seen.vacant, self.seen.elected = max(self.t0_ns, vacant_ns(event)), event["t_ns"]
 
     def _note_ensemble_leader(self, event: CoordinationLeading) -> None:
@@ -307,6 +319,7 @@ class Failover:
             return
         if event["epoch"] > self._injected["coordination_leader"]["epoch"]:
             self.seen.ensemble_elected = event["t_ns"]
+            # With a rival, the report does not name the successor. Its time is still needed for the stage `serving`.
             self.new_ensemble_leader = event if self.is_own else None
 
     def _dismiss(self) -> None:
