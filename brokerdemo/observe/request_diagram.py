@@ -34,6 +34,7 @@ def request_diagram(
     """
     note_messages = [Message(PROGRAM, "", text, Kind.NOTE, t_ns / NS_PER_MS) for t_ns, text in notes]
     messages = [*note_messages, *request_messages(_around_last_fault(entries), one_program=one_program)]
+    # Every message here has a time. `or 0` is only for the type checker.
     messages.sort(key=lambda message: message.ms or 0)
     if not messages:
         return []
@@ -69,6 +70,7 @@ def _around_last_fault(entries: Iterable[LogEntry]) -> list[LogEntry]:
         latest.append(entry)
         if entry.struck:
             around = list(latest)
+        # `around` is empty until the first fault. It then holds the entries before that fault, and those after it.
         elif 0 < len(around) < 2 * ENTRIES_SEARCHED:
             around.append(entry)
     return around or list(latest)
@@ -92,6 +94,7 @@ def _messages(entries: Sequence[LogEntry], client: str) -> Iterator[Message]:
         if entry.struck and point is not None:
             receiver, kind = (client, Kind.LOST) if loses_response else ("", Kind.NOTE)
             yield Message(broker, receiver, f"FAULT: {point.effect}", kind, ms, marked=True)
+        # A response that was withheld from the client is logged too, but gets no arrow.
         elif entry.is_response:
             yield Message(broker, client, f"{api}: {_result(entry) or 'ok'}", Kind.RESPONSE, ms)
 
@@ -102,6 +105,7 @@ def _request(entry: LogEntry) -> str:
     details += [f"{one.topic}/{one.partition} up to offset {one.offset - 1}" for one in entry.committed]
     if entry.commits is not None:
         details.append("commit" if entry.commits else "abort")
+    # Only the settings that can lose records are named. `acks=all` is -1, and other APIs have None.
     acks = f" (acks={entry.acks})" if entry.acks in (0, 1) else ""
     return f"{entry.api} {some(details, 2)}".rstrip() + acks
 

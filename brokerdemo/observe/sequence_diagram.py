@@ -56,6 +56,7 @@ def _participants(messages: Iterable[Message]) -> list[str]:
 
 
 def _time(message: Message) -> str:
+    # Some notes have no time, such as the result of a run or the mark for rows that were left out.
     return "" if message.ms is None else f"{round(message.ms):+} ms"
 
 
@@ -76,6 +77,7 @@ def render(
     time_width = max(len(_time(message)) for message in messages)
     position = {name: index * step + step // 2 for index, name in enumerate(names)}
     lifelines = "".join(("│" if unicode else "|").rjust(step // 2 + 1).ljust(step) for _ in names)
+    # The continuation of a wrapped text has 5 spaces: one after the time, and four after the lifelines.
     text_width = max(_TEXT_MIN, width - time_width - len(lifelines) - 5)
     header = "".join(cut(visible_line(name), step - 1, unicode).center(step) for name in names)
     lines = [paint(f"{'':{time_width}} {header}".rstrip(), "strong")]
@@ -108,6 +110,8 @@ def _arrow(message: Message, position: dict[str, int], lifelines: str, unicode: 
 
 # --- as SVG
 
+# In pixels: the width of a character of the 13 px font, the height of a row, and the y of the first row. `_TEXT_MAX` is
+# in characters. The other numbers in `draw` and `_shape` are margins and sizes in pixels.
 _CHARACTER, _ROW, _TOP, _TEXT_MAX = 7.9, 26, 58, 110
 _STYLE = """
   svg { color-scheme: light dark; color: #1f2328; }
@@ -155,6 +159,7 @@ def _shape(message: Message, position: dict[str, float], y: int) -> str:
     end = position.get(message.receiver, start)
     if message.kind is Kind.NOTE or start == end:
         return f'<circle cx="{start:.0f}" cy="{y}" r="4"/>'
+    # `back` leads from the tip towards the sender, by the length of an arrowhead. A cross is three times as far back.
     back = -8 if end > start else 8
     if message.kind is Kind.LOST:
         end += 3 * back

@@ -34,6 +34,7 @@ class TargetPartitions:
         self.rejecting: set[TopicPartition] = set()
         """The partitions of `unacked` whose new leader refuses the prober's writes."""
         self.takeovers: dict[TopicPartition, Takeover] = {}
+        # After a controlled shutdown or a fault of a link or disk, a wait counts only once the partition is offline.
         self.waiting_since_ns = dict.fromkeys(self.led if stops_at_once(injected) else (), injected["t_ns"])
         """Since when the clients of each partition have been waiting for a leader."""
         self.longest_wait_ns = 0
@@ -65,6 +66,7 @@ class TargetPartitions:
         """Return False if `apply` and `note_own_takeovers` ignore a change, such as a follower that has started."""
         key, after = change.key, change.after
         if key in self.unserved or key in self.unacked:
+            # Any change of an offline partition may be the election that dates `Progress.back_online`.
             lacks_leader = after is None or after.leader == NO_LEADER or key in self.offline
             return lacks_leader or change.is_takeover
         return after is not None and after.leader == self._injected["target"] and change.is_takeover
@@ -74,6 +76,7 @@ class TargetPartitions:
         target = self._injected["target"]
         for change in changes:
             key, after = change.key, change.after
+            # For a partition in `takeovers`, the failover is over. The target's event must not begin it again.
             if after and after.leader == target and change.is_takeover and key not in self.takeovers:
                 self._note_own_takeover(key, after.leader_epoch, change.evidence["t_ns"])
 
@@ -86,6 +89,7 @@ class TargetPartitions:
         """
         injected, is_probers = self._injected, key.topic == PROBER_TOPIC
         epochs = self.probed if is_probers else self.led
+        # It is listed with an earlier epoch. Without the new one, this takeover would pass for that of a successor.
         if key in epochs:
             epochs[key] = leader_epoch
             return
@@ -94,6 +98,7 @@ class TargetPartitions:
         epochs[key] = leader_epoch
         if not is_probers:
             self.unserved.add(key)
+            # The target has served the partition between its takeover and the fault, so no client waited then.
             self.waiting_since_ns[key] = max(t_ns, injected["t_ns"])
         elif "probed" in injected:  # otherwise no prober runs
             self.unacked.add(key)
@@ -110,6 +115,7 @@ class TargetPartitions:
                 self._written_ns = max(self._written_ns, t_ns)
             case "first_ack" | "writes_refused":
                 self._on_answer_to_prober(event)
+            # No acknowledgement will be reported any more, so the failover must not wait for one.
             case "process_exited" if event.get("process") == "prober":
                 self.probed.clear()
                 self.unacked.clear()
@@ -173,6 +179,7 @@ class ReplicaMoves:
         match event["event"]:
             case "replica_moves_scheduled" if is_for_loss and event["broker"] == self.broker and not self.started_ns:
                 self.due_ns = t_ns + event["in_ms"] * NS_PER_MS
+            # Only a return before the moves have begun cancels them. After that, `finished_ns` marks their end.
             case "broker_registered" if event["broker"] == self.broker and not self.started_ns:
                 self.returned_ns = t_ns
             case "assignment_planned" if is_for_loss and event["moves"] and self.broker in event.get("brokers", ()):

@@ -41,6 +41,7 @@ def moved_coordinators(fault: Fault) -> list[MovedCoordinator]:
     return [
         {"group": group, "from": int(fault.target), "to": takeovers[key].leader}
         for key, groups in fault.groups.items()
+        # The new leader is the target itself if it has returned and was elected again.
         if key in takeovers and takeovers[key].leader != fault.target
         for group in groups
     ]
@@ -48,9 +49,11 @@ def moved_coordinators(fault: Fault) -> list[MovedCoordinator]:
 
 def _end_of_period(fault: Fault) -> float:
     """Return when the next fault began, or when this one was over if that was later."""
+    # A request fault never gets a `writable_ns`, so its period ends with the next fault.
     is_recovering = fault.has_moments and fault.moments.writable_ns is None
     if not fault.next_faults or fault.is_lasting or is_recovering:
         return inf
+    # `healed` is None for a fault that is never healed, such as a kill.
     return max(fault.next_faults[0].t0_ns, fault.moments.writable_ns or 0, fault.failover.seen.healed or 0)
 
 
@@ -74,6 +77,7 @@ def _longest_outages(
 
     One that began before the fault counts whole. One after it has another cause, such as a rolling restart.
     """
+    # `ended` is in the order in which events arrived, so the search goes on for `LATE_NS` beyond the fault's time.
     recent = takewhile(lambda item: item[1].ended_ns > fault.t0_ns - LATE_NS, reversed(outages.ended))
     intervals = [(key, one, one.ended_ns, False) for key, one in recent if one.ended_ns > fault.t0_ns]
     intervals += [(key, one, max(now_ns, one.ended_ns), True) for key, one in outages.ongoing()]
@@ -81,6 +85,7 @@ def _longest_outages(
     during: dict[str, PartitionOutage] = {}
     after: dict[str, PartitionOutage] = {}
     for key, interval, ended_ns, is_ongoing in intervals:
+        # A stall of the prober is a period of slow writes, in which some may have been acknowledged.
         if key.topic in OWN_TOPICS or interval.cause is Cause.STALLED or interval.began_ns >= until_ns:
             continue
         # Example: a preferred election, a minute after the recovery. The list of changes omits it too.
@@ -88,6 +93,7 @@ def _longest_outages(
         if is_later_handover and ended_ns - interval.began_ns < BRIEF_NS:
             continue
         ms = round((ended_ns - interval.began_ns) / NS_PER_MS, 3)
+        # An outage that begins within `LATE_NS` of the end is too close to it to be attributed to another cause.
         longest = after if interval.began_ns > over_ns + LATE_NS else during
         if is_ongoing or str(key) not in longest or ms > longest[str(key)]["ms"]:
             longest[str(key)] = {"began_ms": fault.ms(interval.began_ns), "ms": ms, "is_ongoing": is_ongoing}
@@ -109,5 +115,6 @@ def _whole_gap(fault: Fault, producer: str) -> Gap:
     gap = fault.impact.gaps[producer]
     while gap.get("is_ongoing") and fault.next_faults:
         fault = fault.next_faults[0]
+        # The next fault has no gap for this producer until a sample has shown one.
         gap = longest_with_others([gap, fault.impact.gaps.get(producer, gap)])
     return gap

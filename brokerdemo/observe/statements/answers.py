@@ -84,6 +84,7 @@ def partitions_out(reports: Reports) -> list[t.PartitionsOut]:
     if not during and _has_spared_users(reports):
         during = [t.PartitionsOut((), 0.0, is_ongoing=False)]
     after = _statements_of(_worst_of_each(one["outages_after"] for one in users), reports)
+    # A slow link or disk was healed before the later outages began, so they need no caveat about slow writes.
     return [*during, *(one._replace(omits_slow_writes=False, is_after_fault=True) for one in after)]
 
 
@@ -165,6 +166,7 @@ def _has_spared_users(reports: Reports) -> bool:
 
 def _has_slow_fault(reports: Reports) -> bool:
     """Return True if one of these faults is a slow link or a slow disk."""
+    # A full or failing disk has a `delay_ms` of 0.
     return any(report.get("delay_ms") or ("disk" in report and report["disk"]["delay_ms"]) for report in reports)
 
 
@@ -177,6 +179,7 @@ def gaps(reports: Reports) -> list[t.ProducerGap]:
     for producer in set[str]().union(*latest_first):
         of_faults = [of_fault[producer] for of_fault in latest_first if producer in of_fault]
         gap = longest_with_others(of_faults)
+        # Samples update only the latest fault's gaps, so the field `may_grow` of an earlier fault's gap is out of date.
         is_ongoing = may_grow or gap.get("is_ongoing", False) or not is_final(of_faults[0])
         others = tuple(gap.get("others", ()))
         longest.append(t.ProducerGap(producer, gap["partition"], gap["ms"], is_ongoing, others))

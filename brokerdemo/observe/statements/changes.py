@@ -103,6 +103,7 @@ def _of_server(change: ServerChange) -> Iterator[Listed]:
     elif has_started_up and after.role is None:  # for a member of an ensemble, its role says more
         yield t.ProcessChanged(who, ProcessStep.ACCEPTS_CLIENTS)
     if after.role is not None and (before is None or (before.role, before.leader) != (after.role, after.leader)):
+        # A server that is `looking` has no leader, and its `epoch` is still that of its previous one.
         yield t.RoleChanged(who, after.role, after.leader, after.epoch if after.leader else None)
 
 
@@ -146,6 +147,7 @@ def _of_process(change: BrokerChange) -> Iterator[Listed]:
         yield t.ProcessChanged(who, ProcessStep.STARTED)
     elif event == "broker_stopping":
         yield t.ProcessChanged(who, ProcessStep.STOPPING)
+    # Either event may leave the fence as it was. Example: `broker_fenced` arrives after the broker was killed.
     elif event in ("broker_fenced", "broker_unfenced") and after.is_fenced != was_fenced:
         yield t.ProcessChanged(who, ProcessStep.FENCED if after.is_fenced else ProcessStep.UNFENCED)
 
@@ -182,6 +184,7 @@ def _of_partition(change: PartitionChange) -> Iterator[Listed]:
 def _of_truncation(event: LogTruncated, state: State) -> t.Truncated:
     """Describe a truncation, with the number of acknowledged records among the removed ones if that is known."""
     name, begin, end = partition_of(event), event["from_offset"], event["to_offset"]
+    # Acknowledged records are tracked only for users' partitions.
     is_counted = state.counts_acks and not is_internal(name)
     return t.Truncated(
         (name,), event["broker"], end - begin, state.lost_among(name, begin, end) if is_counted else None
@@ -198,6 +201,7 @@ def _of_event(event: Event, state: State) -> Listed | None:
         # A request fault is healed at the instant at which it is triggered, so its end gets no row.
         case "fault_healed" if event["kind"] != "request":
             return t.FaultHealed((event["fault"],))
+        # The exit of the prober gets no row: it is no part of the cluster that clients use.
         case "process_exited" if "broker" in event or event["process"].startswith("coordination"):
             return t.ProcessChanged((event.get("broker", event["process"]),), ProcessStep.EXITED)
         case "controller_resigned" | "disk_failed" | "session_expired" | "session_given_up":
@@ -365,6 +369,7 @@ def _merged(changes: Iterable[Observed]) -> Iterator[Observed]:
 def _subject(statement: Listed) -> object:
     """Return what a statement says has changed, such as one broker's membership in one ISR."""
     if isinstance(statement, t.ReplicaChanged):
+        # Leaving and joining an ISR have the same subject, so `_merged` keeps their order. So do removing and adding.
         return _OPPOSITES.get(statement.step, statement.step), statement.subjects[0], statement.broker
     return type(statement), str(statement.subjects[0]), getattr(statement, "broker", None)
 
@@ -407,7 +412,7 @@ def _merge_key(statement: Listed) -> object:
             return WritesStep.RESUMED  # "all partitions take writes" replaces the resumptions just before it
         case t.FaultBegan() | t.ControllerElected() | t.Rebalanced():
             return object()  # it equals no other key
-    return type(statement), repr(statement[1:])
+    return type(statement), repr(statement[1:])  # `repr`, because the settings of a `ConfigChanged` are not hashable
 
 
 def _combined(group: Sequence[Observed]) -> Observed:
@@ -419,6 +424,7 @@ def _combined(group: Sequence[Observed]) -> Observed:
         combined = combined._replace(epoch=None)
     if isinstance(combined, t.Truncated):
         parts = [one for one in statements if isinstance(one, t.Truncated)]
+        # By `_merge_key`, all counts are known if one is. `or 0` is only for the type checker.
         acknowledged = None if combined.acknowledged is None else sum(one.acknowledged or 0 for one in parts)
         combined = combined._replace(records=sum(one.records for one in parts), acknowledged=acknowledged)
     return last._replace(statement=combined)

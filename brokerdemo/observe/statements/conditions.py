@@ -55,6 +55,7 @@ def _trouble(broker: Broker) -> str | None:
         return "fenced"
     if broker.process is Process.DEAD:
         return "dead but registered"
+    # Registered: its process is starting or shutting down. Unregistered: it runs without a `/workers/<id>`.
     return "suspect" if broker.is_registered else "unregistered"
 
 
