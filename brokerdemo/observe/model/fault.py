@@ -61,6 +61,7 @@ class Fault:
         self.target = injected["target"]
         self.has_moments = bool(injected.get("checks_partitions"))
         """False if the partitions are not checked after this fault, as after a request fault."""
+        # Only the brokers of this host count their acknowledgements for the supervisor.
         has_remote_broker = any(broker.process is Process.REMOTE for broker in state.brokers.values())
         self.counts_acks = state.counts_acks and not has_remote_broker
         """True if every loss of an acknowledged record causes an event."""
@@ -79,21 +80,25 @@ class Fault:
         self.impact = Impact()
         self.replica_moves = ReplicaMoves(self.target)
         self._state = state
+        # A fault can be settled from the start: a pause of a broker whose session has already ended.
         self._settled_seq = injected.get("seq") if self.settled else None
 
     def feed(self, event: Event, changes: Sequence[Change]) -> bool:
         """Process an event and its changes. Return True if it completed a stage or advanced the replica moves."""
         failover, has_moved = self.failover, False
+        # An event from before the fault can arrive after it, and is not its effect.
         if event["t_ns"] >= self.t0_ns:
             # A lost broker belongs to the latest command, for as long as its fault or its outage lasts.
             if not self.next_faults and (self.moments.writable_ns is None or self.is_lasting):
                 self.impact.lost_brokers.update(c.broker for c in changes if isinstance(c, BrokerChange) and c.is_loss)
+            # The moves that follow a loss belong to the fault that has caused it, not to an earlier one of that broker.
             if failover.is_own and not self.is_over:
                 has_moved = self.replica_moves.apply(event)
         if failover.phase is Phase.DONE:
             return has_moved
         phase_before, stages_before = failover.phase, failover.stages
         failover.apply(event, changes)
+        # A fault settles twice if its partitions go offline and get leaders later. The second time counts.
         if failover.phase is not phase_before and self.settled:
             self._settled_seq = event.get("seq")
         has_reached_stage = failover.stages.count(None) < stages_before.count(None)
@@ -123,9 +128,11 @@ class Fault:
         """True once no later event can change the stages or the replica moves of this fault."""
         if self.failover.phase is not Phase.DONE:
             return False
+        # The target of a deletion of `/master` is the controller, which stays registered as a broker.
         is_broker = isinstance(self.target, int) and self.injected.get("znode") != znodes.MASTER
         if not is_broker or self.failover.stages.detected is None:
             return True  # no broker was lost, so no replica moves
+        # If the broker returns before the moves have started, its replicas stay on it.
         return self.replica_moves.finished_ns is not None or self.replica_moves.returned_ns is not None
 
     @property
@@ -141,6 +148,7 @@ class Fault:
 
     def recovered_event(self, *, checking: bool) -> FaultRecovered:
         """Return the event that announces the recovery. `checking` says whether the prober will read its records."""
+        # None if no failover was needed, as after a pause that ended before the session did.
         serving_ns = self.failover.stages.serving
         ms = None if serving_ns is None else self.ms(serving_ns)
         return FaultRecovered(
@@ -149,6 +157,7 @@ class Fault:
 
     def events_of(self, events: Iterable[_E]) -> list[_E]:
         """Select the events from this fault's injection until it was settled, and later events attributed to it."""
+        # `last` is None until the fault is settled. The event log gives each event a `seq` before the model sees it.
         first, last = self.injected.get("seq", 0), self._settled_seq
         return [
             event
@@ -160,6 +169,7 @@ class Fault:
 def healed_event(fault: FaultInjected) -> FaultHealed:
     """Return the event that announces the end of a fault."""
     event = FaultHealed(event="fault_healed", fault=fault["fault"], kind=fault["kind"], target=fault["target"])
+    # A fault of a coordination server has no `broker`.
     if "broker" in fault:
         event["broker"] = fault["broker"]
     return event

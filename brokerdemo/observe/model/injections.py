@@ -13,6 +13,7 @@ def is_signal(injected: FaultInjected) -> bool:
 
 def shuts_down(injected: FaultInjected) -> bool:
     """Return True if the target performs a controlled shutdown, handing over its leaderships before it exits."""
+    # A broker also shuts down without a signal, when its disk is full or fails.
     return injected.get("signal") in GRACEFUL or kind_of(injected).ends_process
 
 
@@ -28,6 +29,8 @@ def stops_at_once(injected: FaultInjected) -> bool:
 
 def concerns_heartbeats(injected: FaultInjected) -> bool:
     """Return False for a fault of a broker's links that spares its links to the coordination service."""
+    # A target with a name is a coordination server, which is where the heartbeats go. A disk counts too: a broker
+    # that is blocked by a slow one gives up its session.
     if injected["kind"] not in ("cut", "slow") or isinstance(injected["target"], str):
         return True
     return any(str(peer).startswith("coordination") for peer in injected["peers"])
@@ -35,8 +38,10 @@ def concerns_heartbeats(injected: FaultInjected) -> bool:
 
 def may_end_sessions(injected: FaultInjected) -> bool:
     """Return True if the fault stops heartbeats, or delays a round trip by more than the time between two."""
+    # A full or failing disk is no delay: the broker shuts down, which ends its session.
     is_delay = injected["kind"] in ("slow", "disk") and not shuts_down(injected)
     # A broker sends a heartbeat every third of its session timeout.
+    # If the timeout is not known, no delay counts as slight.
     is_slight = is_delay and _round_trip_ms(injected) < injected.get("session_timeout_ms", 0) / 3
     return concerns_heartbeats(injected) and not is_slight
 
@@ -45,6 +50,7 @@ def slows_records(injected: FaultInjected) -> bool:
     """Return True for a fault of a broker's disk, and for its slow link to clients or to another broker."""
     peers = injected["peers"] if injected["kind"] == "slow" else ()
     is_on_path = "disk" in injected or any(isinstance(peer, int) or peer == "clients" for peer in peers)
+    # A fault without `broker` is one of a coordination server, through which no record passes.
     return "broker" in injected and is_on_path
 
 

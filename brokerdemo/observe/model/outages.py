@@ -78,6 +78,8 @@ def cause_of(state: State, key: TopicPartition, partition: Partition) -> Cause |
         return Cause.CUT_FROM_CLIENTS
     if len(partition.isr) < state.min_isr(key, partition):
         return Cause.TOO_FEW_IN_SYNC
+    # A write waits for every member of the ISR. One that runs and cannot copy is cut from the leader, or is fenced and
+    # has missed an election. One that does not run is dead or paused, and has not been removed from the ISR yet.
     if silent := [broker for broker in partition.isr if not can_copy(state, partition, broker)]:
         return Cause.FOLLOWER_CUT if any(state.broker(b).is_running for b in silent) else Cause.FOLLOWER_SILENT
     if leader.process is Process.REMOTE:
@@ -89,6 +91,7 @@ def can_copy(state: State, partition: Partition, broker: int) -> bool:
     """Return True if a replica can fetch from the leader. A fenced broker can, unless it has missed an election."""
     known = state.broker(broker)
     is_cut = bool(state.faults) and state.are_cut(partition.leader, broker)
+    # A fenced broker has lost contact with the coordination service, so it does not learn of a new leader.
     return known.is_running and not is_cut and (not known.is_fenced or partition.has_started(broker))
 
 
@@ -182,6 +185,7 @@ class Outages:
         """The cases that were judged since anything other than a partition may have changed."""
         for key, partition in state.partitions.items():  # a replay begins with a copy of the state
             if cause := cause_of(state, key, partition):
+                # The copy does not say when the outage began. 0 is before every event.
                 self._begin(self._shown, key, 0, cause)
 
     @property
@@ -224,6 +228,7 @@ class Outages:
         """Return the spans that had not ended by `t_ns`, oldest first."""
         spans: list[Span] = []
         for span in reversed(self.spans):
+            # The `ended_ns` of the ongoing span is only provisional, and may lie before `t_ns`.
             if span.ended_ns <= t_ns and span is not self.ongoing_span:
                 break
             spans.append(span)
@@ -233,12 +238,14 @@ class Outages:
         """Begin and end the outages that an event and its changes show, and return what has changed."""
         self._by_case.clear()
         partitions = self._state.partitions
+        # The prober's reports can arrive after their topic was deleted, which has ended its stalls (`_forget`).
         match event["event"]:
             case "writes_stalled" if (key := TopicPartition(event["topic"], event["partition"])) in partitions:
                 self._begin(self._stalled, key, event["since_ns"], Cause.STALLED)
             case "writes_resumed" if (key := TopicPartition(event["topic"], event["partition"])) in self._stalled:
                 return [*self._end_stall(key, event)]
             case "process_exited" if event.get("process") == "prober":
+                # No `writes_resumed` will come for these.
                 for key in list(self._stalled):
                     self._end(self._stalled, key, event["t_ns"])
         results: list[OutageChange | Stall] = []
@@ -274,8 +281,11 @@ class Outages:
         nothing. With a slow disk, the state shows no outage, and only the stall is reported.
         """
         began_ns, t_ns, shown = self._stalled[key].began_ns, event["t_ns"], self._last_shown.get(key)
+        # Older recordings have no `longest_ms`, so the whole stall counts as one wait.
         longest_ns = round(event["longest_ms"] * NS_PER_MS) if "longest_ms" in event else t_ns - began_ns
         self._end(self._stalled, key, t_ns, longest_ns)
+        # The two witnesses never agree exactly: a write may be due just before the outage, and is acknowledged only
+        # after it. Less than `STALL_NS` at either end would be no stall by itself.
         ends_with_outage = key in self._shown or (shown is not None and t_ns - shown.ended_ns < STALL_NS)
         self.spans[-1].was_only_slow = not ends_with_outage
         begins_with_outage = shown is not None and shown.began_ns - began_ns < STALL_NS
@@ -317,6 +327,7 @@ class Outages:
     def _note_caught_up(self, key: TopicPartition, t_ns: int) -> None:
         if key in self._behind:
             self._behind.remove(key)
+            # Events come from several processes, so an earlier one can arrive last.
             self.caught_up_ns = max(self.caught_up_ns, t_ns)
 
     def _begin(self, ongoing: dict[TopicPartition, Interval], key: TopicPartition, t_ns: int, cause: Cause) -> Interval:
@@ -328,6 +339,7 @@ class Outages:
             interval = ongoing[key] = Interval(t_ns, t_ns, cause)
         interval.ended_ns, interval.cause = max(interval.ended_ns, t_ns), cause
         span = self.spans[-1]
+        # This outage may have begun before the span did: the prober reports a stall only after a second.
         span.began_ns = min(span.began_ns, t_ns)
         return interval
 
@@ -338,6 +350,7 @@ class Outages:
         if (interval := ongoing.pop(key, None)) is not None:
             # The event that arrives last need not be the latest, because events come from several processes.
             span, interval.ended_ns = self.spans[-1], max(interval.ended_ns, t_ns)
+            # `was_only_slow` is about the outage that ends last. `_end_stall` sets it again after this call.
             span.ended_ns, span.was_only_slow = max(span.ended_ns, interval.ended_ns), False
             span.longest_ns = max(span.longest_ns, longest_ns or interval.ended_ns - interval.began_ns)
             self.ended.append((key, interval))

@@ -40,9 +40,11 @@ def with_started_replica(known: Partition, event: "LeaderStarted | FollowerStart
     event then also supplies the leader and the ISR.
     """
     broker, epoch = event["broker"], event["leader_epoch"]
+    # The events of an external cluster are inferred from its metadata, and have neither `leader` nor `isr`.
     leader = broker if event["event"] == "leader_started" else event.get("leader")
     if leader is not None:
         known = with_leader(known, leader, epoch, event["t_ns"])
+    # This ISR counts only until the controller or the leader reports one in this epoch: its stamp is lower than theirs.
     if "isr" in event and epoch > known.isr_stamp.leader_epoch:
         known = known._replace(isr=tuple(event["isr"]), isr_stamp=IsrStamp(epoch))
     if not known.is_assigned:  # as after `up --data`, when no assignment is written
@@ -64,6 +66,7 @@ def with_written_isr(known: Partition, event: "IsrChanged | PartitionOffline") -
     isr = tuple(event.get("isr", known.isr))
     known = known._replace(isr=isr, isr_stamp=stamp, written_ns=max(known.written_ns, t_ns))
     if event["event"] == "isr_changed":
+        # The `isr_changed` of an external cluster names no leader.
         return with_leader(known, event["leader"], epoch, t_ns) if "leader" in event else known
     if epoch < known.leader_epoch:
         return known  # a leader has been elected since it went offline
@@ -75,8 +78,10 @@ def with_assignment(known: Partition, replicas: tuple[int, ...], t_ns: int) -> P
 
     Example: a reassignment from 1,2,3 to 4,2,3 first adds broker 4, and ends when it drops broker 1.
     """
+    # The first assignment is no reassignment, even if it has more replicas than were inferred until then.
     adds_replicas = known.is_assigned and not set(replicas) <= set(known.replicas)
     if adds_replicas:
+        # If a reassignment is changed while it runs, the original replicas are still those from before it began.
         original = known.original or known.replicas
         known = known._replace(original=original, adding=tuple(b for b in replicas if b not in original))
     elif len(replicas) < len(known.replicas):
@@ -100,6 +105,8 @@ def with_znodes(known: Partition, stored: "PartitionStatus", t_ns: int) -> Parti
 
 def _with_replicas(known: Partition, replicas: tuple[int, ...]) -> Partition:
     """Return the partition with these replicas. A new partition has all of them in its ISR, and no event says so."""
+    # Until an ISR is reported, it is the first assignment: a replica that a reassignment adds is not in sync yet.
+    # Without an assignment, it grows with the replicas that are inferred.
     has_isr = known.isr_stamp.leader_epoch != UNKNOWN_EPOCH or (known.is_assigned and known.isr)
     return known._replace(replicas=replicas, isr=known.isr if has_isr else replicas)
 
@@ -118,6 +125,8 @@ class DeletedTopics(dict[str, _Deletion]):
 
     def add(self, topic: str, t_ns: int, last_leader_epoch: int) -> None:
         """Record a deletion, and forget the oldest one if there are too many."""
+        # `pop` makes the topic the newest entry. The earlier epoch can be the higher one: `last_leader_epoch` is
+        # `UNKNOWN_EPOCH` if a read of the znodes has removed the topic's partitions before this deletion is reported.
         if (earlier := self.pop(topic, None)) is not None:
             last_leader_epoch = max(last_leader_epoch, earlier.last_leader_epoch)
         self[topic] = _Deletion(t_ns, last_leader_epoch)

@@ -42,6 +42,7 @@ class _Pace:
     interval_ns: int | None = None
 
     def is_overdue(self, now_ns: int) -> bool:
+        # There is no usual interval until the second acknowledgement.
         return self.interval_ns is not None and now_ns - self.acked_ns > OVERDUE_INTERVALS * self.interval_ns
 
     @property
@@ -51,6 +52,8 @@ class _Pace:
 
     def add(self, first_ns: int, last_ns: int, batches: int) -> None:
         """Add a report of this many acknowledgements, with the times of the first and the last one."""
+        # A single batch is measured from the previous report, if there is one. After a change of leader, the old
+        # leader's report can come after the new one's, so `last_ns` can be before `acked_ns`.
         if batches > 1:
             self._add_interval((last_ns - first_ns) // (batches - 1))
         elif self.acked_ns:
@@ -111,11 +114,14 @@ class Producers:
 
     def add(self, reports: Iterable["Writes"]) -> None:
         """Add the brokers' latest reports."""
+        # The old and the new leader may both report a partition, and a gap runs from the earlier report to the later.
+        # `acks_ns` is empty in a report that has only errors.
         for writes in sorted(reports, key=lambda writes: writes["acks_ns"]):
             producer = self._producers.setdefault(writes["client_id"], _Producer())
             producer.answered_ns, producer.acks = max(producer.answered_ns, writes["answered_ns"]), writes["acks"]
             producer.records += writes["records"]
             producer.errors.update(writes["errors"])
+            # The first report after the fault may hold only responses from before it, which show no return.
             if producer.may_have_exited and self._fault is not None and writes["answered_ns"] > self._fault.t0_ns:
                 producer.may_have_exited = False
                 producer.paces.clear()  # they were those of an earlier process
@@ -147,6 +153,7 @@ class Producers:
             # It has given up on earlier records. Example: it writes every 20 ms, but after an outage of 9 s its first
             # record is only 1 s old.
             waiting_ns = min(waiting_ns, max(before.due_ns, outage.began_ns))
+        # A record may have been created before the previous acknowledgement, but the gap begins only with that.
         from_ns = max(before.acked_ns, waiting_ns)
         # A producer that wrote here before the outage is affected by it, however late its next write comes.
         is_first_since_outage = outage is not None and before.acked_ns != 0
@@ -183,6 +190,9 @@ class Producers:
         for partition, pace in self._active_paces(producer, now_ns).items():
             if not pace.is_overdue(now_ns):
                 continue
+            # In an outage, the producer has waited since its first write was due in it. The state shows no outage for
+            # a slow link or disk, so that wait is counted from the last acknowledgement. With neither, the producer is
+            # taken to have nothing to write.
             if (outage := self._outage_between(partition, pace.acked_ns, now_ns)) is not None:
                 yield {**_gap(fault, partition, max(pace.due_ns, outage.began_ns), now_ns), "is_ongoing": True}
             elif is_slowed and now_ns - pace.acked_ns > STALL_NS:
@@ -215,6 +225,7 @@ class Producers:
 def longest_with_others(gaps: Sequence["Gap"], stalled: Iterable[str] = ()) -> "Gap":
     """Return the longest of a producer's gaps. It names every other partition that had one of more than a second."""
     longest = max(gaps, key=lambda gap: gap["ms"])
+    # A gap has `others` if it is itself a result of this function, as when the gaps of several faults are merged.
     others = _stalled(gaps).union(stalled, *(gap.get("others", ()) for gap in gaps)) - {longest["partition"]}
     return {**longest, "others": _first(others)} if others else longest
 
@@ -222,9 +233,11 @@ def longest_with_others(gaps: Sequence["Gap"], stalled: Iterable[str] = ()) -> "
 def _is_over(fault: Fault, t_ns: int) -> bool:
     """Return True if by this time the fault had ended, and clients could write again."""
     if not fault.has_moments:  # a request fault, such as one dropped response
+        # Nothing measures when its effect ends, so it is taken to last as long as a write may wait without an outage.
         return t_ns > fault.t0_ns + STALL_NS
     if fault.moments.writable_ns is None or any(one.is_lasting for one in fault.incident):
         return False
+    # A slow link can be healed long after clients could write again. A fault such as a kill has no `healed`.
     return t_ns > max(fault.moments.writable_ns, fault.failover.seen.healed or 0)
 
 
