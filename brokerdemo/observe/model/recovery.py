@@ -15,6 +15,7 @@ from brokerdemo.topic_partition import TopicPartition
 
 def needs_load(fault: Fault) -> bool:
     """Return True if the state cannot show whether this fault keeps clients from writing, as for a slow link."""
+    # A broker that has reported a failed disk shuts down, and the state does show that.
     return slows_records(fault.injected) and fault.failover.seen.disk_failed is None
 
 
@@ -24,6 +25,7 @@ def acts_by_ns(fault: Fault) -> int:
         return fault.t0_ns
     timeout_ns = fault.injected.get("session_timeout_ms", 0) * NS_PER_MS
     # Within half a timeout after the fault's end, the broker has sent a heartbeat or its session has expired.
+    # `healed` is None while the fault lasts, and then only the first term counts.
     return max(fault.t0_ns + timeout_ns, (fault.failover.seen.healed or 0) + timeout_ns // 2)
 
 
@@ -33,12 +35,14 @@ def when_writable(fault: Fault, state: State, outages: Outages, *, is_probed: bo
     # broker 2 has a very slow link to its clients, and takes over from the killed broker 1. Only the prober can tell
     # when they can write again.
     is_visible = not needs_load(fault) and not any(map(may_stall_writes, state.faults.values()))
+    # `moments.is_measured` is from an earlier decision about this fault, which `ClusterModel._revise` has withdrawn.
     is_measured = fault.moments.is_measured or is_probed or is_visible
     if not (spans := outages.since(fault.t0_ns)):
         return Moments(fault.t0_ns, is_measured=is_measured)
     return Moments(
         # A client can write only once it has found the new leaders, which `first_ack` shows.
         writable_ns=max([spans[-1].ended_ns, *filter(None, fault.failover.stages)]),
+        # A span may have begun before this fault, which is charged at most the time since its own start.
         longest_outage_ns=max(min(span.longest_ns, span.ended_ns - fault.t0_ns) for span in spans),
         is_measured=is_measured,
         was_only_slow=spans[-1].was_only_slow,
@@ -47,12 +51,14 @@ def when_writable(fault: Fault, state: State, outages: Outages, *, is_probed: bo
 
 def later_outages(fault: Fault, outages: Outages, now_ns: int) -> list[Span]:
     """Return the outages of a second or more between `writable_ns` and the end of a network or disk fault."""
+    # A broken link or disk can stall writes again and again while it lasts. A kill or a pause has one failover.
     if fault.moments.writable_ns is None or is_signal(fault.injected):
         return []
     until_ns = min([fault.failover.seen.healed or now_ns, *(later.t0_ns for later in fault.next_faults)])
     spans = (span for span in outages.since(fault.moments.writable_ns) if span.began_ns < until_ns)
 
     def length_ns(span: Span) -> int:
+        # `longest_ns` counts only the outages that have ended, so it may still be 0 for the ongoing span.
         return now_ns - span.began_ns if span is outages.ongoing_span else span.longest_ns
 
     return [span for span in spans if length_ns(span) >= STALL_NS]
@@ -65,6 +71,7 @@ def is_complete(check: RecordsChecked | None) -> bool:
 
 def note_group(fault: Fault, event: GroupResumed | GroupStoodStill, state: State) -> None:
     """Record that a group has reached a new coordinator or has rebalanced, unless that belongs to something later."""
+    # A broker's event from before the fault can arrive after it.
     if event["t_ns"] <= fault.t0_ns:
         return
     if event["event"] == "group_stood_still" and _has_caused_rebalance(fault, event["group"]):
@@ -90,9 +97,11 @@ def _has_moved_coordinator(fault: Fault, resumed: GroupResumed, state: State) ->
     Example: broker 2 takes the group over from the killed broker 1, and later hands it back. Only the first counts.
     """
     partitions = sum(key.topic == OFFSETS_TOPIC for key in state.partitions)
+    # `or 1` only avoids a division by zero while no partition of `__consumer_offsets` is known.
     key = TopicPartition(OFFSETS_TOPIC, partition_of(resumed["group"], partitions or 1))
     if (takeover := fault.failover.partitions.takeovers.get(key)) is not None:
         return takeover.leader == resumed["broker"]
+    # No takeover is known, as when the target is a coordination server or did not coordinate this group.
     return fault.moments.writable_ns is None
 
 

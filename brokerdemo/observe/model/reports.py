@@ -43,6 +43,7 @@ def outages_json(state: State, causes: Mapping[TopicPartition, Cause], now_ns: i
     grouped: dict[tuple[Cause, int, tuple[int | str, ...], int | None], list[TopicPartition]] = {}
     for keys in alike.values():
         key, cause, min_isr, due_ns = keys[0], causes[keys[0]], 0, None
+        # Only this cause is explained with the minimum, and only it can be ended by moving replicas.
         if cause is Cause.TOO_FEW_IN_SYNC:
             min_isr, due_ns = state.min_isr(key, state.partitions[key]), remedies.refilled_ns(state, key, scheduled)
         grouped.setdefault((cause, min_isr, remedies.to_repair(state, key, cause), due_ns), []).extend(keys)
@@ -82,6 +83,7 @@ def report_of(
         "stages_ms": {stage: _ms(fault, t_ns) for stage, t_ns in failover.stages._asdict().items()},
         "recovered": fault.recovered,
         "settled": fault.settled,
+        # Otherwise the exit may be another fault's. Example: broker 1 is paused, and then killed.
         "exited_ms": _ms(fault, seen.exited) if is_own else None,
         "certificate_ms": _ms(fault, seen.certificate) if is_own else None,
         "healed_ms": _ms(fault, seen.healed),
@@ -221,6 +223,8 @@ def _moments(fault: Fault, outages: Outages, ongoing: Callable[[], list[Outage]]
     """Return the field `moments`: when clients could write again, and when all replicas were in sync again."""
     moments, serving_ns = fault.moments, fault.failover.stages.serving
     later = later_outages(fault, outages, now_ns)
+    # A span can begin before the fault: the prober reports a stall a second late, and dates it back to when the write
+    # was due.
     periods = [
         (max(0.0, fault.ms(span.began_ns)), None if span is outages.ongoing_span else fault.ms(span.ended_ns))
         for span in later
@@ -235,6 +239,8 @@ def _moments(fault: Fault, outages: Outages, ongoing: Callable[[], list[Outage]]
         "later_outages": periods,
         "was_only_slow": later[-1].was_only_slow if later else moments.was_only_slow,
         "shared_with": {
+            # Without a failover, `serving` stays None for good, so later faults share nothing. For the other two, None
+            # means that the moment is still ahead, so all later faults so far began before it.
             "serving": [] if serving_ns is None else _later_faults(fault, serving_ns),
             "writable": _later_faults(fault, moments.writable_ns),
             "replicated": _later_faults(fault, moments.replicated_ns),
@@ -249,6 +255,7 @@ def _later_faults(fault: Fault, until_ns: int | None) -> list[str]:
     """Return the ids of the first later faults that began before `until_ns`, or at all if that is None."""
     ids: list[str] = []
     faults = fault.next_faults
+    # Each step adds the faults of one command. The limit keeps reports small if hundreds of faults overlap.
     while faults and len(ids) < SHARED_MAX and (until_ns is None or faults[0].t0_ns < until_ns):
         ids += [later.id for later in faults]
         faults = faults[0].next_faults
@@ -261,6 +268,8 @@ def _replica_moves(fault: Fault, state: State, now_ns: int) -> ReplicaMovesRepor
     if moves.due_ns is None and moves.started_ns is None:
         return None
     is_ahead = moves.started_ns is None and moves.returned_ns is None
+    # Only a broker has replica moves, so the target is an id. Moves that are ahead have no timer if they cannot begin,
+    # as without a live controller or a spare broker.
     timer = remedies.timers(state, now_ns).get(int(fault.target)) if is_ahead else None
     return {
         "moves": moves.count,

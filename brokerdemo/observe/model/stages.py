@@ -127,6 +127,7 @@ def has_handed_over(injected: FaultInjected, seen: Milestones, progress: Progres
 
     Example: after SIGTERM, the controller writes the new leaders at 5 ms. Its successor is elected at 330 ms.
     """
+    # If the target led nothing, `written` dates only its removal from the ISRs, and no leader was handed over.
     if not (_hits_controller(injected) and shuts_down(injected) and injected.get("led")):
         return False
     if not progress.written or seen.elected is None:
@@ -142,6 +143,7 @@ def detected_by(injected: FaultInjected, seen: Milestones, progress: Progress) -
     if "znode" in injected:
         return "deletion"
     if isinstance(injected["target"], str):
+        # A coordination server has no session, so only the exit of its process counts as a detection.
         return "exit"
     if "goodbye" in seen.lost_by or has_handed_over(injected, seen, progress):
         return "goodbye"
@@ -178,6 +180,7 @@ def _replaced(injected: FaultInjected, seen: Milestones, progress: Progress) -> 
         return detected, max(detected, seen.elected)
 
     # Case 4: there is no controller yet. One that is shutting down may have handed its partitions over already.
+    # If the target led nothing, `handed_over` dates only its removal from the ISRs.
     if hits_controller and injected.get("led"):
         return _earliest(detected, handed_over), None
     if hits_controller or seen.unreported is not None:
@@ -214,6 +217,8 @@ def _vacancy_dates_loss(injected: FaultInjected, seen: Milestones, first_sign_ns
         return True
     # If `/master` went much earlier, something else has deleted it. Example: the controller is cut from the
     # coordination service, a client deletes `/master` after 0.3 s, and the session expires after 1.4 s.
+    # One heartbeat interval is only a margin, above the delay between two signs of the same session's end. It is 0 if
+    # the session timeout is not known.
     went_much_earlier = 0 < _heartbeat_ns(injected) < first_sign_ns - seen.vacant
     return not went_much_earlier
 

@@ -157,6 +157,7 @@ class State:
 
     def min_isr(self, key: TopicPartition, partition: Partition) -> int:
         """Return the number of in-sync replicas that a partition's leader requires for a write with `acks=all`."""
+        # `cluster_starting` has these two fields only with `--like-kafka`, which changes the defaults.
         default = self.started.get("min_insync_replicas", DEFAULT_MIN_ISR) if self.started else DEFAULT_MIN_ISR
         for_transactions = self.started.get("transactions_min_isr") if self.started else None
         cluster = self.applied.get(CLUSTER_CONFIG, {})
@@ -170,6 +171,7 @@ class State:
 
     def groups_by_partition(self) -> dict[TopicPartition, list[str]]:
         """Return the known consumer groups, by their partition of `__consumer_offsets`."""
+        # The first missing number is the partition count. It is 0 until `__consumer_offsets` has been created.
         partitions = next(number for number in count() if TopicPartition(OFFSETS_TOPIC, number) not in self.partitions)
         groups: dict[TopicPartition, list[str]] = {}
         for group in sorted(self.groups) if partitions else ():
@@ -266,6 +268,8 @@ class State:
         self, read_ns: int, brokers: Mapping[int, Broker]
     ) -> Iterator[tuple[int, int | None, str, int]]:
         for broker in sorted(self.brokers.keys() | brokers.keys()):
+            # Unlike in `broker`, a missing broker counts as unregistered, so that the read adds one that no event has
+            # named.
             known, read = self.brokers.get(broker, _REMOVED_BROKER), brokers.get(broker, _REMOVED_BROKER)
             if known.epoch != read.epoch and known.epoch_ns <= read_ns:
                 yield broker, read.epoch, read.host, read.port
@@ -292,6 +296,7 @@ class State:
         """Update the state with an event, and return what has changed."""
         self._event, self._changes = event, []
         if is_evidence(event):
+            # `metadata` is the source of the events that are derived from an external cluster's responses.
             self.is_external |= event.get("source") == "metadata"
             # Each of these returns False unless the event is one of its own. Most events are about partitions.
             if not (self._apply_to_partitions(event) or self._apply_to_brokers(event) or self._apply_to_servers(event)):
@@ -318,6 +323,7 @@ class State:
                 del self.brokers[broker]
             else:
                 self.brokers[broker] = after
+                # A new broker may have the id of one that was removed.
                 self.removed -= {broker}
 
     def _put_partition(self, key: TopicPartition, after: Partition | None) -> None:
@@ -335,6 +341,7 @@ class State:
             self.servers[name] = after
 
     def _put_controller(self, after: Leadership | None) -> None:
+        # Evidence that changes nothing counts too: `compare` must not override it with a read that began earlier.
         self._controller_ns = max(self._controller_ns, self._event["t_ns"])
         if after != self.controller:
             self._changes.append(ControllerChange(self.controller, after, self._event))
@@ -393,6 +400,7 @@ class State:
         if self._deleted.was_deleted_after(key.topic, event["t_ns"]):
             return True
         is_old_epoch = self._deleted.had_epoch(key.topic, event.get("leader_epoch", UNKNOWN_EPOCH))
+        # If the partition is known, the topic was created again, and its events are ordered like any others.
         return is_old_epoch and key not in self.partitions
 
     def _unschedule(self, brokers: Iterable[int]) -> None:
@@ -424,6 +432,7 @@ class State:
                 # The event may arrive after the broker was killed, and a dead broker is not fenced.
                 self._update(event["broker"], is_fenced=self.broker(event["broker"]).process is not Process.DEAD)
             case "broker_unfenced":
+                # Its heartbeats get through again, so it also learns which partitions it still leads.
                 self._update(event["broker"], is_fenced=False, silence=None, led=())
             case "broker_stopping":
                 known = self.broker(event["broker"])
@@ -433,6 +442,7 @@ class State:
                     self._update(event["broker"], process=Process.STOPPING)
             case "session_timeout_changed":
                 self._update(event["broker"], session_timeout_ms=event["session_timeout_ms"])
+            # The other outcomes are `closed` and `already_expired`, and after both the session is gone.
             case "session_closed" if event["outcome"] != "unreachable":
                 self._end_registration(event["broker"])
             case "broker_lost" if event.get("by") == "bounced":
@@ -468,6 +478,7 @@ class State:
     def _on_broker_exited(self, event: "ProcessExited") -> None:
         broker = event["broker"]
         # With another pid, this is the exit of a process that a restart has already replaced.
+        # The pid is None if no `process_started` was seen. A broker that was removed must not be added again.
         if broker in self.brokers and self.brokers[broker].pid in (None, event["pid"]):
             self._end_pause(broker)
             self._update(broker, process=Process.DEAD, is_fenced=False, led=())
@@ -490,6 +501,7 @@ class State:
             known = known._replace(epoch=epoch, epoch_ns=event["t_ns"], silence=silence)
         self._registered[broker] = known.pid, epoch
         self._put_broker(broker, known)
+        # A lost broker that returns before its moves begin keeps its replicas.
         self._unschedule([broker])
         self._end_takeovers(broker)
 
@@ -511,6 +523,7 @@ class State:
     # --- coordination servers
 
     def _apply_to_servers(self, event: "Event") -> bool:
+        # An event about a standalone server may name no process. Members of an ensemble are `coordination:<id>`.
         name = str(event.get("process", "coordination"))
         if name.partition(":")[0] != "coordination":
             return False
@@ -520,6 +533,7 @@ class State:
                 self._end_pause(name)
                 process = Process.STARTING if event["event"] == "process_started" else Process.DEAD
                 known = Server(process, observes=known.observes)
+            # An external service gets no entry. A server that a fault has paused or killed since its start stays so.
             case "coordination_started" if event["mode"] == "embedded":
                 known = known._replace(process=Process.RUNNING) if known.process is Process.STARTING else known
             case "coordination_looking":
@@ -559,6 +573,7 @@ class State:
                 self._on_fault_healed(event)
             case "config_written":
                 self.written[event["znode"]] = _merged(self.written.get(event["znode"], {}), event["settings"])
+            # `changed` is an optional field of this event.
             case "config_applied" if isinstance(changed := event.get("changed"), Mapping):
                 self.safety_off.listen(event)
                 if not self._apply_settings(event["znode"], changed):
@@ -576,6 +591,7 @@ class State:
                 return
             case _:
                 return
+        # This makes `Outages` judge the partitions again, which the cases that return early do not need.
         self._changes.append(ConditionChange(event))
 
     def _apply_settings(self, znode: str, changed: Mapping[str, Any]) -> bool:
@@ -588,6 +604,7 @@ class State:
     def _on_fault_injected(self, event: "FaultInjected") -> None:
         target, process = event["target"], _process_after(event)
         self.counts_acks = event.get("counts_acks", False)
+        # Only a fault of a link or a disk has a `part`.
         if kind_of(event).part or process is Process.PAUSED:
             self.faults[event["fault"]] = event
         if process is not None and isinstance(target, str):
@@ -606,6 +623,7 @@ class State:
 
     def _on_fault_healed(self, event: "FaultHealed") -> None:
         healed = self.faults.pop(event["fault"], None)
+        # Only the end of a pause resumes a process. Example: healing a cut of a paused broker leaves it paused.
         was_signal = event.get("kind", "pause") in ("pause", "kill")
         was_on_link_or_disk = healed is not None and kind_of(healed).part
         if was_signal and not was_on_link_or_disk:
@@ -618,6 +636,8 @@ class State:
             if (server := self.servers.get(target)) and server.process is Process.PAUSED:
                 self._put_server(target, server._replace(process=Process.RUNNING))
         elif (known := self.broker(target)).process is Process.PAUSED:
+            # A broker that was paused while it started has evidence only about the registration of its previous
+            # process.
             has_registered = known.epoch_ns >= known.started_ns
             self._update(target, process=Process.RUNNING if has_registered else Process.STARTING)
 
@@ -629,17 +649,20 @@ class State:
     def _update_silences(self, event: "FaultInjected | FaultHealed") -> None:
         """Note which registered brokers a fault has begun or ceased to keep from sending heartbeats."""
         target = event["target"]
+        # The target may be a broker that no event has named yet. A fault of a coordination server can silence any.
         for broker in {*self.brokers, target} if isinstance(target, int) else set(self.brokers):
             known = self.broker(broker)
             is_silent = known.is_registered and (not known.is_running or self.is_isolated(broker))
             if known.silence is not None and not is_silent:
                 self._update(broker, silence=None, led=())
+            # Healing a fault silences nobody, and its event lacks the session timeout and the partitions.
             elif known.silence is None and is_silent and event["event"] == "fault_injected":
                 self._begin_silence(broker, event)
 
     def _begin_silence(self, broker: int, fault: "FaultInjected") -> None:
         """Record when a broker's session will expire, and which partitions it will wrongly believe that it leads."""
         known = self.broker(broker)
+        # Prefer the timeout that this broker was granted. It is 0 for an external cluster that does not reveal it.
         timeout_ms = known.session_timeout_ms or fault.get("session_timeout_ms", 0)
         # A cut of the coordination service also silences brokers that are not its target, and `led` is not about them.
         is_living_target = broker == fault["target"] and known.process is not Process.DEAD
@@ -683,6 +706,7 @@ def _is_about_earlier_registration(known: Broker, t_ns: int) -> bool:
     """
     if t_ns < known.epoch_ns:
         return True
+    # Without a pid, the broker is on another host, and may really have died just after it registered.
     is_healthy_here = known.state == "live" and known.pid is not None and known.silence is None
     return is_healthy_here and t_ns - known.epoch_ns < LATE_REPORT_NS
 
