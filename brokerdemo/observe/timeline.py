@@ -52,6 +52,8 @@ def summary_of(command: Sequence[FaultReport], incident: Incident | None = None)
         reports += [report for report in incident["reports"] if report["t_ns"] > command[-1]["t_ns"]]
     timeline = _without_list(command, reports, incident)
     if incident and not timeline.stages:
+        # The incident may have begun with an earlier command, whose rows are left out. So is the row without a time,
+        # which names the brokers that were down before the incident.
         rows = [row for row in incident["changes"] if (row["t_ns"] or 0) >= timeline.t0_ns]
         timeline = timeline._replace(lines=_listed(rows, incident, timeline.t0_ns))
     return _with_results(timeline, reports, incident)
@@ -86,6 +88,8 @@ def verbose_timeline_of(command: Sequence[FaultReport], incident: Incident | Non
 
 def with_latest_answers(command: Sequence[FaultReport], incident: Incident | None) -> list[FaultReport]:
     """Return the reports of a command with the field `users` of its incident, for which the brokers were sampled."""
+    # The supervisor samples the brokers when it is asked for an incident, but not for a fault's report. A report
+    # has no `users` if the cluster has no topic of a user, or if it is of an earlier release.
     latest = (
         {report["fault"]: report["users"] for report in incident["reports"] if "users" in report} if incident else {}
     )
@@ -158,8 +162,10 @@ def role_of(statement: t.Statement) -> str:
     match statement:
         case t.Recovery(Verdict.NOT_RECOVERED) | t.Unwritable() | t.RecordsLost():
             return "bad"
+        # Without a time, the verdict confirms nothing: writes are delayed, nothing is judged, or no failover was seen.
         case t.Recovery(_, ms):
             return "warn" if ms is None else "good"
+        # Unlike `RecordsLost`, these records may never have been acknowledged.
         case t.RecordsGivenUp():
             return "warn"
         case t.NoLoss.FINAL | t.NoLoss.SO_FAR:

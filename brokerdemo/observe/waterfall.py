@@ -35,6 +35,7 @@ def render(timeline: Timeline, *, width: int = 100, paint: Paint = _plain, unico
     """Render a timeline as lines of text. They fit into `width` columns, which must be at least 80."""
     tag = timeline.tag
     headline = cut(timeline.headline, width - len(tag) - len(MARGIN), unicode)
+    # On a wide terminal, the tag ends at column 100 instead of at the far edge, unless the headline needs the room.
     gap = max(len(MARGIN), min(width, 100) - len(headline) - len(tag))
     lines = [paint(headline, "strong") + " " * gap + paint(tag, "dim"), ""]
     if timeline.stages:
@@ -69,6 +70,7 @@ def _wrap(text: str, width: int) -> list[str]:
 
 
 def _total_ms(stages: Iterable[Stage]) -> float:
+    # A stage that was not observed has no end. A timeline without a chart has no stages.
     return max((stage.end_ms or 0.0 for stage in stages), default=0.0)
 
 
@@ -78,6 +80,7 @@ def _chart(timeline: Timeline, width: int, paint: Paint, unicode: bool) -> Itera
     before_bar = STAMP_W + len(MARGIN) + LABEL_W
     # The bars get the room that the longest detail leaves, but at most half of the line. Details are cut to fit.
     beside_details = width - before_bar - len(MARGIN) - max(len(stage.detail) for stage in stages)
+    # The 6 columns are a margin, so that bars at this limit are narrower than the room left for the details.
     bar_w = max(BAR_MIN_W, min(BAR_MAX_W, (max(width, 80) - before_bar - 6) // 2, beside_details))
     detail_w = max(20, width - (before_bar + bar_w + len(MARGIN)))
 
@@ -102,11 +105,13 @@ def _chart(timeline: Timeline, width: int, paint: Paint, unicode: bool) -> Itera
 
 def bar(start_ms: float, end_ms: float, total_ms: float, width: int, *, unicode: bool = True) -> str:
     """Draw the bar from `start_ms` to `end_ms` on a line of `width` cells that represents `total_ms`."""
+    # No stage has taken any time, so there is no scale.
     if total_ms <= 0:
         return " " * width
     # Round each boundary the same way for both adjacent bars, so that they neither overlap nor leave a gap.
     first, last = (int(ms / total_ms * width + 0.5) for ms in (start_ms, end_ms))
     if first == last:
+        # A tick at the very end would fall into the cell after the last one.
         return (" " * min(first, width - 1) + _tick(unicode)).ljust(width)
     return (" " * first + ("█" if unicode else "#") * (last - first)).ljust(width)
 
@@ -121,6 +126,7 @@ def cut(text: str, width: int, unicode: bool) -> str:
         return text
     mark = "…" if unicode else "..."
     room = width - len(mark)
+    # Only a space in the second half counts, so that a long word does not cost most of the text.
     space = text.rfind(" ", room // 2, room + 1)
     return text[: room if space < 0 else space] + mark
 
@@ -128,6 +134,7 @@ def cut(text: str, width: int, unicode: bool) -> str:
 def render_next(commands: Sequence[str], width: int) -> list[str]:
     """Return the suggested next commands, on one line if they fit."""
     joined = MARGIN + "next: " + "     ".join(commands)
+    # Without commands, return no line rather than a bare "next:".
     if commands and len(joined) <= width:
         return [joined]
     return [MARGIN + ("      " if n else "next: ") + command for n, command in enumerate(commands)]
@@ -165,6 +172,7 @@ def draw(timeline: Timeline) -> str:
     stages, lines, total_ms = timeline.stages, () if timeline.stages else timeline.lines, _total_ms(timeline.stages)
     tag, (result, *notes) = timeline.tag, map(_said, timeline.results)
     # Make the drawing wide enough for its longest text, because SVG text does not wrap.
+    # The bare numbers in this function are paddings in pixels, except for the 2 characters after the title.
     widths = [
         *(LEFT + PLOT + 14 + len(stage.detail) * CHARACTER for stage in stages),
         *(LIST_LEFT + len(line.text) * CHARACTER for line in lines),
@@ -197,6 +205,7 @@ def draw(timeline: Timeline) -> str:
 def _axis(total_ms: float, bottom: int) -> list[str]:
     """Draw the time axis, with 3 to 6 grid lines at multiples of 1, 2 or 5 times a power of ten."""
     step, count = 0.0, 0
+    # If no stage has taken any time, there is no scale, and only the line at 0 is drawn.
     if total_ms > 0:
         power = 10 ** math.floor(math.log10(total_ms / 5))
         step = next(power * factor for factor in (1, 2, 5, 10) if total_ms / (power * factor) <= 5)
@@ -225,6 +234,7 @@ def _row(stage: Stage, total_ms: float, y: int) -> list[str]:
     row = [_text(105, y + 4, stamp, look, anchor="end"), _text(117, y + 4, stage.label.upper(), look)]
     if stage.applies and stage.end_ms is not None and total_ms:
         x = LEFT + PLOT * stage.start_ms / total_ms
+        # A very short stage is drawn 2 pixels wide, so that it stays visible.
         width = max(2.0, PLOT * (stage.end_ms - stage.start_ms) / total_ms)
         row.append(f'<rect class="{stage.name}" x="{x:.1f}" y="{y - 9}" width="{width:.1f}" height="18" rx="2"/>')
     return [*row, _text(LEFT + PLOT + 14, y + 4, stage.detail, "dim")]

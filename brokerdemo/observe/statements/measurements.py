@@ -67,11 +67,13 @@ def _verdict(reports: Reports) -> tuple[Verdict, float | None]:
 
 def is_lasting(report: FaultReport) -> bool:
     """Return True for a pause, or a fault of a link or a disk, that has not ended."""
+    # A kill acts only once, so it does not count, even while the process is still down.
     return report["healed_ms"] is None and bool(kind_of(report).part or report["kind"] == "pause")
 
 
 def _verdict_from_stages(reports: Reports) -> tuple[Verdict, float | None]:
     """Judge faults after which the partitions are not checked: request faults, and those of earlier releases."""
+    # A stage is None if it was not reached. Without any stage, a failover is either still ahead or not needed.
     stages_ms = [_since_first(reports, report, ms) for report in reports for ms in report["stages_ms"].values() if ms]
     if not stages_ms and not any(map(_awaits_failover, reports)):
         return Verdict.NO_FAILOVER, None
@@ -87,6 +89,7 @@ def _awaits_failover(report: FaultReport) -> bool:
 
 def _has_leaders_that_take_writes(report: FaultReport) -> bool:
     """Return True if new leaders serve, unless one has rejected a write of the prober that is still waiting."""
+    # `refused` has partitions whose ISR was too small. `unavailable_ms` gets a value only once no client waits.
     is_rejecting = bool(report.get("refused")) and report.get("unavailable_ms") is None
     return bool(report.get("recovered")) and not is_rejecting
 
@@ -134,6 +137,7 @@ def replicated(reports: Reports) -> t.Replicated | None:
     is_later = any(one["replicated_ms"] != one["writable_ms"] for one in (report["moments"] for report in checked))
     if ms == 0 or not (is_later or any(report.get("lost_brokers") for report in checked)):
         return None
+    # An `ms` of None means "not yet". Only the last report's later faults are all outside of `reports`.
     return t.Replicated(ms, tuple(checked[-1]["moments"].get("shared_with", {}).get("replicated", ())))
 
 
@@ -157,6 +161,7 @@ def records(reports: Reports) -> t.RecordsChecked | None:
             checks.append(t.RecordsChecked(_since_first(reports, report, check["ms"]), *counts))
         elif (acked := report.get("acked")) is not None and (lost := report["acked_lost"]) is not None:
             # The report of an earlier release has only these totals.
+            # The time of its check is unknown, and `duplicates` is None if the check did not count them.
             checks.append(t.RecordsChecked(0.0, acked, lost, 0, report["duplicates"] or 0))
     return max(checks, key=lambda check: (check.lost, check.duplicates, check.at_ms), default=None)
 
@@ -177,6 +182,7 @@ def pending(reports: Reports) -> Iterator[t.Statement]:
         if not moves or (in_ms := moves.get("in_ms")) is None:
             continue
         # Example: after `pause 1 --for 3s`, the broker is back long before a timer of 10 s runs out.
+        # If the fault is already healed and the timer still runs, the broker has not registered again, so it is shown.
         ends_in_time = report["healed_ms"] is None and report.get("for_ms", inf) < (moves["due_ms"] or 0)
         if not ends_in_time:
             yield t.MovesDue(int(report["target"]), in_ms, is_lost=True)
@@ -198,6 +204,7 @@ def circumstances(report: FaultReport) -> Iterator[t.Statement]:
     if method := detection(report):
         yield method
     conditions = report.get("conditions")
+    # `cpus` is from `os.cpu_count()`, which returns None if it cannot tell.
     if conditions and conditions["cpus"] and conditions["machine_load"] > BUSY * conditions["cpus"]:
         yield t.MachineBusy(conditions["machine_load"], conditions["cpus"])
 
@@ -210,5 +217,7 @@ def notes_of(report: FaultReport) -> Iterator[t.Statement]:
         yield t.Recovery(Verdict.NO_FAILOVER)
     if "exit" in report:
         yield t.FaultBegan((report["target"],), report)
+    # Only these two change what the times count from. The others follow from `detected_by` and `conditions`.
     yield from (one for one in circumstances(report) if one in (Method.DELETION_SEEN, Method.EXIT_SEEN))
+    # `still_ms` is None for a group that has only reached a new coordinator.
     yield from (t.Rebalanced((one["group"],), one["still_ms"]) for one in report["groups"] if one["still_ms"])

@@ -36,10 +36,12 @@ class _Move(NamedTuple):
 def summary_of(history: Sequence[Entry], state: State) -> list[Observed]:
     """Return the changes in these entries, with one statement for similar reassignments, and without routine steps."""
     dated, moves = dated_in(history, state), list(_finished_moves(history))
+    # Without a user's topic, the internal partitions are all that there is to show.
     if state.has_user_topics:
         moves = [move for move in moves if not is_internal(move.partition)]
     steps = _without_registrations_after_start(_without_steps_of(moves, [*without_internal(dated)]))
     needed = [one for one in steps if not _is_routine(one.statement, state)]
+    # `new_coordinators` needs the unfiltered `dated`, because the filters drop changes of `__consumer_offsets`.
     rows = [*merged_in([*needed, *new_coordinators(dated, state)], history, state), *_reassignments(moves)]
     return sorted(rows, key=lambda one: one.t_ns)
 
@@ -64,6 +66,7 @@ def _is_routine(change: Listed, state: State) -> bool:
             return True  # the producers send those records again
         case t.LeaderChanged(names, old, new) if NO_LEADER in (old, new):
             return False  # an offline partition delays the recovery, even if it is an internal one
+        # An unclean election can lose acknowledged records, such as the committed offsets of a user's group.
         case t.ReplicaChanged(step=ReplicaStep.ELECTED_UNCLEANLY):
             return False
         case t.LeaderChanged(names) | t.ReplicaChanged(names) | t.Truncated(names):
@@ -94,13 +97,16 @@ def _finished_moves(history: Sequence[Entry]) -> Iterator[_Move]:
         if not isinstance(entry, PartitionChange):
             continue
         key, before, after, event = entry
+        # The partition is new or deleted, or its replicas were only inferred. There are no old and new ones to compare.
         if before is None or after is None or not before.is_assigned:
             began.pop(key, None)
         elif after.moving:
+            # `original` is set only if the partition was already moving. `replicas` then includes the added ones.
             began.setdefault(key, (before.original or before.replicas, event["t_ns"]))
         else:
             # If the move began before this history, its last change stands for its beginning.
             old, began_ns = began.pop(key, (before.original or before.replicas, event["t_ns"]))
+            # The sets are equal after a cancellation, a mere reordering, or a change of only the leader or the ISR.
             if set(old) != set(after.replicas):
                 yield _Move(str(key), old, after.replicas, began_ns, event)
 
@@ -137,6 +143,7 @@ def _is_step_of(move: _Move, change: t.LeaderChanged | t.ReplicaChanged, *, is_o
     match change:
         case t.LeaderChanged():
             return not is_out
+        # An old replica that joins the ISR had fallen out of it, which the reassignment does not explain.
         case t.ReplicaChanged(_, broker, ReplicaStep.JOINED_ISR):
             return broker not in move.old
         case t.ReplicaChanged(_, broker, ReplicaStep.LEFT_ISR):

@@ -444,4 +444,5 @@ Statement: TypeAlias = Change | Measurement | Condition
 
 def variant_of(statement: Statement) -> object:
     """Return the enum member that refines a statement, such as `ReplicaStep.LEFT_ISR`, or else the statement's type."""
+    # Only the `state` of `PartitionsAre` is an enum member. That of others, such as `ProcessesAre`, is a string.
     return statement.state if isinstance(statement, PartitionsAre) else getattr(statement, "step", type(statement))

@@ -169,8 +169,10 @@ def explain(statement: t.Statement) -> str:
             return "A broker registers by creating an ephemeral znode."
         case t.LeaderChanged(new=new) if new == NO_LEADER:
             return "The controller elects only a live replica that is known to have every committed record."
+        # acks=1 is named as the cause only if every lost record is known to have been written with it.
         case t.RecordsLost(acks=acks):
             return _TERMS[t.AckedOnlyOn] if acks == ("1",) else "Their producers will not send them again."
+        # If nobody has counted the acknowledged records, the field is None, and only the general sentence applies.
         case t.Truncated(acknowledged=int(acknowledged)):
             outcome = "The acknowledged ones are lost." if acknowledged else "Their producers can send them again."
             return f"{_TERMS[t.Truncated]} {outcome}"
@@ -219,6 +221,7 @@ def _change(change: t.Change, most: int, written: Collection[str]) -> str:
         case t.FaultBegan():
             return _fault(change)
         case t.FaultHealed(_, (first, *_) as reports):
+            # The name of this kind is only "slow", which is no noun.
             broken = "slow link" if first["kind"] == "slow" else kind_of(first).name
             return f"the {broken} of {processes_name([report['target'] for report in reports])} is healed"
         case t.FaultHealed(faults):
@@ -294,6 +297,7 @@ def _fault(began: t.FaultBegan) -> str:
         return f"at {who}, {injected['strike']}"
     if "znode" in injected:
         return f"a client deletes {injected['znode']}"
+    # `lasting_fault` names only the one target in `injected`, so several targets get the general sentence below.
     if kind.part and len(targets) == 1:  # the details of a link or a disk, as in `broker 2 is cut from clients`
         return lasting_fault(injected)
     if injected.get("signal") in GRACEFUL:
@@ -330,6 +334,7 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
             length = f"{_inflect('[|up to ]', names)}{readable_ms(ms)}"
             return f"{partitions(names, most)} {effect} {length}, from +{readable_ms(began_ms)}"
         case t.Recovery(verdict, recovered_ms, overlapping):
+            # The time is None only for verdicts whose words have no `{time}`.
             text = _WORDS[verdict].format(time=readable_ms(recovered_ms or 0))
             return text + (f" (overlapping faults: {some(overlapping, 6)})" if overlapping else "")
         case t.Replicated(None):
@@ -360,6 +365,7 @@ def _partitions_out(out: t.PartitionsOut, most: int) -> str:
     names = out.subjects
     if not names:
         return "none of your partitions was out"
+    # A user's only partition is named instead, as in "demo/0 has taken no writes".
     if out.is_ongoing and out.are_all and len(names) > 1:
         return f"no partition of yours takes writes with acks=all, for up to {readable_ms(out.ms)} so far"
     # A shortened list keeps the order of the subjects, of which the first matter most.
@@ -399,6 +405,7 @@ def _condition(condition: t.Condition, most: int) -> str:
         case t.Unwritable(names, effect, reason):
             return f"{partitions(names, most)} {_inflect(_EFFECTS[effect], names)}: {reason}"
         case t.PartitionsAre(names, partition_state, brokers):
+            # `brokers` is empty if the high watermark waits, but no sample shows which in-sync replica is behind.
             who, are = processes_name(brokers) or "the ISR", _inflect("[is|are]", brokers)
             template = _inflect(_WORDS[partition_state], names)
             return template.format(partitions=partitions(names, most), count=len(names), brokers=who, are=are)
@@ -411,6 +418,7 @@ def _condition(condition: t.Condition, most: int) -> str:
         case t.TwoLeaders(names, leader, stale):
             return f"{partitions(names, most)} {_inflect('[has|have]', names)} two leaders, {leader} and {stale}"
         case t.MovesDue(broker, in_ms, is_lost, is_removed):
+            # A timer with less than half a second left is still ahead, so it must not read "in 0 s".
             when = f"in {max(1, round(in_ms / 1000))} s"
             if is_lost:
                 unless = "" if is_removed else ", unless it returns"
