@@ -367,7 +367,7 @@ class Execution:
         run.ended(name, code, time.monotonic_ns())
         if len(run.crashes) > earlier_crashes:
             # An exit after a session's expiry is a correct reaction, so its output explains no later failure.
-            is_correct_reaction = run.zookeeper.is_used and run.crashes[-1].is_allowed and not run.gave_up
+            is_correct_reaction = run.zookeeper.is_used and run.crashes[-1].is_allowed
             if not is_correct_reaction:
                 run.last_output = program.excerpt()
         await program.kill()  # its children

@@ -147,7 +147,7 @@ def _verdict_line(exploration: Exploration, paint: Paint) -> str:
         verdict += f": {_on_symptoms(exploration)}"
     elif doubt := _doubt(exploration):
         verdict += f": {doubt}"
-    elif exploration.verdict is Verdict.PASSED and warnings:
+    elif warnings:
         verdict += f", with {plural(warnings, 'warning')}"
         if on_outages := _on_outages(exploration):
             verdict += f": {on_outages}"

@@ -69,9 +69,10 @@ def _rules_for(failure: _Failure) -> Sequence[Callable[[_Failure], str]]:
     """Return the rules to try, in order, by what instance 1 has lost: its connection, its process or its session."""
     if failure.point.action is Action.DROP:
         return _repeated_a_write, _exited_at_connection_loss, _did_not_retry_a_write
+    if failure.evidence.has_crashed:
+        return ()  # the crash explains the missing znodes
     was_restarted = len(failure.run.instances[FIRST].starts_ns) > 1
-    # A crash that was not allowed gets no cause from this rule, but must not reach the rules about an expiry either.
-    if failure.evidence.has_crashed or was_restarted:
+    if was_restarted:
         return (_did_not_repair_half_done_work,)
     if failure.point.action is Action.DELAY:
         return ()  # it has lost none of them
@@ -135,8 +136,6 @@ def _did_not_repair_half_done_work(failure: _Failure) -> str:
     creates `/b`.
     """
     zookeeper = failure.run.zookeeper
-    if failure.evidence.has_crashed:
-        return ""  # the crash explains the missing znodes
     before_fault = (call for call, t_ns in zookeeper.times_ns.items() if t_ns <= zookeeper.fault_ns)
     has_done_first_step = any(call.is_write and call.error == "" for call in before_fault)
     if has_done_first_step and zookeeper.differences.missing:
