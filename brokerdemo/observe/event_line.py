@@ -21,6 +21,7 @@ if TYPE_CHECKING:
         FaultInjected,
         Outage,
         RecordsChecked,
+        SessionClosed,
     )
 
 _FRAME = {*EVERY, "seq", "fault", "ok"}
@@ -101,10 +102,23 @@ def _fault(event: "FaultInjected") -> str:
 
 
 def _exit(event: JSON) -> str:
-    # The prober and the coordination servers have no broker id. A process that a signal has killed has no code.
+    # The prober and the coordination servers have no broker id.
     name = f"broker {event['broker']}" if event.get("broker") is not None else str(event.get("process", "process"))
-    code = event.get("exit_code", event.get("code", "?"))
-    return f"{name}: signal {event['signal']}" if event.get("signal") else f"{name}: exit {code}"
+    if event.get("signal"):
+        return f"{name}: signal {event['signal']}"
+    code = event.get("exit_code", event.get("code"))  # None for a broker of an external cluster
+    return f"{name}: exit {'?' if code is None else code}"
+
+
+def _certificate(event: "SessionClosed") -> str:
+    """Describe the supervisor's attempt to close a dead broker's session, so that no failover waits for its expiry."""
+    subject = f"death certificate of broker {event['broker']}"
+    match event.get("outcome"):
+        case "already_expired":
+            return f"{subject} not needed: its session had expired"
+        case "unreachable":
+            return f"{subject} not served: the coordination service was unreachable"
+    return f"{subject} served (proven)"
 
 
 def _pairs(settings: JSON) -> str:
@@ -182,9 +196,7 @@ def _about_faults(e: "Event") -> str | None:
         case "process_exited":
             return _exit(e)
         case "session_closed":
-            # A death certificate: the supervisor closes the session of a broker whose exit the kernel has confirmed, so
-            # that the failover need not wait for the session timeout.
-            return f"death certificate of broker {e['broker']} served ({e.get('certainty', 'proven')})"
+            return _certificate(e)
     return None
 
 

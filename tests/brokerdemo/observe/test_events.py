@@ -49,6 +49,10 @@ def test_matches() -> None:
         ({"event": "broker_lost", "broker": 3, "by": "certificate"}, "/workers/3 is gone (by certificate)"),
         ({"event": "of_tomorrow", "x": 1}, "x=1"),
         ({"event": "process_exited", "process": "coordination", "exit_code": 0}, "coordination: exit 0"),
+        ({"event": "process_exited", "broker": 2, "code": None}, "broker 2: exit ?"),
+        ({"event": "session_closed", "broker": 2, "outcome": "closed"}, "broker 2 served"),
+        ({"event": "session_closed", "broker": 2, "outcome": "already_expired"}, "broker 2 not needed"),
+        ({"event": "session_closed", "broker": 2, "outcome": "unreachable"}, "broker 2 not served"),
     ],
 )
 def test_event_sentences(event: dict[str, Any], says: str) -> None:
