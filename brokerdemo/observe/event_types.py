@@ -360,7 +360,7 @@ class FaultInjected(Stamped, TargetRoles, FaultCause):
     session_timeout_ms: NotRequired[int]
     conditions: NotRequired[Conditions]
     checks_partitions: NotRequired[bool]
-    """Whether `partitions_checked` events will follow. They do not for a request fault or an external cluster."""
+    """Whether `partitions_checked` events will follow. They do not for a request fault, for example."""
     counts_acks: NotRequired[bool]
     """Whether the brokers of this host count their acknowledgements, so that a loss causes `records_lost`."""
     earlier: NotRequired[list[Any]]

@@ -95,7 +95,10 @@ class MomentsReport(TypedDict):
     was_only_slow: NotRequired[bool]
     """Whether the last of these outages ended with slow writes of the prober, for which the state showed no reason."""
     shared_with: NotRequired[dict[str, list[str]]]
-    """For each of `serving`, `writable` and `replicated`: the first ten later faults that began before that moment."""
+    """For each of `serving`, `writable` and `replicated`: the later faults that began before that moment.
+
+    The list ends with the command that injected the tenth.
+    """
 
 
 class ProberCheck(TypedDict):

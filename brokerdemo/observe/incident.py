@@ -13,7 +13,7 @@ from brokerdemo.observe.statements.summary import new_coordinators, summary_of
 from brokerdemo.observe.statements.wording import say
 
 NEIGHBOURS_MAX: Final = 30
-"""How many faults of an incident are listed before and after the selected one."""
+"""How many faults of an incident are listed before the selected one, and how many from that one on."""
 
 
 def incident_of(model: ClusterModel, fault: Fault, now_ns: int | None = None, *, verbose: bool = False) -> Incident:
