@@ -61,6 +61,7 @@ def refusals_in_outage(run: Run) -> list[Refusal]:
     A feed command that succeeds without the program does not call it, so its refusals do not count.
     """
     strike = run.kafka.history.strike
+    # The warning states the length of the outage, so a plain `kill_broker` does not count, even with `--like-kafka`.
     is_outage_point = run.point is not None and run.point.outage_ms > 0
     if strike is None or not is_outage_point or not run.baseline.feed_needs_program:
         return []
@@ -84,6 +85,7 @@ def has_crashed_after_early_commit(run: Run) -> bool:
     """Return whether the program was killed between the commit of an input and the acknowledgement of its output."""
     killed_ns = run.kafka.history.killed_ns
     violations = (one for comparison in run.kafka.output.findings.comparisons for one in comparison.at_risk)
+    # An input that is at risk always has an output; `one.output and` is only for the type checker.
     return any(one.output and one.committed_ns < killed_ns < one.output.safe_ns for one in violations)
 
 
