@@ -1,5 +1,6 @@
 """Advice on the longest time for which a record has waited to be written or read."""
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any, NamedTuple
@@ -38,17 +39,39 @@ def _open_transaction(wait: Wait, history: ProgramHistory) -> Iterator[Advice]:
 
     Example: an instance is killed after it has sent its offsets to a transaction. Its successor has another
     `transactional.id`, and gets UNSTABLE_OFFSET_COMMIT until that transaction times out.
+
+    This also explains a wait to write, because a service that cannot read its input has no output to send.
     """
-    rejected = [entry for entry in history.requests if entry.locked_groups and entry.t_ns > wait.begin_ns]
-    if not rejected:
-        return
-    locked_ns = rejected[-1].t_ns - rejected[0].t_ns
-    if locked_ns > max(SILENCE_NS, (wait.end_ns - wait.begin_ns) / 2):
-        yield Advice(
-            "transaction.timeout.ms",
-            f"the group {rejected[0].locked_groups[0]} got UNSTABLE_OFFSET_COMMIT for {locked_ns / NS_PER_S:.1f} s, "
-            "because another instance had left a transaction open; reusing its transactional.id aborts that at once",
-        )
+    during_wait = [entry for entry in history.requests if wait.begin_ns < entry.t_ns <= wait.end_ns]
+    for (_, group), locked_ns in _locked_times_ns(during_wait).items():
+        # A consumer's own transaction locks its offsets only briefly, so a long lock is attributed to another instance.
+        if locked_ns > max(SILENCE_NS, (wait.end_ns - wait.begin_ns) / 2):
+            yield Advice(
+                "transaction.timeout.ms",
+                f"the group {group} got UNSTABLE_OFFSET_COMMIT for {locked_ns / NS_PER_S:.1f} s, because "
+                "another instance had left a transaction open; reusing its transactional.id aborts that at once",
+            )
+
+
+def _locked_times_ns(requests: Sequence[LogEntry]) -> Counter[tuple[str, str]]:
+    """Return for how long OffsetFetch kept getting UNSTABLE_OFFSET_COMMIT, for each client id and group.
+
+    Example: a consumer is rejected at 0 s and 1 s, gets its offsets at 2 s, and is rejected again at 9 s. That is 1 s.
+    Clients are counted separately, because one that does not require stable offsets, such as a lag monitor, gets them
+    despite the lock.
+    """
+    total_ns = Counter[tuple[str, str]]()
+    last_rejected_ns: dict[tuple[str, str], int] = {}
+    for entry in requests:
+        # A response may have the offsets of some partitions of a group, and reject the others.
+        unlocked_groups = {position.group for position in entry.positions} - set(entry.locked_groups)
+        for group in unlocked_groups:
+            last_rejected_ns.pop((entry.client_id, group), None)
+        for group in entry.locked_groups:
+            consumer = entry.client_id, group
+            total_ns[consumer] += entry.t_ns - last_rejected_ns.get(consumer, entry.t_ns)
+            last_rejected_ns[consumer] = entry.t_ns
+    return total_ns
 
 
 def _dead_member(wait: Wait, history: ProgramHistory) -> Iterator[Advice]:

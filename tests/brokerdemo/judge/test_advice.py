@@ -411,6 +411,27 @@ def test_an_open_transaction_is_blamed_if_it_took_most_of_the_wait(billing, lock
     assert (f"the group billing got UNSTABLE_OFFSET_COMMIT for {locked_ms / 1000} s" in advice(billing)) is is_blamed
 
 
+def test_an_open_transaction_after_the_wait_is_not_blamed(billing):
+    billing.feed(110)
+    billing.join(member="m2", took_ms=6000)
+    billing.read(10, 11)
+    billing.ask("OffsetFetch", locked_groups=["billing"])
+    billing.ask("OffsetFetch", locked_groups=["billing"], took_ms=5000)
+    assert advice(billing).startswith("session.timeout.ms")
+
+
+@pytest.mark.parametrize(("client_id", "is_blamed"), [("app", False), ("lag-monitor", True)])
+def test_an_open_transaction_blocks_a_consumer_only_until_it_gets_its_offsets(billing, client_id, is_blamed):
+    position = {"group": "billing", "topic": "orders", "partition": 0, "offset": 10}
+    billing.feed(110)
+    billing.ask("OffsetFetch", locked_groups=["billing"])
+    billing.ask("OffsetFetch", positions=[position], client_id=client_id)
+    billing.now_ms += 6000
+    billing.ask("OffsetFetch", locked_groups=["billing"])
+    billing.read(10, 11)
+    assert ("UNSTABLE_OFFSET_COMMIT" in advice(billing)) is is_blamed
+
+
 def test_the_wait_for_a_dead_member_is_quoted(billing):
     billing.feed(110)
     billing.join(member="m2", took_ms=6000)
