@@ -100,7 +100,7 @@ class Recording:
         return self._page.stopped()
 
     def keep_only(self, *faults: str) -> None:
-        """Drop the replays of all faults except these."""
+        """Drop the replays of all faults except these. Call this only after the last event."""
         kept = {record.id for record in map(self._find, faults) if record is not None}
         self._records = {name: record for name, record in self._records.items() if name in kept}
         self._summaries = {f"fault {name}": self._summaries[f"fault {name}"] for name in self._records}

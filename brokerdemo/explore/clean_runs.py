@@ -85,6 +85,7 @@ class CleanRuns:
         if has_failed:
             return True  # it teaches nothing, and `problem_of` reports it
         learned = run.learned(self.baseline)
+        # `run.baseline` is what this run was fed by. A parallel run may have updated `self.baseline` since.
         was_fed_too_early = learned.starts_at_end and not run.baseline.starts_at_end
         # A batch job has exited before it got the rest of its input.
         was_fed_too_late = run.state is State.EXITED and run.baseline.kind is not Kind.BATCH_JOB
@@ -167,7 +168,8 @@ class CleanRuns:
         """Return for each output topic whether a clean run committed any input before its output was acknowledged.
 
         If a topic has as many records as there are inputs, but nothing shows which input caused which record, they are
-        paired by order: the first commit of an input belongs to the first acknowledged output, and so on.
+        paired by order: the first commit of an input belongs to the first acknowledged output, and so on. Any other
+        topic whose records cannot be tied to inputs is left out. The run's findings are updated first.
         """
         self.compare(run)
         kafka = run.kafka

@@ -205,6 +205,7 @@ class Execution:
         # The feed command has records left. It has no `refusal` unless its latest call has failed.
         if run.kafka.input.is_offering:
             return run.kafka.input.offers.refusal or run.last_output
+        # Without a failed check, the program may have printed an error and then stalled.
         return run.check_failure or run.last_output
 
     async def check_without_program(self) -> None:

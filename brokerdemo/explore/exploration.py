@@ -71,7 +71,7 @@ class Exploration(Results[Description]):
     directory: Path
     first: bool = False
     only_lists: bool = False
-    """True if the points are only derived, and not tried."""
+    """True if the points are only listed, and get no verdict."""
     odd_input: bool = False
     jobs: int = 1
     """The most runs at once. Each has its own cluster, unless the program uses only ZooKeeper.

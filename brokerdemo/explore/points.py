@@ -199,6 +199,7 @@ class _Points:
         self._topics = topics if self._by_topic and len(topics) > 1 else [""]
         """The topics that get their own Produce points. An empty name stands for any topic."""
         self._heartbeat = "Heartbeat" if self._sent("JoinGroup") else "ConsumerGroupHeartbeat"
+        """The heartbeat request of the program's group protocol. Only the classic protocol has JoinGroup."""
 
     def is_possible(self, point: Point) -> bool:
         """Return whether a fault suits this program, and Kafka could produce it at one of the program's requests."""

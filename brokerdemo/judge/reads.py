@@ -464,7 +464,10 @@ class Reads:
 
 
 def _rereads_before_commit(group: Group, failed_ns: int) -> bool:
-    """Return whether a group has read its input again since a write failed, or is still bound to."""
+    """Return whether a group has read its input again since a write failed, or would do so after a restart.
+
+    All of its partitions count, because the requests do not show which input the failed write was for.
+    """
     cursors = group.cursors.values()
     commits_ns = [commit.t_ns for cursor in cursors for commit in cursor.commits if commit.t_ns > failed_ns]
     if not commits_ns:

@@ -82,7 +82,10 @@ def problems(event: Mapping[str, Any]) -> list[str]:
 
 
 def matches(event: Mapping[str, Any], pattern: Mapping[str, Any]) -> bool:
-    """Return True if the event has every field of `pattern` with the same value. A list matches any of its items."""
+    """Return True if the event has every field of `pattern` with the same value.
+
+    A list in the pattern also matches each of its items: `{"broker": [1, 2]}` matches an event about broker 2.
+    """
     for field, wanted in pattern.items():
         if field not in event:
             return False

@@ -649,7 +649,7 @@ class State:
     def _update_silences(self, event: "FaultInjected | FaultHealed") -> None:
         """Note which registered brokers a fault has begun or ceased to keep from sending heartbeats."""
         target = event["target"]
-        # The target may be a broker that no event has named yet. A fault of a coordination server can silence any.
+        # The target may be a broker that no event has named yet. A cut of a coordination server can silence any.
         for broker in {*self.brokers, target} if isinstance(target, int) else set(self.brokers):
             known = self.broker(broker)
             is_silent = known.is_registered and (not known.is_running or self.is_isolated(broker))
