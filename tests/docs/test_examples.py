@@ -96,6 +96,22 @@ def test_the_example_tests_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.long
+@pytest.mark.timeout(240)
+def test_the_service_example_fails_a_delivery_timeout_below_kafkas_failover(tmp_path, monkeypatch) -> None:
+    impatient_shop = SHOP.replace('"enable.idempotence": True', '"delivery.timeout.ms": 5000')
+    (tmp_path / "shop").write_text(f"#!{sys.executable}{impatient_shop}")
+    (tmp_path / "shop").chmod(0o755)
+    (tmp_path / "pytest.ini").write_text("")
+    [example] = [code for code in blocks("testing.md") if "test_every_order_gets_an_invoice" in code]
+    (tmp_path / "test_shop.py").write_text(example)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
+    code, out = run(tmp_path, *PLAIN, "--brokers-like-kafka")
+    assert code == 1, out
+    assert "committed with no output in invoices" in out
+
+
+@pytest.mark.long
 @pytest.mark.brokers(n=1, session_timeout="8s", topics={"demo": (2, 1)}, isolate=False)
 @pytest.mark.parametrize(
     ("page", "shorter", "output"),
