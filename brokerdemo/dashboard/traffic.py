@@ -98,7 +98,8 @@ class Traffic:
         return [condition._replace(subjects=names) for condition, names in grouped(waiting)]
 
     def _open_transactions(self, leaders: Values, values: Values, now_ns: int) -> Iterator[t.PartitionsAre]:
-        """Yield the partitions whose last stable offset has not moved for `TRANSACTION_OPEN_NS`."""
+        """Yield the partitions whose last stable offset an open transaction has held back for `TRANSACTION_OPEN_NS`."""
+        # A sample has this offset only while it is below the high watermark, so an idle partition has none.
         offsets = ((name, values.get(f"stable {name} {values[f'partition {name}']['leader']}")) for name in leaders)
         self._stable_ns = {
             (name, at): self._stable_ns.get((name, at), now_ns) for name, at in offsets if at is not None

@@ -77,8 +77,12 @@ def rests_on_timeout(run: Run, evidence: Evidence) -> bool:
     # A crash that came without the fault may stem from the load, for example from a slow first connection.
     if evidence.has_crashed:
         return not evidence.is_triggered  # one of its own timeouts may have ended it
-    # We end the run of a ZooKeeper service after a time without progress, unless a commit shows that it is done.
-    return run.state is State.FINISHED and run.zookeeper.is_used and not run.kafka.input.is_all_committed
+    # A program that uses only Kafka gets a control with a longer wait instead; see `may_have_ended_too_soon`.
+    if not run.zookeeper.is_used:
+        return False
+    # We end the run of a ZooKeeper service after a time without progress. Example: under load, a worker is still busy
+    # with a task by then, so its result znode is missing. One that has committed all its Kafka input claims to be done.
+    return run.state is State.FINISHED and not run.kafka.input.is_all_committed
 
 
 def has_crashed_after_early_commit(run: Run) -> bool:

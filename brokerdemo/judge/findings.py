@@ -267,7 +267,9 @@ class Judge:
             delivered = (record for batch in batches if batch.is_delivered for record in batch.named_records())
             return [record for record in delivered if record.offset in offsets]
         if len(offsets) == 1 and not self.history.reads.written_ns(partition, offsets[0]):
-            return []  # a single offset from before the history may have been a transaction's marker too
+            # A single offset from before the history may have been a marker too. Example: a group commits 5 after
+            # the last record of a transaction, and never moves past its marker at offset 5.
+            return []
         return [TopicRecord(*partition, offset) for offset in offsets]
 
     def _compare(self, expectation: Expectation, logs: Mapping[PartitionKey, Log], until_ns: int) -> Comparison:

@@ -424,7 +424,7 @@ class ProgramHistory:
         """Keep the part of a wait that lies within the current fault, if it is the longest so far."""
         wait = replace(wait, begin_ns=max(wait.begin_ns, self.fault_ns))
         if not wait.is_over and wait.end_ns - wait.begin_ns <= RESUMED_NS_MIN:
-            return  # an ordinary request is in flight
+            return  # too short to tell from an ordinary request in flight
         longest = self.activity.longest_wait
         if longest is None or wait.ms > longest.ms:
             self.activity.longest_wait = wait

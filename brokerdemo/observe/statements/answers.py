@@ -77,7 +77,7 @@ def total_of(lost: Iterable[Lost]) -> t.RecordsLost:
 def partitions_out(reports: Reports) -> list[t.PartitionsOut]:
     """Return the users' partitions that took no writes, in groups of similar outages, the longest first.
 
-    The outages that began after the faults were over come last.
+    The outages that began after the faults were over come last. A statement without partitions says that none was out.
     """
     users = [report["users"] for report in reports if "users" in report]
     during = _statements_of(_worst_of_each(one["outages"] for one in users), reports)
