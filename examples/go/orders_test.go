@@ -37,7 +37,7 @@ func TestNoOrderIsLost(t *testing.T) {
 	}
 
 	send("placed")
-	brokerdemo(t, "kill", "leader:orders/0")
+	brokerdemo(t, "kill", "leader:orders/0", "--no-wait")
 	send("paid")
 	brokerdemo(t, "on", "Produce#1:after:drop", "--topic", "orders")
 	send("shipped")

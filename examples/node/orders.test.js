@@ -16,7 +16,7 @@ test("no order is lost or stored twice", async (t) => {
   const send = (value) => producer.send({ topic: "orders", messages: [{ value }] });
 
   await send("placed");
-  await brokerdemo("kill", "leader:orders/0");
+  await brokerdemo("kill", "leader:orders/0", "--no-wait");
   await send("paid");
   await brokerdemo("on", "Produce#1:after:drop", "--topic", "orders");
   await send("shipped");

@@ -21,7 +21,7 @@ class OrdersTest {
         var settings = Map.<String, Object>of("bootstrap.servers", System.getenv("KAFKA_BOOTSTRAP_SERVERS"));
         try (var producer = new KafkaProducer<>(settings, new StringSerializer(), new StringSerializer())) {
             producer.send(new ProducerRecord<>("orders", "placed")).get();
-            brokerdemo("kill leader:orders/0");
+            brokerdemo("kill leader:orders/0 --no-wait");
             producer.send(new ProducerRecord<>("orders", "paid")).get();
             brokerdemo("on Produce#1:after:drop --topic orders");
             producer.send(new ProducerRecord<>("orders", "shipped")).get();
