@@ -77,9 +77,11 @@ class Cursor:
     delivered_ns: int = 0
     """When the reader was last known to have records to process, or when it began to fetch."""
     passed: OffsetRanges = field(default_factory=OffsetRanges)
-    """The offsets that the reader certainly received, because it later fetched from a higher offset."""
+    """The offsets that the reader certainly received, as its later fetches show."""
     received: OffsetRanges = field(default_factory=OffsetRanges)
     """The offsets in the responses to the reader. A response may have been lost on its way."""
+    last_response: Range = (0, 0)
+    """The offsets in the latest response that had records."""
     commits: list[Commit] = field(default_factory=list)
     rewinds_ns: list[int] = field(default_factory=list)
     """The times of the responses with records that the reader had been sent before."""
@@ -93,6 +95,18 @@ class Cursor:
     @property
     def committed(self) -> int:
         return self.commits[-1].offset if self.commits else 0
+
+    def confirm_responses(self, fetch_offset: int) -> None:
+        """Add to `passed` the records that the reader must have received if it now fetches from this offset."""
+        # A fetch from offset 5 proves that the response with the offsets 0 to 4 has arrived. If the reader asks for
+        # offset 0 again instead, that response may have been lost, and its records are not read twice.
+        for begin, end in self.received:
+            if begin < fetch_offset <= end:
+                self.passed.add(begin, fetch_offset)
+        # A response arrives whole. Example: a service gets the offsets 0 to 4, commits 2, crashes and resumes at 2.
+        begin, end = self.last_response
+        if begin < fetch_offset < end:
+            self.passed.add(begin, end)
 
     def commit_of(self, offset: int) -> Commit | None:
         """Return the first commit that covered a record, or None. No commit covers a record before the `start`."""
@@ -279,11 +293,7 @@ class Reads:
         # A reader that seeks back to before its start becomes responsible for those records too.
         cursor.start = offset if cursor.start is None else min(offset, cursor.start)
 
-        # A fetch from offset 5 proves that the response with the offsets 0 to 4 has arrived. If the reader asks for
-        # offset 0 again instead, that response may have been lost, and its records are not read twice.
-        for begin, received_end in cursor.received:
-            if begin < offset <= received_end:
-                cursor.passed.add(begin, offset)
+        cursor.confirm_responses(offset)
         # A transaction marker occupies an offset but is no record, so it is left out of both counts.
         repeated_markers = sum(cursor.passed.common(at, at + 1) for at in fetched.markers)
         delivery = Delivery(
@@ -300,6 +310,7 @@ class Reads:
             self.topics.add(partition[0])
             self._received[entry.client_id, partition].add(offset, end)
             cursor.received.add(offset, end)
+            cursor.last_response = offset, end
         # An empty response sets the time only if it is the reader's first, or its first since all members left.
         if has_records or not cursor.delivered_ns:
             cursor.delivered_ns = t_ns

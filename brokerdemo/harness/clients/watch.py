@@ -143,7 +143,10 @@ class Seen:
 
     @property
     def read_twice(self) -> int:
-        """The number of records that a consumer group fetched again, for example after a rebalance."""
+        """The number of records that a consumer group fetched again, for example after a rebalance.
+
+        This is a lower bound: a record counts only if a later fetch shows that its first response had arrived.
+        """
         return self._known.activity.read_twice
 
     @property

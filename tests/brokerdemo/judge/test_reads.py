@@ -85,6 +85,20 @@ def test_a_group_has_no_coordinator_until_it_joins_or_commits(clients):
     assert clients.history.reads.groups["billing"].coordinator == -1
 
 
+@pytest.mark.parametrize(
+    ("responses", "read_twice"),
+    [
+        pytest.param([(0, 5), (2, 5)], 3, id="a restart within a response"),
+        pytest.param([(0, 5), (0, 3), (3, 5)], 0, id="a lost response and a shorter one"),
+    ],
+)
+def test_a_fetch_from_within_the_last_response_shows_that_it_has_arrived(clients, responses, read_twice):
+    clients.join()
+    for begin, end in responses:
+        clients.read(begin, end)
+    assert clients.history.activity.read_twice == read_twice
+
+
 def test_only_records_that_are_fetched_again_are_a_rewind_or_read_twice(clients):
     clients.join()
     for begin, end in ((0, 5), (5, 10), (10, 10), (4, 4)):
