@@ -50,7 +50,8 @@ stopped = []
 signal.signal(signal.SIGTERM, lambda *_: stopped.append(True))
 settings = {"bootstrap.servers": sys.argv[2], "log_level": 0}
 producer = Producer({**settings, "enable.idempotence": True})
-consumer = Consumer({**settings, "group.id": "shop", "auto.offset.reset": "earliest", "enable.auto.commit": False})
+group = {"group.id": "shop", "session.timeout.ms": 15_000}  # its restart after a crash waits that long
+consumer = Consumer({**settings, **group, "auto.offset.reset": "earliest", "enable.auto.commit": False})
 consumer.subscribe(["orders"])
 while not stopped:
     if (order := consumer.poll(0.1)) is not None and order.error() is None:
