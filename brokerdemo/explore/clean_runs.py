@@ -322,7 +322,8 @@ class CleanRuns:
         internal = self._internal_topics
         required = [reference for reference in self.references if reference.topic not in internal]
 
-        # Not even a check makes up for these two.
+        # Not even a check makes up for these two. A topic that the check can judge has the method `BY_CHECK`, and
+        # `--ordered` asks us to compare the order ourselves.
         if unjudged := [reference.topic for reference in required if not reference.method]:
             return f"the clean runs disagree on the records of {', '.join(unjudged)}"
         if self.plan.ordered and not any(reference.shows_order for reference in required):

@@ -377,7 +377,8 @@ class Run:
             return True  # a clean run finds out whether the program exits
         if self.baseline.kind is Kind.BATCH_JOB or name in self.baseline.exiting:
             return True
-        # A service may exit once all input is committed, unless it also has a role in ZooKeeper.
+        # A service may exit once all input is committed. If it also uses ZooKeeper, commits do not cover its duties
+        # there. Example: it exits with 0 when its session expires, although the clean runs stay registered.
         return self.kafka.input.is_all_committed and not self.zookeeper.is_used
 
     @property

@@ -176,7 +176,8 @@ def hangs_by_chance(history: ProgramHistory) -> bool:
         return False  # these are two consumers, not a rejoin
     if history.strike and history.strike.api == "SyncGroup":
         return False  # then our fault has caused the hang
-    # A consumer that has completed a join fetches its offsets and sends heartbeats.
+    # A consumer that has completed a join fetches its offsets and sends heartbeats. In the known case, the rejoin
+    # follows the previous join at once, before either request. A hang after the consumer has worked is not excused.
     return not history.sent("OffsetFetch", previous.arrived_ns) and not history.sent("Heartbeat", previous.arrived_ns)
 
 
