@@ -51,10 +51,14 @@ class ZooKeeperCleanRuns:
         self.baseline = run.learned(self.baseline)
         if run.baseline.is_known:
             return True
-        # The first run is made without a baseline. Repeat it if it was stopped in the middle of periodic writes, or if
-        # we waited for ephemeral creates to make its instances contend, and the program has none.
-        has_contended = run.plan.instances == 1 or self.baseline.has_ephemerals
-        return has_contended and not self.baseline.periodic
+        # The first run is made without a baseline. It is a valid sample only if later runs are made in the same way.
+        # Example: two instances increment a persistent counter. The first run held them back only at ephemeral creates,
+        # so we never made them race. Later runs do that at their writes; see `Interference._is_new_claim`.
+        if run.plan.instances > 1 and not self.baseline.has_ephemerals:
+            return False
+        # Example: a service writes a heartbeat. The first run took that for work, and lasted until its time limit.
+        # Later runs end once the other work is done, so they have far fewer requests.
+        return not self.baseline.periodic
 
     def _has_another_way_to_run(self, failed: ZooKeeperObservations, *, check_failed: bool) -> bool:
         """Return whether a failed clean run should be repeated under other conditions, and set those conditions.

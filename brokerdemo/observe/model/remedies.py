@@ -9,7 +9,7 @@ from brokerdemo.topic_partition import TopicPartition
 
 
 def to_repair(state: State, key: TopicPartition, cause: Cause) -> tuple[int | str, ...]:
-    """Return the broken processes that a partition in an outage depends on; none if enough others are healthy."""
+    """Return the broken brokers that a partition in an outage needs, and the voters with an active fault."""
     needed = _needed_brokers(state, key, cause)
     down = sorted(broker for broker in set(needed) - state.removed if not state.broker(broker).is_running)
     # A fault of a link is healed at its target, even if the needed broker is the other end.
