@@ -144,6 +144,17 @@ class GroupDescription:
     epoch: int | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class GroupListing:
+    """The groups that the brokers have listed, sorted by group id."""
+
+    groups: list[ListedGroup]
+    incomplete: str | None = None
+    """Why the cluster may have further groups, such as "broker 2 does not respond"."""
+    only_of: frozenset[int] | None = None
+    """The brokers that were asked, if the client cannot see whether any other broker is needed as a coordinator."""
+
+
 class Unavailable(NamedTuple):
     """The reason why a partition's offset could not be read."""
 
@@ -483,23 +494,41 @@ class AdminClient:
     # --- consumer groups
 
     async def groups(self) -> list[ListedGroup]:
-        """Return the groups of all coordinators, sorted by group id."""
+        """Return the groups of all live coordinators, sorted by group id."""
+        return (await self.group_listing()).groups
 
-        async def ask() -> list[ListedGroup]:
-            metadata = await self._brokers()
-            found: dict[str, ListedGroup] = {}
-            for broker in metadata.brokers:
-                with _expecting_response(f"broker {broker.node_id} does not respond"):
+    async def group_listing(self) -> GroupListing:
+        """List the groups of all live coordinators, and say if that may have missed some."""
+
+        async def ask() -> GroupListing:
+            metadata = await self._offsets_metadata()
+            brokers, coordinators = frozenset(one.node_id for one in metadata.brokers), _leaders(metadata)
+            groups: dict[str, ListedGroup] = {}
+            incomplete = None
+            for broker in sorted(brokers):
+                with _expecting_response(silent := f"broker {broker} does not respond"):
                     try:
-                        connection = await self._connections.to_broker(broker.node_id)
-                    except ConnectionEnded:
-                        continue  # it has died, and its groups have other coordinators
+                        connection = await self._connections.to_broker(broker)
+                    except ConnectionEnded:  # it has died, and its groups get other coordinators only later
+                        incomplete = silent
+                        continue
                     response = await connection.request(LIST_GROUPS, ListGroupsRequest())
                 _check(response.error_code)
-                found |= {group.group_id: group for group in response.groups}
-            return [found[name] for name in sorted(found)]
+                groups |= {group.group_id: group for group in response.groups}
+            # A group is missed if it moves from a broker that is asked late to one that was asked early.
+            if _leaders(await self._offsets_metadata()) != coordinators:
+                raise KafkaError(ErrorCode.NOT_COORDINATOR, "the coordinators are changing")
+            if offline := [number for number, leader in coordinators.items() if leader not in brokers]:
+                incomplete = f"{OFFSETS_TOPIC}/{min(offline)} is offline"
+            visible = (ErrorCode.NONE, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+            is_hidden = any(topic.error_code not in visible for topic in metadata.topics)
+            return GroupListing([groups[name] for name in sorted(groups)], incomplete, brokers if is_hidden else None)
 
         return await self._retrying(ask)
+
+    async def _offsets_metadata(self) -> MetadataResponse:
+        with _expecting_response(NO_BROKER):
+            return await self._connections.metadata(OFFSETS_TOPIC)
 
     async def _ask_coordinator(self, group: str, ask: Callable[[Any], Awaitable[T]], key_type: int = GROUP) -> T:
         """Call `ask` with a connection to the coordinator of `group`, retrying if the coordinator moves."""
@@ -634,6 +663,11 @@ def _expecting_response(otherwise: str, within_s: float = ANSWER_WITHIN_S) -> It
             yield
     except (ConnectionEnded, trio.TooSlowError) as error:
         raise _NoResponseError(otherwise) from error
+
+
+def _leaders(metadata: MetadataResponse) -> dict[int, int]:
+    """Return the leader of each partition in the metadata of one topic."""
+    return {one.partition_index: one.leader_id for topic in metadata.topics for one in topic.partitions}
 
 
 def _owner_of(scope: str) -> int | None:

@@ -222,7 +222,9 @@ async def _run_and_restore(result: Result, one: Run, cluster: ScenarioCluster, p
         problem = f"that took longer than {CLEAN_UP_WITHIN_S:g} s"
         with _shielded():
             try:
-                await cluster._undo(Journal(settings=journal.settings))  # its topics stay
+                journal.topics.clear()  # its topics stay
+                await cluster._undo(journal)
+                one.warnings += journal.remarks
                 if await _load_of(cluster) != before:
                     await Cluster.load(cluster, before[0], topic=before[1])
                 problem = ""

@@ -24,6 +24,12 @@ def as_texts(settings: Mapping[str, Any]) -> dict[str, str]:
     return config
 
 
+def as_changes(settings: Mapping[str, Any]) -> dict[str, str | None]:
+    """Convert settings as `as_texts` does, but keep None, which removes a setting."""
+    removed = dict.fromkeys(name for name, value in settings.items() if value is None)
+    return removed | as_texts({name: value for name, value in settings.items() if value is not None})
+
+
 def check_initial_settings(settings: Mapping[str, str], defaults: Values) -> list[Rejected]:
     """Return the invalid ones among the cluster settings of a new cluster, whose options have chosen `defaults`."""
     values, rejected = SETTINGS.check(CLUSTER, as_texts(settings))

@@ -48,6 +48,7 @@ from brokerdemo.observe import event_types
 from brokerdemo.observe.event_types import RecordsChecked
 from brokerdemo.observe.fault_kinds import damage_of, kind_of
 from brokerdemo.observe.metrics import MOMENTS, of_moments
+from brokerdemo.settings.assignments import as_changes
 
 Record = Callable[[str, float, str], None]
 # Timeout for each restart attempt of `heal`. It retries, because a restarted broker may depend on another broker
@@ -350,7 +351,8 @@ class Cluster(ClusterObserver):
             if gone := [b["id"] for b in rows if b.get("pid") is None and b.get("local", True)]:
                 step_ms = min(within_ms / 2, HEAL_STEP_MS)
                 with suppress(NotInTime):
-                    await self._ask(verbs.restart(targets=gone, at_once=self._is_cleaning_up, within_ms=step_ms))
+                    at_once = self._is_cleaning_up or None  # a supervisor of 0.5 rejects even False
+                    await self._ask(verbs.restart(targets=gone, at_once=at_once, within_ms=step_ms))
             return (await self.refresh()).not_steady()
 
         # Repeat after every event, because the last signal may not have taken effect yet.
@@ -689,11 +691,11 @@ class Config:
         Returns:
             How long each broker took to apply the change, and the rejected settings.
         """
-        cluster = self._cluster
+        cluster, stored = self._cluster, as_changes(settings)
         if cluster._journal is not None:
-            cluster._journal.note_settings(scope, settings, await self.get(scope))
+            cluster._journal.note_settings(scope, stored, await self.get(scope))
         found = await cluster._do(
-            verbs.config_set(scope=scope, settings=dict(settings), check=False, within_ms=cluster._timeout_ms(within))
+            verbs.config_set(scope=scope, settings=stored, check=False, within_ms=cluster._timeout_ms(within))
         )
         applied = {int(one["broker"]): float(one["delay_ms"]) for one in found.get("applied", ())}
         for delay_ms in applied.values():

@@ -18,7 +18,7 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.client.admin import AdminClient, connected
-from brokerdemo.client.undo import Settings, Snapshot, Topic, group_ids
+from brokerdemo.client.undo import Settings, Snapshot, Topic
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.observation.waiting import NotInTime
@@ -37,12 +37,12 @@ def at_start(topics: Mapping[str, Topic], settings: Mapping[str, str]) -> Snapsh
 
 async def snapshot(cluster: Cluster) -> Snapshot:
     """Take a snapshot of the cluster."""
-    topics, groups = await _topics(cluster), frozenset[str]()
-    if OFFSETS_TOPIC in topics:
-        async with _admin(cluster) as admin:
-            groups = await group_ids(admin)
     async with coordination.connect(cluster.zookeeper) as zk:
-        return Snapshot(topics, await _settings(zk), groups)
+        without_groups = Snapshot(await _topics(cluster), await _settings(zk))
+    if OFFSETS_TOPIC not in without_groups.topics:
+        return without_groups
+    async with _admin(cluster) as admin:
+        return await without_groups.with_groups(admin)
 
 
 async def heal(cluster: Cluster, before: Snapshot, *, within: str = "20s") -> None:

@@ -249,7 +249,7 @@ def test_a_running_cluster_gets_its_settings_and_load_back(
     client.call("load", rate_per_s=rate_per_s, topic="t")
     body = """\
 assert await cluster.config.get() == {'num.partitions': '5', 'log.level': 'error'}
-await cluster.configure('topic:t', {'retention.ms': '999999'})
+await cluster.configure('topic:t', {'retention.ms': '999999', 'segment': '1h'})
 assert False, 'as planned'"""
     declared = SMALL + ", load='30/s', settings={'num.partitions': '5', 'log.level': 'error'}"
     try:
