@@ -5,6 +5,7 @@ Commands should import this module under `TYPE_CHECKING`, to keep their start-up
 
 from typing import Any, Literal, NotRequired, TypedDict
 
+from brokerdemo.observe.broker_stops import BrokerStop
 from brokerdemo.observe.event_types import Ack, Controller, Event, FaultDetails, GivenUp
 from brokerdemo.observe.event_types import PartitionStatus as PartitionStatus
 from brokerdemo.observe.fault_report import FaultReport
@@ -295,6 +296,8 @@ class RestartReply(TypedDict):
     restarted: list[RestartedBroker | RestartedServer]
     given_up: NotRequired[list[GivenUp]]
     """With `--clean`: the deleted records that no other replica has."""
+    stops: NotRequired[list[BrokerStop]]
+    """A row for each broker that was running."""
 
 
 class AddedBroker(TypedDict):

@@ -96,7 +96,8 @@ def heal(*, faults: Sequence[str] | None = None) -> replies.HealReply: ...
 
 @Verb
 def restart(
-    *, targets: Targets, rolling: bool = False, clean: bool = False, at_once: bool | None = None, within_ms: Ms = None
+    *, targets: Targets, rolling: bool = False, clean: bool = False, at_once: bool | None = None, within_ms: Ms = None,
+    down_for_ms: int | None = None, new_port: bool | None = None,
 ) -> replies.RestartReply: ...
 @Verb
 def add(*, brokers: int = 1, within_ms: Ms = None) -> replies.AddReply: ...
