@@ -109,7 +109,7 @@ class Journal:
         """Give the changed settings of a scope their earlier values, unless its topic or broker no longer exists.
 
         Raise ClusterError if the cluster does not show these values afterwards. Any other setting of the scope that
-        has changed gets a remark.
+        has changed is added to `remarks`, but not reported, because on a shared cluster that is normal.
         """
         earlier = self.settings[scope]
 
@@ -132,7 +132,6 @@ class Journal:
         first = self._first_seen.get(scope, now)
         for key in sorted(_changed_keys(first, now) - earlier.keys()):
             self.remarks.append(f"left a change of {scope} that the run has not noted: {_difference(key, now, first)}")
-            report(self.remarks[-1])
 
 
 def _unrestored(earlier: Settings, now: Settings) -> Settings:

@@ -140,10 +140,12 @@ async def test_the_read_back_waits_for_a_slow_cluster(kafka, monkeypatch):
 
 
 async def test_a_change_that_was_not_noted_is_reported_and_left(kafka):
-    journal, steps = Journal(), []
+    journal = Journal()
     journal.note_settings("topic:orders", ["min.insync.replicas"], {"retention.ms": "7"})
-    await journal.undo(kafka.admin, steps.append)
-    assert steps == ["left a change of topic:orders that the run has not noted: retention.ms is 1 instead of 7"]
+    await journal.undo(kafka.admin)
+    assert journal.remarks == [
+        "left a change of topic:orders that the run has not noted: retention.ms is 1 instead of 7"
+    ]
 
 
 async def test_a_topic_that_the_supervisor_no_longer_has_needs_no_undo(kafka):
