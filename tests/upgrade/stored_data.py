@@ -1,6 +1,6 @@
 """Generates the archives of data that released versions have stored, and reads such data back for comparison.
 
-    python tests/upgrade/stored_data.py 41f4bd1 8e2d3b9 d5367be 34d4b522 3aa574fe c7aea2b5 9cb20d55 6fd3b7f9 32000754
+    python tests/upgrade/stored_data.py COMMIT...
 
 runs each of these commits, stores data with it, and writes these files to tests/upgrade/stored/:
 

@@ -1,6 +1,7 @@
-"""Rolling upgrades from the last two releases to the current version, and partly back, while clients keep working."""
+"""The current version beside the last two releases: rolling upgrades, and commands against their running clusters."""
 
 import json
+import os
 import subprocess
 import sys
 import threading
@@ -18,7 +19,7 @@ from coordination.testing.process import Process
 
 from .stored_data import ROOT, check_out
 
-RELEASES = ["543e532f", pytest.param("32000754", marks=pytest.mark.long)]
+RELEASES = ["da0c9b85", pytest.param("543e532f", marks=pytest.mark.long)]
 PATIENCE_S = 60
 
 
@@ -204,3 +205,44 @@ def test_rolling_upgrade_of_an_ensemble(released: Path) -> None:
             reader.close()
         client.stop()
         client.close()
+
+
+REPAIRS = "kill 2; reset --yes; status --check"
+ALL_COMMANDS = """
+    status; status --json; doctor; topics create orders -p 2 --rf 2; topics list; topics describe orders;
+    topics alter orders --partitions 3; produce orders; consume orders --exit -g shop; groups list;
+    groups describe shop; config set topic:orders retention=1h; config get topic:orders;
+    config unset topic:orders retention.ms; kill 2; timeline; timeline --verbose; timeline --json;
+    restart dead; pause 3; resume 3; cut 1 2; slow 3 5ms; on Produce:after:drop; heal; restart 1;
+    restart all --rolling; restart 2 --json; add; reassign plan; elect; remove 4 --drain; events; logs 1; kill 3;
+    reset --heal-only; scenario run ./drill.py --on default; topics delete orders; kill 1; reset --yes; status --check
+"""
+SCENARIO = """
+from brokerdemo.scenario import scenario
+
+@scenario(brokers=3, topics={}, repeat=1, settings={"reassign.delay": "2s"})
+async def drill(cluster):
+    await cluster.restart(1)
+    await cluster.recovered(await cluster.kill(2))
+"""
+
+
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize(
+    "commands", [pytest.param(REPAIRS, id="repairs"), pytest.param(ALL_COMMANDS, id="all", marks=pytest.mark.long)]
+)
+def test_commands_work_on_a_running_cluster_of_a_release(commands: str, released: Path, tmp_path: Path) -> None:
+    def run(source: Path, command: str) -> str:
+        done = subprocess.run(
+            python(source, "-m", "brokerdemo", *command.split()), input="a record\n", text=True, capture_output=True,
+            cwd=tmp_path, env=os.environ | {"BROKERDEMO_HOME": str(tmp_path / "home")}, timeout=2 * PATIENCE_S,
+        )  # fmt: skip
+        return f"{command.strip()}: {done.stdout}{done.stderr}" if done.returncode else ""
+
+    (tmp_path / "drill.py").write_text(SCENARIO)
+    try:
+        assert not run(released, "up -d -n 3 --base-port auto --session-timeout 6s --load 0 --wait 90s")
+        failures = "".join(run(ROOT, command) for command in [*commands.split(";"), "down --yes"])
+        assert not failures, failures
+    finally:
+        run(ROOT, "down --all --force")

@@ -1,6 +1,6 @@
 """Runs the tests, documentation examples and exercises of earlier releases against the current code.
 
-    pytest -m long tests/upgrade/test_releases.py -k "543e532f and fixtures"
+    pytest -m long tests/upgrade/test_releases.py -k "da0c9b85 and fixtures"
 
 Each release is checked out, and its two packages are replaced by the current ones. Whatever then fails must be listed
 in expected_differences.toml, and whatever is listed must fail.
@@ -43,6 +43,7 @@ PARTS_SINCE_0_4 = {
     "docs": files("docs", "examples") + files("coordination/recipes", "docs"),
 }
 PARTS = {
+    "da0c9b85": PARTS_SINCE_0_4 | {"zookeeper": files("brokerdemo/pytest_plugin", "zookeeper_fixtures")},
     "543e532f": PARTS_SINCE_0_4,
     "32000754": PARTS_SINCE_0_4,
     "6fd3b7f9": {
@@ -96,7 +97,8 @@ PARTS = {
 }
 """For each release, its test modules that check public behaviour, in parts that can be selected with `-k`."""
 EXERCISES = {
-    "543e532f": range(1, 16),
+    "da0c9b85": range(1, 16),
+    "543e532f": (1, 5, 7, 13, 15),
     "32000754": (1, 5, 7, 13, 15),
     "6fd3b7f9": (1, 5, 7, 13, 15),
     "9cb20d55": (1, 5, 7, 13, 15),
