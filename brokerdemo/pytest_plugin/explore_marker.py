@@ -24,7 +24,8 @@ import pytest
 
 from brokerdemo.client import real_time as time
 from brokerdemo.pytest_plugin import summary
-from brokerdemo.pytest_plugin.plugin import VARIANT
+from brokerdemo.pytest_plugin.plugin import IN_USE, VARIANT
+from brokerdemo.pytest_plugin.requested_by_name import has_cluster
 
 if TYPE_CHECKING:
     from brokerdemo.explore.outcomes import Outcome, Results
@@ -117,8 +118,7 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
         return True
     option, marker = item.config.getoption, item.get_closest_marker("explore")
     is_asked = marker is not None or option("--brokers-explore") or option("--brokers-explore-at")
-    uses_cluster = not {"brokers", "session_brokers"}.isdisjoint(getattr(item, "fixturenames", ()))
-    if not is_asked or not uses_cluster or option("--setup-only", False):
+    if not is_asked or not has_cluster(item, "brokers", "session_brokers") or option("--setup-only", False):
         return None
     if option("--brokers-bootstrap"):
         summary.warn_now(item.config, "an external cluster cannot be explored; each test runs once, without faults")
@@ -166,8 +166,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
         return (yield)
     from brokerdemo.pytest_plugin.explored_run import explored_run
 
-    fixtures = getattr(item, "funcargs", {})
-    brokers = fixtures.get("brokers") or fixtures["session_brokers"]
+    brokers = item.stash.get(IN_USE, None) or item.session.stash[IN_USE]
     with explored_run(brokers, run.point, run.options.client, run.history, run.destination):
         run.is_in_body = True
         try:

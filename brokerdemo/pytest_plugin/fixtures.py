@@ -18,7 +18,7 @@ import inspect
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import pytest
 
@@ -28,7 +28,7 @@ from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.clusters import Clusters, ExternalClusters
 from brokerdemo.pytest_plugin.environment import monkey_patcher, require_sockets, require_trio, stable_home
 from brokerdemo.pytest_plugin.plugin import IN_USE, ZOOKEEPER_IN_USE, chosen_like_kafka, external_options
-from brokerdemo.pytest_plugin.requested_by_name import depends_on, may_request
+from brokerdemo.pytest_plugin.requested_by_name import depends_on, is_of_plugin, may_request
 
 if TYPE_CHECKING:
     from brokerdemo.harness.fixtures.synchronous_cluster import Brokers
@@ -36,8 +36,10 @@ if TYPE_CHECKING:
 
 __all__ = ["WITHIN", "Brokers", "Clusters", "ZooKeeper", "zookeeper_server"]
 
+_T = TypeVar("_T")
 _HEALED = pytest.StashKey["Brokers"]()
 """The cluster of `session_brokers`, if `_session_brokers_healed` cleans it up after this test."""
+_SESSION_ZOOKEEPER = pytest.StashKey[ZooKeeper]()
 
 
 def __getattr__(name: str) -> Any:
@@ -65,7 +67,8 @@ def brokers(
         yield found
         return
     yield from _one_test(found, _broker_clusters)
-    if "session_brokers" in request.fixturenames and not found.kept and _broker_clusters.is_session_shape(shape):
+    got_session = "session_brokers" in request.fixturenames and is_of_plugin(request.node, "session_brokers")
+    if got_session and not found.kept and _broker_clusters.is_session_shape(shape):
         pytest.fail(
             "the test got a fixture of `session_brokers` by name, so its `brokers` was another cluster\n"
             "  try: add `session_brokers` to the test's arguments",
@@ -103,17 +106,25 @@ def session_brokers(
 @pytest.fixture(autouse=True)
 def _session_brokers_healed(request: pytest.FixtureRequest) -> Iterator[None]:
     # This runs after the session-scoped fixtures, whose topics are kept, and before the test's own fixtures.
-    if "session_brokers" not in request.fixturenames:
+    if (found := _session_value(request, "session_brokers", IN_USE)) is None:
         yield
         return
     clusters = request.getfixturevalue("_broker_clusters")
-    found = request.node.stash[_HEALED] = request.getfixturevalue("session_brokers")
+    request.node.stash[_HEALED] = found
     if isinstance(clusters, ExternalClusters):  # the test's marker applies to the same cluster
         _cluster_of(
             _shape_of(request.node.get_closest_marker("brokers"), clusters.session_shape), clusters, uses_session=True
         )
     for _ in _one_test(found, clusters):
         yield
+
+
+def _session_value(request: pytest.FixtureRequest, name: str, key: pytest.StashKey[_T]) -> _T | None:
+    """Return the object of one of our session-scoped fixtures, or None if the test does not use that fixture."""
+    if name not in request.fixturenames or not is_of_plugin(request.node, name):
+        return None
+    request.getfixturevalue(name)  # a suite's fixture that extends ours may return anything
+    return request.session.stash.get(key, None)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -278,19 +289,21 @@ def session_zookeeper(request: pytest.FixtureRequest, brokers_arguments: Mapping
         if not given:
             require_sockets(unix=False)
         if not given and {"coordination", "observers"} & brokers_arguments.keys():
-            yield stack.enter_context(zookeeper_ensemble(*_members_of(brokers_arguments)))
-            return
-        server = ZooKeeper(hosts=given, external=True) if given else stack.enter_context(zookeeper_server())
-        server = server if monkey_patcher() else stack.enter_context(server.behind_proxy())
-        yield stack.enter_context(server.for_test()) if given else server
+            service = stack.enter_context(zookeeper_ensemble(*_members_of(brokers_arguments)))
+        else:
+            service = ZooKeeper(hosts=given, external=True) if given else stack.enter_context(zookeeper_server())
+            service = service if monkey_patcher() else stack.enter_context(service.behind_proxy())
+            service = stack.enter_context(service.for_test()) if given else service
+        request.session.stash[_SESSION_ZOOKEEPER] = service
+        yield service
 
 
 @pytest.fixture(autouse=True)
 def _session_zookeeper_healed(request: pytest.FixtureRequest) -> Iterator[None]:
-    if "session_zookeeper" not in request.fixturenames:
+    if (service := _session_value(request, "session_zookeeper", _SESSION_ZOOKEEPER)) is None:
         yield
         return
-    service = request.node.stash[ZOOKEEPER_IN_USE] = request.getfixturevalue("session_zookeeper")
+    request.node.stash[ZOOKEEPER_IN_USE] = service
     service._begin_report()
     yield
     if not monkey_patcher():

@@ -8,6 +8,7 @@ import pytest
 
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.plugin import IN_USE, VARIANT, ZOOKEEPER_IN_USE, chosen_like_kafka, external_options
+from brokerdemo.pytest_plugin.requested_by_name import has_cluster
 
 if TYPE_CHECKING:
     from brokerdemo.scenario.declare import Scenario
@@ -91,7 +92,7 @@ class ScenarioFailed(Exception):
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_setup(item: pytest.Item) -> Generator[None, object, object]:
     """Skip a test up front if it is certain to use a feature that the external cluster does not support."""
-    if "brokers" in getattr(item, "fixturenames", ()) and (external := external_options(item.config, "brokers")):
+    if has_cluster(item, "brokers") and (external := external_options(item.config, "brokers")):
         from brokerdemo.external.requirements import why_impossible
 
         if error := why_impossible(getattr(item, "function", None), external, cluster="brokers"):
@@ -136,7 +137,7 @@ def pytest_runtest_makereport(
         _add_report(
             item, report, "zookeeper", lambda test, reports: zookeeper._explain(test, report.longreprtext, reports)
         )
-    if found is None and "session_brokers" in getattr(item, "fixturenames", ()):
+    if found is None and has_cluster(item, "session_brokers"):
         found = item.session.stash.get(IN_USE, None)
     if found is not None and call.when == "call":
         crashes = [crash for service in found.services for crash in service._take_crashes()]

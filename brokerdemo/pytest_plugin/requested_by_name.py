@@ -1,87 +1,74 @@
-"""Finds the fixtures that a test is going to get with `request.getfixturevalue`.
+"""Finds the plugin's fixtures that a test uses, including those that it will get with `request.getfixturevalue`.
 
 `brokers` must choose its cluster before the test's body asks for a service of `session_brokers`, and pytest does not
 know of such a request in advance. So the names are taken from the arguments of those calls, if they are literals or
 parameters of the test. A name that is computed is missed, and the plugin then fails the test.
+
+A name alone does not identify a fixture of the plugin, because a suite can override any of them.
 """
 
-import ast
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 import pytest
 
-from brokerdemo.syntax_trees import definition_of, is_method_call
+from brokerdemo.pytest_plugin.fixture_names import requested_names
+
+
+def is_of_plugin(test: pytest.Item, name: str) -> bool:
+    """Return True if, for this test, a name means the plugin's fixture, or a suite's fixture that extends it."""
+    return any(map(_is_ours, _definitions(test, name)))
+
+
+def has_cluster(test: pytest.Item, *wanted: str) -> bool:
+    """Return True if a test has a fixture with one of these names, and that fixture builds on a cluster of ours."""
+    present = [name for name in wanted if name in getattr(test, "fixturenames", ())]
+    return "_broker_clusters" in _ours_among(test, present, {})
 
 
 def may_request(request: pytest.FixtureRequest, wanted: str) -> bool:
-    """Return True if a test depends on the fixture `wanted`, or requests a fixture that does."""
+    """Return True if a test depends on the plugin's fixture `wanted`, or requests a fixture that does."""
     parameters = getattr(getattr(request.node, "callspec", None), "params", {})
-    return wanted in _closure(request, [*request.fixturenames, *_names_in(request.function, parameters)], parameters)
+    names = [*request.fixturenames, *_names_in(request.function, parameters, None)]
+    return wanted in _ours_among(request.node, names, parameters)
 
 
 def depends_on(request: pytest.FixtureRequest, fixture: Any, wanted: str) -> bool:
-    """Return True if the definition of a fixture depends on the fixture `wanted`."""
-    return wanted in _closure(request, [fixture.argname], {})
+    """Return True if the definition of a fixture depends on the plugin's fixture `wanted`."""
+    return wanted in _ours_among(getattr(request, "_pyfuncitem", request.node), [fixture.argname], {})
 
 
-def _closure(request: pytest.FixtureRequest, pending: list[str], parameters: Mapping[str, object]) -> set[str]:
+def _ours_among(test: pytest.Item, pending: list[str], parameters: Mapping[str, object]) -> Iterator[str]:
+    """Yield the names of the plugin's fixtures among these fixtures and their dependencies."""
     seen: set[str] = set()
     while pending:
         if (name := pending.pop()) not in seen:
             seen.add(name)
-            for fixture in _definitions(request, name):
-                values = {**parameters, "request.param": parameters.get(name)}
-                pending += [*fixture.argnames, *_names_in(fixture.func, values)]
-    return seen
+            for fixture in _definitions(test, name):
+                pending += fixture.argnames
+                if _is_ours(fixture):
+                    yield name
+                else:
+                    pending += _names_in(fixture.func, parameters, parameters.get(name))
 
 
-def _definitions(request: pytest.FixtureRequest, name: str) -> list[Any]:
-    """Return the definition of a fixture that the test sees, and those that it extends. Pytest has no API for that."""
-    manager: Any = getattr(request.session, "_fixturemanager", None)
-    test = getattr(request, "_pyfuncitem", request.node)
+def _definitions(test: pytest.Item, name: str) -> Iterator[Any]:
+    """Yield the definition of a fixture that the test sees, and those that it extends. Pytest has no API for that."""
+    manager: Any = getattr(test.session, "_fixturemanager", None)
     node = test if pytest.version_tuple[:2] >= (8, 1) else test.nodeid
-    visible = list(manager.getfixturedefs(name, node) or ()) if manager else []
-    return visible if visible and name in visible[-1].argnames else visible[-1:]
+    # Only the test's own table shows that `parametrize` has replaced a fixture.
+    visible = getattr(getattr(test, "_fixtureinfo", None), "name2fixturedefs", {}).get(name)
+    for fixture in reversed(visible or (manager and manager.getfixturedefs(name, node)) or ()):
+        yield fixture
+        if _is_ours(fixture) or name not in {*fixture.argnames, *requested_names(fixture.func, {})}:
+            return
 
 
-def _names_in(function: Any, parameters: Mapping[str, object]) -> Iterator[str]:
-    """Yield the names that a user's function passes to `getfixturevalue`."""
-    is_ours = str(getattr(function, "__module__", "")).startswith(f"{__package__}.")
-    if is_ours or (definition := definition_of(function)) is None:
-        return
-    for node in ast.walk(definition):
-        if isinstance(node, ast.Call) and is_method_call(node, "getfixturevalue"):
-            for argument in (*node.args, *(keyword.value for keyword in node.keywords)):
-                yield from _strings(argument, definition, parameters)
+def _is_ours(fixture: Any) -> bool:
+    return str(getattr(fixture.func, "__module__", "")).startswith(f"{__package__}.")
 
 
-def _strings(expression: ast.expr, function: ast.AST, parameters: Mapping[str, object]) -> Iterator[str]:
-    """Yield the strings that an expression stands for, as far as the function and its parameters show them."""
-    match expression:
-        case ast.Constant(value=str(text)):
-            yield text
-        case ast.Tuple(elts=parts) | ast.List(elts=parts):
-            for part in parts:
-                yield from _strings(part, function, parameters)
-        case ast.IfExp(body=body, orelse=orelse):
-            yield from _strings(ast.Tuple([body, orelse]), function, parameters)
-        case _ if (name := ast.unparse(expression)) in parameters:
-            value = parameters[name]
-            yield from (one for one in (value if isinstance(value, tuple | list) else [value]) if isinstance(one, str))
-        case ast.Name(id=name):
-            # Examples: `name = "shop"`, and `for name in ("shop", "mailer")`.
-            for source in _sources(name, function):
-                yield from _strings(source, ast.Pass(), parameters)
-
-
-def _sources(name: str, function: ast.AST) -> Iterator[ast.expr]:
-    """Yield the expressions that a function assigns to a variable, or over which that variable loops."""
-    for node in ast.walk(function):
-        match node:
-            case (
-                ast.Assign(targets=[ast.Name(id=target)], value=source)
-                | ast.For(target=ast.Name(id=target), iter=source)
-                | ast.comprehension(target=ast.Name(id=target), iter=source)
-            ) if target == name:
-                yield source
+def _names_in(function: Any, parameters: Mapping[str, object], own_parameter: object) -> set[str]:
+    """Return the names that a test or a fixture may request. It can also read parameters from its `request`."""
+    request = {"param": own_parameter, "node": {"callspec": {"params": parameters}}, "config": None}
+    return requested_names(function, {**parameters, "request": request})

@@ -11,7 +11,6 @@ waiting when the new leaders are already serving.
 
 import random
 import uuid
-import warnings
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -41,6 +40,7 @@ from brokerdemo.harness.observation.view import (
     Recovery,
     Restarted,
     View,
+    show_warning,
 )
 from brokerdemo.harness.observation.waiting import Event, NotInTime, NotRecovered
 from brokerdemo.kafka.request_faults import Rule
@@ -272,7 +272,7 @@ class Cluster(ClusterObserver):
         """Heal the faults that `begin` returned. Warn if one names a client that has not connected."""
         healed = await self._do(verbs.heal(faults=[fault.id for fault in faults]))
         if "warning" in healed:
-            warnings.warn(healed["warning"], stacklevel=2)
+            show_warning(healed["warning"], stacklevel=2)
 
     async def restart(
         self, target: int | str, *, rolling: bool = False, clean: bool = False, within: str = "20s"
@@ -351,7 +351,8 @@ class Cluster(ClusterObserver):
             if gone := [b["id"] for b in rows if b.get("pid") is None and b.get("local", True)]:
                 step_ms = min(within_ms / 2, HEAL_STEP_MS)
                 with suppress(NotInTime):
-                    at_once = self._is_cleaning_up or None  # a supervisor of 0.5 rejects even False
+                    # Only `like_kafka` delays a start. A supervisor of 0.5 has neither, and rejects the argument.
+                    at_once = self._is_cleaning_up if self.like_kafka else None
                     await self._ask(verbs.restart(targets=gone, at_once=at_once, within_ms=step_ms))
             return (await self.refresh()).not_steady()
 

@@ -225,10 +225,15 @@ class ConfigChange:
         ignored = f"the brokers ignore a setting of {self.scope}"
         problems = [f"{ignored}: {one['key']}={one['value']}: {one['reason']}" for one in self.rejected]
         for problem in filter(None, dict.fromkeys([*problems, self.warning])):
-            try:
-                warnings.warn(problem, stacklevel=3)
-            except UserWarning as warning:
-                warnings.showwarning(warning, UserWarning, __file__, 0)
+            show_warning(problem, stacklevel=3)
+
+
+def show_warning(text: str, stacklevel: int) -> None:
+    """Emit a `UserWarning` as `warnings.warn` does, but only display it if warnings are configured as errors."""
+    try:
+        warnings.warn(text, stacklevel=stacklevel + 1)
+    except UserWarning as warning:
+        warnings.showwarning(warning, UserWarning, __file__, 0)
 
 
 @dataclass(frozen=True, slots=True)

@@ -274,10 +274,16 @@ class ZooKeeper:
 
     def _changes_outside_chroots(self, client: Any) -> list[str]:
         """Return the znodes outside the tests' chroots that were created or changed since the last call."""
-        tops = [
-            f"/{name}" for name in client.get_children("/") if name != "zookeeper" and not name.startswith("pytest-")
-        ]
-        zxids = {path: stat.mzxid for path in _tree(client, tops) if (stat := client.exists(path))}
+        from kazoo.exceptions import KazooException
+
+        # This check only produces a warning, so a znode that a test's ACL hides from it must not fail the test.
+        names, zxids = [], {}
+        with suppress(KazooException):
+            names = [name for name in client.get_children("/") if not name.startswith("pytest-")]
+        for path in _tree(client, [f"/{name}" for name in names if name != "zookeeper"]):
+            with suppress(KazooException):
+                if stat := client.exists(path):
+                    zxids[path] = stat.mzxid
         changed = sorted(path for path, _ in zxids.items() - self._outside.items())
         self._outside.clear()
         self._outside.update(zxids)

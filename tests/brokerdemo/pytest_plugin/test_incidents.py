@@ -89,6 +89,9 @@ def test_one_client_is_cut_off(brokers):
     assert offsets == [2]
     with pytest.warns(UserWarning, match="no client with the id 'shpo' is connected; .* 'shop'"):
         brokers.end(brokers.begin("cut", "client:shpo"))
+    with warnings.catch_warnings(action="error", record=True) as shown:  # a warning must not fail a test
+        brokers.end(brokers.begin("cut", "client:shpo"))
+    assert len(shown) == 1
     with pytest.raises(ClusterError, match="heal takes the ids of faults, and the active ones are: none"):
         brokers.end([replace(fault, id="client:shop")])
     for end in ("client:", "client:prober"):

@@ -51,6 +51,59 @@ def test_the_service_is_healed_and_keeps_its_znodes(service):
 """
 
 
+OVERRIDES = """
+import pytest
+from kazoo.client import KazooClient
+from kazoo.security import make_digest_acl
+
+
+class TestReplaced:
+    @pytest.fixture
+    def brokers(self):
+        return "mine"
+
+    @pytest.fixture
+    def session_brokers(self):
+        return "mine"
+
+    @pytest.fixture
+    def session_zookeeper(self):
+        return "mine"
+
+    def test_it(self, brokers, session_brokers, session_zookeeper):
+        assert brokers == session_brokers == session_zookeeper == "mine"
+
+
+@pytest.mark.parametrize("brokers, session_brokers, session_zookeeper", [(1, 2, 3)])
+def test_parameters(brokers, session_brokers, session_zookeeper):
+    pass
+
+
+class TestExtended:
+    @pytest.fixture
+    def session_zookeeper(self, session_zookeeper):
+        return session_zookeeper.hosts
+
+    def test_it(self, session_zookeeper):
+        assert ":" in session_zookeeper
+
+
+def test_a_secret_outside_the_chroot(zookeeper):
+    client = KazooClient(zookeeper.hosts.partition("/")[0])
+    client.start()
+    client.create("/secret", acl=[make_digest_acl("user", "password", all=True)])
+    client.stop()
+    client.close()
+"""
+
+
+def test_neither_a_suites_own_fixtures_nor_the_check_of_the_chroot_fail_a_test(project):
+    (project / "pyproject.toml").write_text("")
+    (project / "test_it.py").write_text(OVERRIDES)
+    code, out = run(project, *PLAIN, "--brokers-explore")
+    assert (code, "4 passed" in out) == (0, True), out
+
+
 def test_the_fixtures_in_a_users_suite(project):
     (project / "pyproject.toml").write_text("")
     (project / "test_it.py").write_text(TESTS)
