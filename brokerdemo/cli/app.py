@@ -136,7 +136,8 @@ def _globals(
     is_usual = cluster == (os.environ.get("BROKERDEMO_CLUSTER") or "default")
     if cluster:
         os.environ["BROKERDEMO_CLUSTER"] = cluster
-    screen.set_look(no_colour=no_color, ascii_only=ascii_only, quiet=quiet, cluster="" if is_usual else cluster)
+    screen.set_look(no_colour=no_color, ascii_only=ascii_only, quiet=quiet)
+    screen.note_scope(cluster="" if is_usual else cluster)
 
 
 def globals_first(argv: list[str]) -> list[str]:
@@ -180,6 +181,7 @@ def run(words: list[str]) -> int:
     # In the shell of `zk`, Ctrl-C only clears the line.
     with nullcontext() if command_of(words) == "zk" else signals.as_ctrl_c():
         code = _run(words)
+    screen.forget_scope()
     if lost := screen.lost_output():
         screen.fail(lost)
         return code or lost.code
@@ -212,7 +214,7 @@ def _run(words: list[str]) -> int:
             return Code.BUG
         screen.fail(error)
         if "--json" in words and not isinstance(error, PrintedError):
-            screen.emit({"error": error.to_json()}, schema="brokerdemo.error/1")
+            screen.emit({"error": error.to_json() | {"do": screen.in_scope(error.do)}}, schema="brokerdemo.error/1")
         return error.code
     return Code.OK
 

@@ -32,20 +32,19 @@ def add(app: typer.Typer) -> None:
     config = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
     config.command(
         epilog=opt.examples(
-            "brokerdemo config get                         # list all cluster settings",
-            "brokerdemo config get broker:3 log.level      # print one value",
+            "brokerdemo config get                           # list all cluster settings",
+            "brokerdemo config get broker:3 num.partitions   # print one value",
         )
     )(get)
     config.command(
         "set",
         epilog=opt.examples(
-            "brokerdemo config set cluster log.level=debug",
-            "brokerdemo config set cluster session.timeout=500ms",
-            "brokerdemo config set broker:3 broker.rack=b",
-            "brokerdemo config set topic:orders reassign.delay.ms=0",
+            "brokerdemo config set topic:orders retention=10m",
+            "brokerdemo config set cluster log.retention=168h",
+            "brokerdemo config set topic:orders min.insync.replicas=2 segment=1h",
         ),
     )(set_)
-    config.command(epilog=opt.examples("brokerdemo config unset cluster log.level"))(unset)
+    config.command(epilog=opt.examples("brokerdemo config unset topic:orders retention.ms"))(unset)
     config.command(epilog=opt.examples("brokerdemo config watch cluster"))(watch)
     app.add_typer(config, name="config", help="View and change settings at run time.")
 
@@ -118,7 +117,7 @@ def set_(
 
     Waits until every live broker has applied the change.
     """
-    wanted = opt.pairs(settings, "brokerdemo config set cluster log.level=debug")
+    wanted = opt.pairs(settings, opt.command("config", "set", scope, "KEY=VALUE"))
     _write(scope, wanted, within, bootstrap, client_config, as_json)
 
 

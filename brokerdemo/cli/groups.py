@@ -20,7 +20,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.groups import ListedGroup
 from brokerdemo.kafka.api.list_offsets import EARLIEST, LATEST
-from brokerdemo.kafka.errors import KafkaError
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.events import partition_name, some
 from brokerdemo.plurals import plural
 from brokerdemo.topic_partition import PartitionKey
@@ -65,19 +65,22 @@ def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", a
         ]
         screen.emit({"groups": groups}, schema="brokerdemo.groups/1")
     elif not found:
-        screen.say("no groups.   start a consumer with a group.id to create one")
+        visible = " that this user may see" if client_config else ""
+        screen.say(f"no groups{visible}.   start a consumer with a group.id to create one")
     else:
         rows = [(g.group_id, g.group_state, g.group_type or "-") for g in found]
         screen.print_table(("GROUP", "STATE", "PROTOCOL"), rows)
 
 
 async def _list(admin: AdminClient) -> list[ListedGroup]:
-    groups = await admin.groups()
+    listing = await admin.group_listing()
     _, partitions = await admin.cluster()
     offline = [partition_name(*key) for key, one in partitions.items() if key[0] == OFFSETS_TOPIC and one.leader_id < 0]
     if offline:
         screen.warn(f"the list lacks any groups that are stored in offline partitions: {some(offline)}")
-    return groups
+    elif listing.incomplete:
+        screen.warn(f"the list may lack groups: {listing.incomplete}")
+    return listing.groups
 
 
 def describe(
@@ -271,20 +274,26 @@ def reset_offsets(
     The group must have no active members.
     """
     begin = begin_at("--to", to)
-    again = opt.command("groups", "reset-offsets", name, "--to", to)
+    again = opt.command("groups", "reset-offsets", name, "--to", to, *(("--topic", topic) if topic else ()))
 
     async def work(admin: AdminClient) -> dict[PartitionKey, int]:
-        groups = {group.group_id for group in await admin.groups()}
-        group = await admin.group(name) if name in groups else None
+        _, known = await admin.cluster()
+        group = None
+        try:  # a listing would omit a group that is forbidden, or whose coordinator is down
+            if not topic or (topic, 0) in known:
+                group = await admin.group(name)
+        except KafkaError as error:
+            if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:
+                raise
         if group is not None and group.members:
             why = "they would overwrite the new offsets"
             raise ClusterError(Code.CONFLICT, f"group {name} has members", why, f"stop them, then {again}")
-        _, known = await admin.cluster()
         read = group.offsets if group is not None else {}
         chosen = [(t, number) for t, number in sorted(known) if (t == topic if topic else (t, number) in read)]
         if not chosen:
-            why = f"there is no topic {topic}" if topic else "it has committed no offsets"
-            raise ClusterError(Code.NOT_FOUND, f"group {name} has nothing to reset", why, f"{again} --topic demo")
+            why = await kafka_admin.why_missing(admin, topic) if topic else "it has committed no offsets"
+            do = "brokerdemo topics list" if topic else f"{again} --topic TOPIC"
+            raise ClusterError(Code.NOT_FOUND, f"group {name} has nothing to reset", why, do)
         offsets = await _places(admin, chosen, begin)
         await admin.commit(name, offsets)
         return offsets

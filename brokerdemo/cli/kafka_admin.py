@@ -7,6 +7,7 @@
 import math
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from difflib import get_close_matches
 from typing import Any, TypeVar
 
 import trio
@@ -20,6 +21,7 @@ from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.kafka.api.configs import ConfigSource, DescribeConfigsResourceResult, DescribeConfigsSynonym
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.events import some
+from brokerdemo.settings.assignments import as_changes, as_texts
 
 T = TypeVar("T")
 
@@ -45,10 +47,12 @@ def ask(
     do: str,
     work: Callable[[AdminClient], Awaitable[T]],
     within_ms: float | None = None,
+    topic: str | None = None,
 ) -> T:
     """Run `work` with an admin client. Convert a KafkaError to a ClusterError with the given `what` and `do`.
 
-    `within_ms` limits work that consists of requests for which the brokers themselves wait.
+    `within_ms` limits work that consists of requests for which the brokers themselves wait. `topic` is the topic
+    that the user has named, which the error explains if it is unknown.
     """
     cluster = kafka_client.find(bootstrap, client_config)
 
@@ -67,6 +71,9 @@ def ask(
                 why = f"still waiting for the brokers after {within_ms} ms; the request may yet take effect"
                 raise ClusterError(Code.TIMED_OUT, what, why, do) from None
             except KafkaError as error:
+                if topic is not None and error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+                    why = await why_missing(admin, topic)
+                    raise ClusterError(Code.NOT_FOUND, what, why, "brokerdemo topics list") from None
                 raise failure(what, error, do) from None
         return answer
 
@@ -74,7 +81,19 @@ def ask(
 
 
 def failure(what: str, error: KafkaError, do: str) -> ClusterError:
+    if error.code is ErrorCode.CLUSTER_AUTHORIZATION_FAILED:  # Kafka's own message is a dump of the request
+        return ClusterError(Code.CONFLICT, what, error.code.message, "check the user's ACLs for the cluster resource")
     return ClusterError(EXIT_CODES.get(error.code, Code.CONFLICT), what, str(error), do)
+
+
+async def why_missing(admin: AdminClient, topic: str) -> str:
+    """Say why the metadata lacks a topic: its name is mistyped, or the client may not see it."""
+    if await admin.is_forbidden(topic):
+        return f"this user is not authorized to describe the topic {topic}, which may or may not exist"
+    names = sorted((await admin.topic_ids()).keys() - OWN_TOPICS)
+    if similar := get_close_matches(topic, names, 1):
+        return f"there is no topic {topic}; did you mean {similar[0]}?"
+    return f"there is no topic {topic}" + (f"; topics: {some(names, 20)}" if names else "")
 
 
 # --- topics and settings
@@ -86,7 +105,11 @@ def answer(verb: str, bootstrap: str, client_config: str, args: Mapping[str, Any
     subject = f"topic {args['name']}" if "name" in args else args.get("scope", "the topics")
     what = f"{subject}: {verb.replace('_', ' ')} failed"
     within_ms = args["within_ms"] if verb in ("topics_delete", "config_set") else None
-    return ask(bootstrap, client_config, what, "brokerdemo topics list", lambda admin: work(admin, args), within_ms)
+    kind, _, name = args.get("scope", "").partition(":")
+    topic = name if kind == "topic" else args.get("name")
+    return ask(
+        bootstrap, client_config, what, "brokerdemo topics list", lambda admin: work(admin, args), within_ms, topic
+    )
 
 
 async def _partitions(admin: AdminClient) -> dict[str, list[dict[str, Any]]]:
@@ -114,7 +137,7 @@ async def _list(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
 async def _describe(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
     name, topics = args["name"], await _partitions(admin)
     if name not in topics:
-        raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"topics: {some(topics, 20) or 'none'}")
+        raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
     return {"name": name, "partitions": topics[name], "config": await _own_settings(admin, f"topic:{name}")}
 
 
@@ -132,7 +155,7 @@ async def wait_led(admin: AdminClient, name: str, count: int, within_ms: float |
 
 async def _create(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
     began, name = trio.current_time(), args["name"]
-    await admin.create_topic(name, args["partitions"], args["rf"], args["configs"])
+    await admin.create_topic(name, args["partitions"], args["rf"], as_texts(args["configs"]))
     await wait_led(admin, name, args["partitions"], args["within_ms"])
     ms = round((trio.current_time() - began) * 1000, 3)
     return {"name": name, "partitions": (await _partitions(admin)).get(name, []), "ms": ms}
@@ -187,7 +210,7 @@ def _described(setting: DescribeConfigsResourceResult, *, is_cluster: bool) -> d
 
 
 async def _config_set(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
-    scope, settings = _scope_of(args), dict(args["settings"])
+    scope, settings = _scope_of(args), as_changes(args["settings"])
     delays_ms = await admin.change_settings(scope, settings)
     applied = [{"broker": broker, "delay_ms": ms} for broker, ms in sorted(delays_ms.items())]
     reply = {"scope": scope, "znode": scope, "settings": settings, "applied": applied, "rejected": []}

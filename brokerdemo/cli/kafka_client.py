@@ -2,7 +2,6 @@
 
 import os
 import re
-import shlex
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
@@ -169,6 +168,7 @@ async def _reach(connections: Connections, cluster: Access) -> None:
 async def find_topic(topic: str, connections: Connections, *, create: bool) -> MetadataResponseTopic:
     """Return a topic's metadata, retrying while it is being created. Raise ClusterError if unavailable."""
     error, is_missing, hint = ErrorCode.BROKER_NOT_AVAILABLE, False, ""
+    do = opt.command("topics", "create", topic)
     with trio.move_on_after(FOUND_WITHIN_S):
         while True:
             with suppress(ConnectionEnded):
@@ -179,14 +179,16 @@ async def find_topic(topic: str, connections: Connections, *, create: bool) -> M
                         partitions = plural(len(found.partitions), "partition")
                         screen.say(f"topic {topic} did not exist, and was created with {partitions}")
                     return found
+                if error is ErrorCode.TOPIC_AUTHORIZATION_FAILED:
+                    do = "check the topic's name, and the ACLs of the user in the --client-config file"
                 is_missing |= error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
                 if (is_missing and not create) or error is ErrorCode.INVALID_TOPIC_EXCEPTION:
                     names = [one.name for one in (await connections.metadata(None)).topics if one.name]
                     hint = "".join(f"; did you mean {name}?" for name in get_close_matches(topic, names, 1))
                     break
             await trio.sleep(RETRY_S)
-    is_silent = error is ErrorCode.BROKER_NOT_AVAILABLE
-    do = "brokerdemo status" if is_silent else f"brokerdemo topics create {shlex.quote(topic)}"
+    if error is ErrorCode.BROKER_NOT_AVAILABLE:
+        do = "brokerdemo status"
     raise ClusterError(Code.NOT_FOUND, f"the topic {topic!r} cannot be used{hint}", error.message, do)
 
 

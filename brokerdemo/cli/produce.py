@@ -90,7 +90,7 @@ def produce(
     A topic that does not exist is created, if the cluster allows that.
     """
     kafka_client.check_topic(topic)
-    headers = opt.pairs(header or [], "brokerdemo produce demo -H source=shell")
+    headers = opt.pairs(header or [], opt.command("produce", topic, "-H", "source=shell"))
     record_of = partial(
         _record_of,
         None if key is None else os.fsencode(key),

@@ -4,6 +4,7 @@ Plans use the JSON format of `kafka-reassign-partitions`.
 """
 
 import json
+import shlex
 import sys
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -35,7 +36,10 @@ if TYPE_CHECKING:
     from brokerdemo.cluster.replies import Status
 
 APPLY = "brokerdemo reassign plan | brokerdemo reassign apply -"
+PLAN = "brokerdemo reassign plan --help"
+"""What to suggest after a bad plan. `APPLY` would move all topics, whichever ones that plan was meant for."""
 STATUS = "brokerdemo reassign status"
+NO_TOPICS = "the cluster has no topics, or none that this user may see"
 WITHIN_MS = 600_000
 OFFSETS_WITHIN_MS = 5_000
 METADATA_WITHIN_MS = 3_000
@@ -86,13 +90,15 @@ def plan(
 
     The plan moves as few replicas as possible. It is printed in the JSON format of kafka-reassign-partitions.
     """
+    of_topics = opt.command("reassign", "plan", *(word for name in topic or () for word in ("--topic", name)))
     try:
         wanted = set(parse_broker_ids(brokers)) if brokers else set[int]()
     except ClusterError as error:
-        raise opt.usage(f"--brokers: {error.what}", "brokerdemo reassign plan --brokers 1-3") from None
+        raise opt.usage(f"--brokers: {error.what}", f"{of_topics} --brokers 1-3") from None
 
     async def work(admin: AdminClient) -> MovePlan:
         metadata, partitions = await admin.cluster()
+        await _check_topics(admin, set(topic or ()), {name for name, _ in partitions})
         racks = {one.node_id: one.rack or "" for one in metadata.brokers}
         if unknown := sorted(wanted - racks.keys()):
             known = ", ".join(map(str, sorted(racks)))
@@ -107,7 +113,7 @@ def plan(
         if wanted and (stuck := [where for where, held in replicas.items() if len(held) > len(wanted)]):
             raise opt.usage(
                 f"{partition_name(*stuck[0])} has {len(replicas[stuck[0]])} replicas: list at least that many brokers",
-                "brokerdemo reassign plan --brokers 1-3",
+                f"{of_topics} --brokers {screen.ids(sorted(racks))}",
             )
         gone = frozenset(broker for held in replicas.values() for broker in held) - chosen.keys()
         return spread_evenly(replicas, chosen, gone)
@@ -121,20 +127,30 @@ def plan(
     else:
         screen.emit(plan)
     if found.assignments:
-        screen.say(f"{plural(found.moves, 'replica')} to copy.   move them: {APPLY}")
+        again = f"{of_topics} --brokers {shlex.quote(brokers)}" if brokers else of_topics
+        screen.say(f"{plural(found.moves, 'replica')} to copy.   move them: {again} | brokerdemo reassign apply -")
     else:
         screen.say("nothing to move: replicas and leaders are spread evenly already")
+
+
+async def _check_topics(admin: AdminClient, named: set[str], known: set[str]) -> None:
+    """Warn of each named topic that the metadata lacks. Raise ClusterError instead if it lacks them all."""
+    reasons = [await kafka_admin.why_missing(admin, name) for name in sorted(named - known)]
+    if named and named.isdisjoint(known):
+        raise ClusterError(Code.NOT_FOUND, "the moves cannot be planned", "\n".join(reasons), "brokerdemo topics list")
+    for reason in reasons if known else [NO_TOPICS]:
+        screen.warn(reason)
 
 
 def read_plan(content: bytes, name: str = "stdin") -> dict[PartitionKey, list[int] | None]:
     """Parse a plan into the replica list of each partition. Raise ClusterError, naming the file, if it is invalid."""
     if not content.strip():
-        raise ClusterError(Code.USAGE, "the plan is empty", "the command that generates it may have failed", APPLY)
+        raise ClusterError(Code.USAGE, "the plan is empty", "the command that generates it may have failed", PLAN)
     try:
         return _partitions_in(parse_json(decode(content, name), name))
     except ValueError as error:
         why = str(error) if isinstance(error, TextFileError) else f"{name}: {error}"
-        raise ClusterError(Code.USAGE, "this is not a plan", why, APPLY) from None
+        raise ClusterError(Code.USAGE, "this is not a plan", why, PLAN) from None
 
 
 def _partitions_in(plan: object) -> dict[PartitionKey, list[int] | None]:
@@ -182,7 +198,7 @@ def apply(
     try:
         wanted = read_plan(read_stream(sys.stdin.buffer).encode()) if file == "-" else read_plan(read_bytes(file), file)
     except TextFileError as error:
-        raise ClusterError(Code.USAGE, "the plan cannot be read", str(error), APPLY) from None
+        raise ClusterError(Code.USAGE, "the plan cannot be read", str(error), PLAN) from None
     within_ms = opt.duration_ms(within, "--within")
 
     async def work(admin: AdminClient) -> None:
@@ -335,7 +351,7 @@ def cancel(
     within_ms = opt.duration_ms(within, "--within")
 
     async def work(admin: AdminClient) -> list[PartitionKey]:
-        chosen = _chosen(partitions, await admin.moving())
+        chosen = await _chosen(admin, partitions, await admin.moving())
         await _move(admin, dict.fromkeys(chosen), "cannot be cancelled", within_ms, is_local=not bootstrap)
         return chosen
 
@@ -368,8 +384,11 @@ def elect(
 
     async def work(admin: AdminClient) -> dict[PartitionKey, KafkaError | None]:
         _, known = await admin.cluster()
+        if not known and not partitions:
+            screen.warn(NO_TOPICS)
         offline.update(where for where, one in known.items() if one.leader_id < 0)
-        chosen = {where: known[where] for where in _chosen(partitions, known) if known[where].replica_nodes}
+        named = await _chosen(admin, partitions, known)
+        chosen = {where: known[where] for where in named if known[where].replica_nodes}
         if unclean:
             due = [where for where in chosen if where in offline]
         else:
@@ -437,12 +456,16 @@ def _rejection(rejected: Mapping[PartitionKey, KafkaError], what: str, do: str) 
     return kafka_admin.failure(f"{partition_name(*where)}{others} {what}", error, do)
 
 
-def _chosen(words: list[str] | None, known: Collection[PartitionKey]) -> list[PartitionKey]:
+async def _chosen(admin: AdminClient, words: list[str] | None, known: Collection[PartitionKey]) -> list[PartitionKey]:
     """Resolve `TOPIC` and `TOPIC/PARTITION` arguments to partitions (default: all). Raise ClusterError if unknown."""
     chosen: list[PartitionKey] = []
     for word in words or ():
         found = [(topic, number) for topic, number in known if word in (topic, partition_name(topic, number))]
         if not found:
-            raise ClusterError(Code.NOT_FOUND, f"no partition {word} here", "", STATUS)
+            name, what = word.partition("/")[0], f"no partition {word} here"
+            if name in await admin.topic_ids():
+                raise ClusterError(Code.NOT_FOUND, what, "", STATUS)
+            why = await kafka_admin.why_missing(admin, name)
+            raise ClusterError(Code.NOT_FOUND, what, why, "brokerdemo topics list")
         chosen += found
     return sorted(set(chosen)) if words else sorted(known)

@@ -22,10 +22,11 @@ import shutil
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, TextIO
 
 from brokerdemo.cli import COMMANDS
+from brokerdemo.cli.suggestions import Scope
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.visible_text import visible_line, visible_lines
 
@@ -45,8 +46,6 @@ class Look:
     width: int
     quiet: bool
     interactive: bool
-    cluster: str = ""
-    """The cluster that `--cluster` has selected, if a suggested command would not select it without that option."""
 
     def paint(self, text: str, role: str) -> str:
         """Return `text` marked with the colour for `role`, or unchanged if colours are off."""
@@ -54,11 +53,12 @@ class Look:
 
 
 _look: Look | None = None
+_scope = Scope()
 _output_error: OSError | None = None
 _stops_with_output = False
 
 
-def set_look(*, no_colour: bool = False, ascii_only: bool = False, quiet: bool = False, cluster: str = "") -> Look:
+def set_look(*, no_colour: bool = False, ascii_only: bool = False, quiet: bool = False) -> Look:
     """Set this process's output style from the options, the environment and the terminal, and return it."""
     global _look, _output_error, _stops_with_output
     _output_error, _stops_with_output = None, False
@@ -71,7 +71,6 @@ def set_look(*, no_colour: bool = False, ascii_only: bool = False, quiet: bool =
         width=max(80, min(140, shutil.get_terminal_size((100, 24)).columns)),
         quiet=quiet,
         interactive=tty and sys.stdin.isatty(),
-        cluster=cluster,
     )
     return _look
 
@@ -94,22 +93,27 @@ def program() -> str:
     return shlex.quote(typed)
 
 
+def note_scope(**options: str) -> None:
+    """Remember options of the typed command that suggested commands must keep. They are the fields of `Scope`."""
+    global _scope
+    _scope = replace(_scope, **options)
+
+
+def forget_scope() -> None:
+    global _scope
+    _scope = Scope()
+
+
+def in_scope(text: str) -> str:
+    """Complete each suggested command in `text` with the options that have selected the cluster."""
+    return _scope.complete(text)
+
+
 def typeable(text: str) -> str:
-    """Complete each suggested command in `text` with `program()` and the user's `--cluster`, so it can be pasted."""
-    if cluster := look().cluster:
-        text = _ON_A_CLUSTER.sub(lambda match: match[0] + _cluster_option(match[0], cluster), text)
-    return _COMMAND.sub(lambda _: program(), text)
+    """Complete each suggested command in `text` with `program()` and the user's cluster, so that it can be pasted."""
+    return _COMMAND.sub(lambda _: program(), in_scope(text))
 
 
-def _cluster_option(command: str, cluster: str) -> str:
-    return "" if " --cluster " in command else f" --cluster {shlex.quote(cluster)}"
-
-
-_ON_A_CLUSTER = re.compile(
-    r"brokerdemo (?:add|elect|events|heal|kill|restart|resume|status|timeline|topics)\b"
-    rf"(?: [\w./:,=-]*[\w])*(?=$|  |, |{_PLAIN})"
-)
-"""A complete suggested command that acts on a running cluster."""
 _COMMAND = re.compile(rf"(?:(?<![\w/])|(?<={_PLAIN}))brokerdemo(?= (?:{'|'.join(COMMANDS)})\b)")
 
 
@@ -251,7 +255,7 @@ def say_step(answer: Mapping[str, Any]) -> None:
 
 def warn(text: str) -> None:
     """Print a warning on stderr, also with `--quiet`."""
-    _print_wrapped(sys.stderr, paint_err("warning: ", "warn") + text)
+    _print_wrapped(sys.stderr, paint_err("warning: ", "warn") + typeable(text))
 
 
 def fail(error: ClusterError) -> None:

@@ -41,6 +41,11 @@ def timeout(default: str) -> Any:
     return typer.Option("--within", metavar="DURATION", help=f"Give up after this time (default: {default}).")
 
 
+def _note_scope(parameter: typer.CallbackParam, value: str) -> str:
+    screen.note_scope(**{str(parameter.name): value})
+    return value
+
+
 Json = Annotated[bool, typer.Option("--json", help="Print the output as JSON.")]
 Targets = Annotated[
     list[str],
@@ -61,7 +66,11 @@ ManyBrokers = Annotated[
 Bootstrap = Annotated[
     str,
     typer.Option(
-        "-b", "--bootstrap", metavar="HOST:PORT,...", help="Connect to this Kafka cluster instead of the local one."
+        "-b",
+        "--bootstrap",
+        metavar="HOST:PORT,...",
+        help="Connect to this Kafka cluster instead of the local one.",
+        callback=_note_scope,
     ),
 ]
 ClientConfig = Annotated[
@@ -71,6 +80,7 @@ ClientConfig = Annotated[
         "--client-config",
         metavar="FILE",
         help="Read TLS and SASL settings from a client.properties or kcat.conf file.",
+        callback=_note_scope,
     ),
 ]
 

@@ -31,7 +31,7 @@ def add(app: typer.Typer) -> None:
         rich_markup_mode=None,
         epilog=opt.examples(create_it, "brokerdemo topics describe orders --format kafka"),
     )
-    topics.command(epilog=opt.examples(create_it, "brokerdemo topics create t -c reassign.delay.ms=0"))(create)
+    topics.command(epilog=opt.examples(create_it, "brokerdemo topics create t -c retention=1h"))(create)
     topics.command("list")(list_)
     topics.command(epilog=opt.examples("brokerdemo topics describe demo --format kafka"))(describe)
     topics.command(
@@ -67,7 +67,7 @@ def create(
             name=name,
             partitions=opt.whole(partitions, "--partitions", 1, opt.INT32_MAX),
             rf=opt.whole(rf, "--replication-factor", 1, INT16_MAX),
-            configs=opt.pairs(config or [], "brokerdemo topics create orders -c reassign.delay.ms=0"),
+            configs=opt.pairs(config or [], opt.command("topics", "create", name, "-c", "retention=1h")),
             within_ms=opt.duration_ms(within, "--within"),
         ),
         bootstrap,
@@ -87,7 +87,8 @@ def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", a
         screen.emit(found, schema="brokerdemo.topics/1")
         return
     if not found["topics"]:
-        screen.say("no topics.   create one: brokerdemo topics create orders -p 6 -r 3")
+        visible = " that this user may see" if client_config else ""
+        screen.say(f"no topics{visible}.   create one: brokerdemo topics create orders -p 6 -r 3")
         return
     rows = [
         (topic["name"], len(parts), _replication_factor(parts), *degraded(parts))
@@ -116,7 +117,8 @@ def describe(
     """Show the leader, replicas and ISR of each partition."""
     if style not in ("table", "kafka", "json"):
         raise opt.usage(
-            f"--format {style!r}: choose from table, kafka and json", "brokerdemo topics describe demo --format kafka"
+            f"--format {style!r}: choose from table, kafka and json",
+            opt.command("topics", "describe", name, "--format", "kafka"),
         )
     topic = ask(verbs.topics_describe(name=name), bootstrap, client_config)
     if as_json or style == "json":
@@ -193,7 +195,7 @@ def alter(
             await admin.create_partitions(name, count)
             await kafka_admin.wait_led(admin, name, count, within_ms)
 
-        kafka_admin.ask(bootstrap, client_config, what, do, add_partitions, within_ms)
+        kafka_admin.ask(bootstrap, client_config, what, do, add_partitions, within_ms, name)
     if as_json:
         screen.emit(found, schema="brokerdemo.topic_altered/1")
         return

@@ -81,7 +81,7 @@ def _start(wanted: UpOptions, *, detach: bool, with_dashboard: bool, as_json: bo
         assert result is not None
         dashboard_url = None
         for warning in result.get("warnings", ()):
-            screen.warn(screen.typeable(warning))
+            screen.warn(warning)
         if wanted.unsafe:
             screen.warn(f"--unsafe {wanted.unsafe}: {UNSAFE[wanted.unsafe]}.")
         if with_dashboard:

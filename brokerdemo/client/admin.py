@@ -288,6 +288,15 @@ class AdminClient:
             found = await self._connections.metadata(None)
         return found, {(str(t.name), p.partition_index): p for t in found.topics for p in t.partitions}
 
+    async def _metadata_of(self, topic: str) -> MetadataResponse:
+        with _expecting_response(NO_BROKER):
+            return await self._connections.metadata(topic)
+
+    async def is_forbidden(self, topic: str) -> bool:
+        """Return True if the client may not describe a topic. Kafka then does not reveal whether it exists."""
+        metadata = await self._retrying(partial(self._metadata_of, topic))
+        return any(one.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED for one in metadata.topics)
+
     async def topic_ids(self) -> dict[str, bytes]:
         """Return the id of each topic, which tells it from an earlier topic with the same name."""
         return {str(topic.name): topic.topic_id for topic in (await self.cluster())[0].topics}
@@ -501,7 +510,7 @@ class AdminClient:
         """List the groups of all live coordinators, and say if that may have missed some."""
 
         async def ask() -> GroupListing:
-            metadata = await self._offsets_metadata()
+            metadata = await self._metadata_of(OFFSETS_TOPIC)
             brokers, coordinators = frozenset(one.node_id for one in metadata.brokers), _leaders(metadata)
             groups: dict[str, ListedGroup] = {}
             incomplete = None
@@ -516,7 +525,7 @@ class AdminClient:
                 _check(response.error_code)
                 groups |= {group.group_id: group for group in response.groups}
             # A group is missed if it moves from a broker that is asked late to one that was asked early.
-            if _leaders(await self._offsets_metadata()) != coordinators:
+            if _leaders(await self._metadata_of(OFFSETS_TOPIC)) != coordinators:
                 raise KafkaError(ErrorCode.NOT_COORDINATOR, "the coordinators are changing")
             if offline := [number for number, leader in coordinators.items() if leader not in brokers]:
                 incomplete = f"{OFFSETS_TOPIC}/{min(offline)} is offline"
@@ -525,10 +534,6 @@ class AdminClient:
             return GroupListing([groups[name] for name in sorted(groups)], incomplete, brokers if is_hidden else None)
 
         return await self._retrying(ask)
-
-    async def _offsets_metadata(self) -> MetadataResponse:
-        with _expecting_response(NO_BROKER):
-            return await self._connections.metadata(OFFSETS_TOPIC)
 
     async def _ask_coordinator(self, group: str, ask: Callable[[Any], Awaitable[T]], key_type: int = GROUP) -> T:
         """Call `ask` with a connection to the coordinator of `group`, retrying if the coordinator moves."""
