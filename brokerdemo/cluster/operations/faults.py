@@ -7,6 +7,7 @@ expression or `clients`. If the second end is omitted, the target is cut off fro
 import shlex
 import signal
 import time
+from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
 
@@ -24,7 +25,7 @@ from brokerdemo.cluster.operations.status import degraded
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.fault_table import BOTH, CLIENTS, IN, OUT, is_client_end
 from brokerdemo.cluster.replies import FaultsReply, HealReply, Reregistered, ResumeReply, TargetsReply
-from brokerdemo.cluster.targets import ELECTION_S, Target, VacantRoleError, brokers_among
+from brokerdemo.cluster.targets import ELECTION_S, Target, VacantRoleError, brokers_among, parse
 from brokerdemo.cluster.waiting import Timeout, retry, wait_until
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.client_ids import is_internal_client
@@ -131,11 +132,23 @@ async def pause(context: ClusterContext, request: Request) -> FaultsReply:
 
 async def _find_live(context: ClusterContext, request: Request) -> tuple[list[Target], ClusterState]:
     targets, state = await _find_targets(context, request.targets())
-    brokers = context.brokers.by_id
-    if targets == sorted(brokers):
-        # `all` means all live brokers. If none is alive, keep the targets, so that the error says so.
-        targets = [broker for broker in sorted(brokers) if brokers[broker].alive] or targets
-    return targets, state
+    if targets == sorted(context.brokers.by_id):  # `all` means all live brokers
+        return _without_dead(context, targets), state
+    return _without_dead_of_racks(context, request.targets(), targets), state
+
+
+def _without_dead(context: ClusterContext, targets: list[Target], named: Collection[int] = ()) -> list[Target]:
+    """Leave out the dead brokers, except `named` ones. If nothing is left, keep them, so that the error says so."""
+    dead = {broker.broker_id for broker in context.brokers.by_id.values() if not broker.alive}
+    return [target for target in targets if target not in dead or target in named] or targets
+
+
+def _without_dead_of_racks(context: ClusterContext, texts: list[str | int], targets: list[Target]) -> list[Target]:
+    """Let a rack stand for its live brokers. A dead broker that is named by its id remains an error."""
+    parts = parse(texts)
+    if not any(part.kind == "rack" for part in parts):
+        return targets
+    return _without_dead(context, targets, [broker for part in parts if part.kind == "ids" for broker in part.ids])
 
 
 async def _resume_after(context: ClusterContext, target: Target, fault: Fault, seconds: float) -> None:

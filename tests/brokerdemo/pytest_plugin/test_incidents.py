@@ -70,6 +70,10 @@ def test_a_rack_fails(brokers):
     assert brokers.leader("orders", 0) == 3
     with pytest.raises(ClusterError, match="no broker is in the rack 'north': the racks are east, west"):
         brokers.kill_together("rack:north")
+    brokers.restart(2)
+    with pytest.raises(ClusterError, match="broker 1 is already dead"):
+        brokers.kill_together("rack:east", 1)
+    assert [fault.target for fault in brokers.kill_together("rack:east")] == [2]
 
 
 @IN_RACKS
