@@ -112,6 +112,7 @@ class Journal:
         has changed is added to `remarks`, but not reported, because on a shared cluster that is normal.
         """
         earlier = self.settings[scope]
+        now: Settings
 
         async def differences() -> list[str]:
             nonlocal now
@@ -120,7 +121,7 @@ class Journal:
             return [_difference(key, now, wanted) for key in _unrestored(earlier, now)]
 
         try:
-            now: Settings = await resources.own_settings(scope)
+            now = await resources.own_settings(scope)
             if changes := _unrestored(earlier, now):
                 await resources.change_settings(scope, changes)
                 await _read_back(differences)

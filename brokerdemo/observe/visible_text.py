@@ -4,6 +4,8 @@ The escapes are those of JSON, such as `\\u001b`. The functions are therefore sa
 make any text valid in XML, which cannot contain control characters.
 """
 
+from collections.abc import Iterable
+
 _BREAKS = {0x09: "\\t", 0x0A: "\\n"}
 _CONTROL = {
     code: f"\\u{code:04x}"
@@ -30,3 +32,8 @@ def visible_line(text: str) -> str:
 def visible_lines(text: str) -> str:
     """Escape all control characters except newlines and tabs."""
     return text if text.isprintable() else text.translate(_CONTROL)
+
+
+def displayed(lines: Iterable[str]) -> str:
+    """Join the lines of a report. Each is escaped, so their authors need not know which text is a user's."""
+    return "\n".join(map(visible_line, lines))

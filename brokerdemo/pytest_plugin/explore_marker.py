@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from brokerdemo.client import real_time as time
+from brokerdemo.observe.visible_text import displayed
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.plugin import IN_USE, VARIANT
 from brokerdemo.pytest_plugin.requested_by_name import has_cluster
@@ -273,7 +274,7 @@ def _try_points(item: pytest.Item, results: "Results[_Run]", options: _Options, 
 def _add_outcomes(call: pytest.TestReport, results: "Results[_Run]", options: _Options) -> None:
     """Add the outcomes to the report of the clean run, and let it fail unless the exploration has passed."""
     rows = ["  ".join(results.row(one)) + (one.known_bug and f": {one.known_bug}") for one in results.outcomes]
-    call.sections.append(("explore", "\n".join(rows)))
+    call.sections.append(("explore", displayed(rows)))
     call.user_properties += [("explored", row) for row in rows]
     if results.failures:
         point, failure = results.failures[0].smallest, results.failures[0].run.failure
@@ -287,7 +288,7 @@ def _add_outcomes(call: pytest.TestReport, results: "Results[_Run]", options: _O
         call.outcome, call.longrepr = "failed", "\n".join([*lines, "", failure.longreprtext])
         call.sections = [section for section in failure.sections if section[0] == "brokers"] + call.sections
     elif results.doubt:
-        call.outcome, call.longrepr = "failed", "\n".join([f"not judged: {results.doubt}", *rows])
+        call.outcome, call.longrepr = "failed", displayed([f"not judged: {results.doubt}", *rows])
 
 
 def _attempt(item: pytest.Item, point: "Point", options: _Options, results: "Results[_Run]") -> "Outcome[_Run]":

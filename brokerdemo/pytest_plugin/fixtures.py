@@ -24,6 +24,7 @@ import pytest
 
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.zookeeper.fixture import ZooKeeper, zookeeper_ensemble, zookeeper_server
+from brokerdemo.observe.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.clusters import Clusters, ExternalClusters
 from brokerdemo.pytest_plugin.environment import monkey_patcher, require_sockets, require_trio, stable_home
@@ -225,7 +226,7 @@ def _one_test(found: "Brokers", clusters: "Clusters") -> Iterator["Brokers"]:
         found._is_in_test = False
         trouble = clusters.clean_up(found)
     if trouble:
-        pytest.fail(f"the test left the cluster unable to recover:\n{trouble}", pytrace=False)
+        pytest.fail(f"the test left the cluster unable to recover:\n{visible_lines(trouble)}", pytrace=False)
 
 
 # --- the `zookeeper` fixture

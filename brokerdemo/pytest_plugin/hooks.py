@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from brokerdemo.observe.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.plugin import IN_USE, VARIANT, ZOOKEEPER_IN_USE, chosen_like_kafka, external_options
 from brokerdemo.pytest_plugin.requested_by_name import has_cluster
@@ -75,7 +76,7 @@ class ScenarioItem(pytest.Item):
 
     def repr_failure(self, excinfo: pytest.ExceptionInfo[BaseException], style: Any = None) -> Any:
         if isinstance(excinfo.value, ScenarioFailed):
-            return str(excinfo.value)  # the report, without a traceback through the runner
+            return visible_lines(str(excinfo.value))  # the report, without a traceback through the runner
         return super().repr_failure(excinfo, style)
 
     def reportinfo(self) -> tuple[Path, int, str]:
@@ -162,4 +163,4 @@ def _add_report(
     except Exception as error:
         text = f"the cluster state could not be read: {error!r}"
     if text:
-        report.sections.append((title, text + ending))
+        report.sections.append((title, visible_lines(text + ending)))

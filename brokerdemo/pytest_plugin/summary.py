@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from brokerdemo.observe.visible_text import visible_lines
+
 _LINES = pytest.StashKey[list[str]]()
 _OF_WORKER = "brokerdemo_summary"
 
@@ -18,7 +20,7 @@ QUICK_FAILOVERS = (
 
 def add(config: pytest.Config, *lines: str) -> None:
     """Add lines to the summary. A repeated line is shown once."""
-    config.stash.setdefault(_LINES, []).extend(lines)
+    config.stash.setdefault(_LINES, []).extend(map(visible_lines, lines))
     getattr(config, "workeroutput", {})[_OF_WORKER] = config.stash[_LINES]
 
 
@@ -27,7 +29,7 @@ def warn_now(config: pytest.Config, text: str) -> None:
 
     Pytest would show a Python warning only at the end, and `-W error` would fail a test because of it.
     """
-    line = f"warning: {text}"
+    line = f"warning: {visible_lines(text)}"
     if line not in config.stash.get(_LINES, []):
         add(config, line)
         with uncaptured(config):
@@ -37,7 +39,7 @@ def warn_now(config: pytest.Config, text: str) -> None:
 def warn_of_test(item: pytest.Item, text: str) -> None:
     """Add a warning about a test to pytest's summary. The test has already passed, so `-W error` only shows it."""
     try:
-        item.warn(pytest.PytestWarning(text))
+        item.warn(pytest.PytestWarning(visible_lines(text)))
     except pytest.PytestWarning as warning:
         message = warnings.WarningMessage(warning, type(warning), str(item.path), (item.location[1] or 0) + 1)
         item.ihook.pytest_warning_recorded.call_historic(

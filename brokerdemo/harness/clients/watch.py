@@ -24,6 +24,7 @@ from brokerdemo.judge.expectations import Expectation
 from brokerdemo.judge.findings import Findings
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.verdict import Evidence
+from brokerdemo.observe.visible_text import visible_line
 
 SETTLED_WITHIN_S = 15.0
 """How long the end of a watch waits for writes that are still in flight."""
@@ -167,7 +168,7 @@ class Seen:
     def _notes(self) -> list[str]:
         unobserved = [] if self._is_observed else ["no client wrote or read a record: had the service started?"]
         notes = [*unobserved, *self._known.lines(), *self.advice, *self._known.comparisons]
-        return [*map(str, notes), *(f"warning: {warning}" for warning in self.warnings)]
+        return [visible_line(str(note)) for note in (*notes, *(f"warning: {warning}" for warning in self.warnings))]
 
     def as_json(self) -> dict[str, Any]:
         """Convert the result for JSON output.

@@ -16,6 +16,7 @@ from brokerdemo.durations import parse_ms
 from brokerdemo.harness.observation.unentered import warn_unless_entered
 from brokerdemo.harness.observation.view import Fault
 from brokerdemo.kafka.request_faults import AUTHENTICATE, Action, Point, Rule
+from brokerdemo.observe.visible_text import visible_line
 
 REQUESTS_SHOWN = 20
 
@@ -131,7 +132,7 @@ class RequestFault:
         counts = list(Counter(map(describe, requests)).items())
         if not counts:
             return f"the fault {self.rule} did not strike: no client sent a request inside the block"
-        lines = [f"{count:>6}  {text}" for text, count in counts[:REQUESTS_SHOWN]]
+        lines = [f"{count:>6}  {visible_line(text)}" for text, count in counts[:REQUESTS_SHOWN]]
         if self.rule.point.request == AUTHENTICATE and not self.seen[AUTHENTICATE]:
             lines.append("Only a new connection with `secure_settings` authenticates; `bootstrap` has no SASL.")
         return "\n".join([f"the fault {self.rule} did not strike. Requests received inside the block:", *lines])

@@ -19,6 +19,7 @@ from brokerdemo.harness.observation.view import View
 from brokerdemo.observe import event_line, waterfall
 from brokerdemo.observe.fault_report import FaultReport, Incident
 from brokerdemo.observe.timeline import timeline_of
+from brokerdemo.observe.visible_text import displayed, visible_lines
 
 Event = Mapping[str, Any]
 """An event as tests see it. It is loosely typed, because tests select events by name and may emit their own."""
@@ -64,7 +65,7 @@ class NotInTime(AssertionError):
         """The latest events before the timeout."""
         shown = "\n".join(f"  {event_line.line(event)}" for event in events[-EVENTS_SHOWN:])
         super().__init__(
-            f"waited {format_ms(within_ms)} for {waited_for}\n"
+            f"waited {format_ms(within_ms)} for {visible_lines(waited_for)}\n"
             + (f"last {min(len(events), EVENTS_SHOWN)} events:\n{shown}" if events else "no events occurred")
         )
 
@@ -75,7 +76,7 @@ class NotRecovered(AssertionError):
     def __init__(self, why: str, raw: FaultReport) -> None:
         self.raw = raw
         """The `brokerdemo.fault/1` object at the time of the timeout."""
-        super().__init__(why + "\n" + "\n".join(drawn(raw)))
+        super().__init__(displayed([*why.split("\n"), *drawn(raw)]))
 
 
 def drawn(fault: FaultReport, incident: Incident | None = None) -> list[str]:

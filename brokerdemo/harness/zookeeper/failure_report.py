@@ -7,7 +7,7 @@ from brokerdemo.harness.fixtures.evidence_folder import folder_for, keep_end
 from brokerdemo.harness.zookeeper.faults import Injector
 from brokerdemo.observe import sequence_diagram
 from brokerdemo.observe.sequence_diagram import Section
-from brokerdemo.observe.visible_text import visible_line
+from brokerdemo.observe.visible_text import displayed
 
 REQUESTS = "The last requests"
 
@@ -24,13 +24,13 @@ def explain(injector: Injector, test: str, failure: str, reports: Path) -> str:
     }
     requests = injector.recent.messages(injector.chroot)
     diagram = sequence_diagram.render(requests, width=110, unicode=False)
-    report = "\n".join(
+    report = displayed(
         line
         for title, body in (texts | {REQUESTS: diagram}).items()
         if body
-        for line in (f"{title}:", *(f"  {visible_line(line)}" for line in body))
+        for line in (f"{title}:", *(f"  {line}" for line in body))
     )
-    sections = [Section("The failure", failure), *(Section(title, "\n".join(body)) for title, body in texts.items())]
+    sections = [Section("The failure", failure), *(Section(title, displayed(body)) for title, body in texts.items())]
     sections += [Section(REQUESTS, messages=requests)] if requests else []
     try:
         folder = folder_for(test, reports, failure)
