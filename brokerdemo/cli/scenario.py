@@ -34,7 +34,7 @@ def add(app: typer.Typer) -> None:
             "brokerdemo scenario run ./my_scenario.py --json --junit junit.xml",
             "brokerdemo scenario run kill_master --self-test   # verify that it can fail",
             "brokerdemo scenario run kill_leader_under_load --bootstrap localhost:9092 \\",
-            "    --kill 'docker kill kafka-{broker}' \\",
+            "    --shared --kill 'docker kill kafka-{broker}' \\",
             "    --restart 'docker restart kafka-{broker}'",
         )
     )(run)
@@ -190,6 +190,15 @@ def run(
             help="With --bootstrap: client.properties file with TLS and SASL settings.",
         ),
     ] = "",
+    shared: Annotated[
+        bool, typer.Option("--shared", help="With --bootstrap: refuse a stop that would block other people's topics.")
+    ] = False,
+    dry_run: Annotated[
+        bool,
+        typer.Option(
+            "--dry-run", help="With --bootstrap: change nothing, and show which topics each broker's stop would block."
+        ),
+    ] = False,
     as_json: opt.Json = False,
 ) -> None:
     """Run scenarios and check their thresholds.
@@ -202,6 +211,8 @@ def run(
 
     if on and bootstrap:
         raise opt.usage("--on and --bootstrap name two different clusters", "leave out one of the two options")
+    if (shared or dry_run) and not bootstrap:
+        raise opt.usage(f"{'--shared' if shared else '--dry-run'} requires --bootstrap", "--bootstrap HOST:PORT")
     wanted = runner.RunOptions(
         repeat=opt.whole_if_given(repeat, "--repeat"),
         seed=opt.whole_if_given(seed, "--seed"),
@@ -211,7 +222,14 @@ def run(
         junit=Path(junit) if junit else None,
         cluster=state_dir.select(on).name if on else None,
         external=_external(
-            bootstrap, kill=kill, stop=stop, restart=restart, pause=pause, resume=resume, client_config=client_config
+            bootstrap,
+            shared,
+            kill=kill,
+            stop=stop,
+            restart=restart,
+            pause=pause,
+            resume=resume,
+            client_config=client_config,
         ),
         self_test=self_test,
     )
@@ -222,6 +240,8 @@ def run(
         option = "--kafka-version" if kafka_version else "--like-kafka"
         what = f"{option} cannot change the running cluster of {'--on' if on else '--bootstrap'}"
         raise opt.usage(what, "leave out one of the two options")
+    if dry_run and wanted.external is not None:
+        raise typer.Exit(max([_dry_run(one, wanted.external, as_json) for one in found], default=0))
     codes = []
     results: list[Result] = []
     if junit:
@@ -283,14 +303,29 @@ def _write_junit(path: Path, results: "list[Result]") -> None:
         raise ClusterError(Code.ENVIRONMENT, f"--junit: {path} cannot be written", str(error.strerror)) from None
 
 
-def _external(bootstrap: str, **given: str) -> "ExternalOptions | None":
+def _external(bootstrap: str, shared: bool, **given: str) -> "ExternalOptions | None":
     from brokerdemo.external.commands import ExternalOptions
 
     if not bootstrap:
         if names := [name.replace("_", "-") for name, value in given.items() if value]:
             raise opt.usage(f"--{names[0]} requires --bootstrap", "--bootstrap HOST:PORT")
         return None
-    return ExternalOptions(bootstrap=bootstrap, **given)
+    return ExternalOptions(bootstrap=bootstrap, shared=shared, **given)
+
+
+def _dry_run(one: "Scenario", external: "ExternalOptions", as_json: bool) -> int:
+    """Print what a scenario would find on an external cluster. Return the exit code."""
+    from brokerdemo.external import dry_run
+    from brokerdemo.scenario import external_run
+
+    result = external_run.foresee(one, external)
+    if as_json:
+        screen.emit({"name": one.name, **result}, schema=dry_run.SCHEMA)
+    else:
+        screen.out(f"{screen.look().paint(one.name, 'strong')}   on {external.bootstrap}")
+        for line in "\n".join(dry_run.lines(result)).splitlines():
+            screen.out(line)
+    return Code.SCENARIO_BROKEN if dry_run.refusal_of(result) else Code.OK
 
 
 def _run_one(one: "Scenario", wanted: "RunOptions", as_json: bool, results: "list[Result]") -> int:

@@ -1,16 +1,23 @@
 """A supervisor for an external Kafka cluster, which this project did not start: Apache Kafka, Redpanda or another.
 
 commands.py          the user's shell commands that kill and restart a broker, and the login settings
+redaction.py         hides the secrets in those commands
 requirements.py      finds out whether a scenario or a test can run on such a cluster
 notices.py           tells the user what the run is doing, and keeps its warnings
 metadata.py          converts Metadata responses to events
+quorum.py            interprets DescribeQuorum responses
 observer.py          polls the brokers for their metadata and their controller
-guards.py            the checks before a broker is stopped
-witness.py           keeps a connection to each broker while a command runs
-effects.py           decides whether that command has hit the right brokers
-brokers.py           kills, pauses, stops and restarts brokers, and brings them back after the run
+witness.py           keeps a connection to each broker, to see which ones respond
+inspector.py         takes a fresh reading of the whole cluster
+guards.py            decides from such a reading whether a broker may be stopped
+reconciler.py        keeps one state for each broker, and decides which command to run next
+brokers.py           runs those commands, and lets requests wait for their effects
+stop_log.py          measures each stop, and the outages of all visible topics
 resources.py         the run's topics and settings, which are removed after the run
 load.py              runs the prober
-external_cluster.py  the handlers of the control socket, the checks before a run and the cleanup after it
+cleanup.py           restores the cluster, and reads its state back
+drill_report.py      the record of a run
+dry_run.py           what a run would find
+external_cluster.py  the handlers of the control socket, and the checks before a run
 supervisor.py        the supervisor's process
 """

@@ -1,33 +1,37 @@
 """Kills, pauses, stops, resumes and restarts the brokers of an external cluster with the user's shell commands.
 
-No command is trusted. Each stop passes the guards, and a witness observes which brokers it has hit. After a command
-with a wrong effect, the run may only restore brokers. Times count from just before a command is run, so they include
-the command's start-up.
+This is the shell around `Reconciler`. A request only states what it wants, and waits. The commands and the sightings
+belong to background tasks, so an interrupted request loses nothing. Times count from just before a command is run.
 """
 
 import time
-from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Container, Iterable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable
+from contextlib import suppress
+from datetime import datetime
 from functools import partial
+from math import inf
 
 import trio
 
+from brokerdemo.client.admin import AdminClient
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.replies import RestartedBroker
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external import notices
+from brokerdemo.external import guards, notices
 from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
-from brokerdemo.external.effects import DEFAULT_SESSION_S, PAUSED_AFTER_S, Effect, WrongEffect
-from brokerdemo.external.guards import Guards
+from brokerdemo.external.inspector import Inspector
 from brokerdemo.external.metadata import SOURCE
 from brokerdemo.external.observer import Observer
-from brokerdemo.external.witness import Witness, witnessing
+from brokerdemo.external.reconciler import PAUSED_AFTER_S, SLOW_START_S, Broker, Command, Phase, Reconciler
+from brokerdemo.external.stop_log import Stop, StopLog
+from brokerdemo.external.witness import Witness
+from brokerdemo.observe.broker_stops import StopAction
 from brokerdemo.observe.event_types import FaultInjected, ProcessExited
+from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.model.cluster_model import roles_of
 from brokerdemo.observe.model.fault import Fault, healed_event
 
-SLOW_START_S = 30
+POLL_S = 0.025
 _FAULTS = {"kill": ("kill", "KILL"), "stop": ("kill", "TERM"), "pause": ("pause", "STOP")}
 """The kind and the signal of the fault that each command stands for."""
 
@@ -39,89 +43,190 @@ class BrokerControl:
         self,
         options: ExternalOptions,
         observer: Observer,
-        guards: Guards,
+        admin: AdminClient,
         log: EventLog,
         nursery: trio.Nursery,
         warnings: notices.Warnings,
     ) -> None:
         self.session_timeout_ms = 0
-        """How long the cluster's controller waits for a broker's heartbeat."""
-        self.paused: dict[int, FaultInjected | None] = {}
-        """The `fault_injected` event of each paused broker, or None if a command has paused it by mistake."""
-        self._stopped: set[int] = set()
-        """The brokers that a command has stopped or is about to stop, and that the run has not brought back yet."""
-        self._starting: set[int] = set()
-        """Those of `_stopped` that a restart command is bringing back, so that it must not run again."""
+        """How long the cluster's controller waits for a broker's heartbeat, or 0 if that is unknown."""
+        self._core = Reconciler(options.command, is_shared=options.shared)
+        self._witness = Witness(options.login, observer, nursery)
+        self.states = self._core.brokers
+        self.inspector = Inspector(observer, self._witness, admin, self._core)
+        self.stops = StopLog()
+        self._pauses: dict[int, FaultInjected] = {}
+        self._absent: set[int] = set()
+        """The brokers whose return the model has not been told yet."""
+        self._restarting: set[int] = set()
+        """The brokers whose exit the model has not been told yet, because no fault has announced it."""
         self._returned: set[int] = set()
-        self._timed_out: dict[int, ClusterError] = {}
-        self._wrong_effects: dict[str, WrongEffect] = {}
-        """What has gone wrong with each of the user's commands, by its name."""
-        self._expected: list[set[int]] = []
-        """For each present witness, the brokers that were stopped on purpose since it began."""
         self._admitting = trio.Lock()
-        self._commands: dict[int, trio.Lock] = defaultdict(trio.Lock)
-        """Held while a command for a broker runs, and until its effect is known."""
+        self._stepped = trio.Event()
         self._options = options
         self._observer = observer
         self._metadata = observer.metadata
-        self._guards = guards
         self._log = log
         self._nursery = nursery
         self._warnings = warnings
 
-    def unrestored(self) -> list[int]:
-        """Return the brokers that are not known to be running."""
-        return sorted((self._metadata.addresses.keys() - self._running()) | self._starting)
+    @property
+    def paused(self) -> set[int]:
+        return {broker.id for broker in self.states.values() if broker.is_paused}
 
-    def _running(self) -> set[int]:
-        return self._metadata.live - self._metadata.away
+    @property
+    def running(self) -> set[int]:
+        return self._metadata.live - self._metadata.away - self._absent
 
-    def forget_returned(self) -> None:
-        """Count the killed brokers that have returned by themselves as restored, so that `restart` restarts them."""
-        self._stopped &= set(self.unrestored())
+    # --- the loop
+
+    async def run(self, task_status: trio.TaskStatus[None]) -> None:
+        """Feed the reconciler with sightings, and run its commands, until cancelled."""
+        self._core.session_s = self.session_timeout_ms / 1000 or self._core.session_s
+        self._witness.on_refusal = self._step
+        self._observer.on_all_topics = partial(self.stops.note_partitions, brokers=self.states)
+        self._step()
+        task_status.started()
+        while True:
+            await trio.sleep(POLL_S)
+            self._step()
+
+    def _step(self) -> None:
+        known = len(self._core.surprises)
+        for command in self._core.step(trio.current_time(), self._witness.sightings()):
+            self._nursery.start_soon(self._run_repair, command)
+        for surprise in self._core.surprises[known:]:
+            notices.say(f"error: {surprise.what}")  # the report follows only after the cleanup
+        for broker in self.states.values():
+            self._tell_model(broker)
+            if self.stops.note_broker(broker):
+                self._observer.ask_for_all_topics()
+        self._stepped.set()
+        self._stepped = trio.Event()
+
+    async def _run_command(self, command: Command) -> None:
+        background = None
+        try:
+            background = await self._options.run(command.name, command.broker)
+        except ClusterError as error:
+            command.error = error
+            notices.say(f"error: {error.what}")  # it may still have an effect, for which the request waits
+        command.exited_s = trio.current_time()
+        if background is None:
+            command.finished_s = command.exited_s
+        else:
+            self._nursery.start_soon(_await_background, command, background)
+
+    async def _run_repair(self, command: Command) -> None:
+        broker, text = self.states[command.broker], self._options.command(command.name, command.broker)
+        await self._run_command(command)
+        if command.error is not None:
+            self._warnings.add(f"broker {broker.id} was not restored by this command, which has failed: {text}")
+            return
+        await trio.sleep(SLOW_START_S - POLL_S)  # before a repetition, which this explains
+        if not command.has_worked and broker.patience_s is not None and broker.repairs[:1] == [command]:
+            self._warnings.add(f"broker {broker.id} did not respond within {SLOW_START_S} s of this command: {text}")
+            if not broker.may_have_lingered:
+                waits = f"the run waits for {broker.patience_s:g} s more"
+                notices.say(f"if that command does not start it, start it yourself; {waits}")
+
+    def _tell_model(self, broker: Broker) -> None:
+        """Emit the events for a broker that has exited or returned, and avoid it in between."""
+        if broker.id in self._restarting and broker.down_s is not None:
+            self._restarting.remove(broker.id)
+            exited = ProcessExited(event="process_exited", process=f"broker {broker.id}", pid=0, certainty="proven")
+            self._log.emit({**exited, "broker": broker.id, "code": None, "expected": True})
+        if not broker.is_up and broker.id not in self._absent:
+            self._absent.add(broker.id)
+            self._observer.avoid([broker.id])
+        elif broker.is_up and broker.id in self._absent:
+            self._absent.remove(broker.id)
+            self._note_running(broker.id)
+
+    def _note_running(self, broker: int) -> None:
+        """End the fault of a broker that runs again."""
+        self._returned.add(broker)
+        was_away = broker in self._metadata.away
+        self._metadata.away.discard(broker)
+        if (pause := self._pauses.pop(broker, None)) is not None:
+            self._log.emit(healed_event(pause))
+            self._nursery.start_soon(self._report_if_unnoticed, pause["fault"])
+        elif was_away and not self._log.model.state.broker(broker).is_running:
+            # The metadata has listed it all along. The model needs the next response to count as a registration.
+            for event in self._metadata.lose(broker):
+                self._log.emit(event, SOURCE)
+
+    async def _report_if_unnoticed(self, fault_id: str) -> None:
+        await trio.sleep(self.session_timeout_ms / 2000)  # the session may have expired just before the pause ended
+        fault = self._log.model.fault(fault_id)
+        if not fault.settled and fault.detected_by is None:
+            self._log.emit({"event": "fault_unnoticed", "fault": fault_id})
+
+    async def _until(self, is_done: Callable[[], bool], what: str, known_surprises: float = inf) -> None:
+        """Wait for a state that the reconciler reaches in time. Raise any surprise beyond the known ones."""
+        progress = notices.Progress()
+        while len(self._core.surprises) <= known_surprises:
+            if is_done():
+                return
+            progress.waiting_for(what)
+            await self._stepped.wait()
+        raise self._core.surprises[int(known_surprises)]
 
     # --- stopping
 
-    @asynccontextmanager
-    async def _witnessing(self) -> AsyncIterator[Callable[[str, Collection[int]], Effect]]:
-        """Observe all running brokers. Yield a function that returns the `Effect` of a command for some of them."""
-        session_s = self.session_timeout_ms / 1000 or DEFAULT_SESSION_S
-        expected: set[int] = set()
-        self._expected.append(expected)
-        try:
-            async with witnessing(self._options, self._metadata, self._nursery) as witness:
-                yield lambda name, targets: Effect(
-                    name, targets, self._options, witness, self._metadata, session_s, expected
-                )
-        finally:
-            self._expected = [other for other in self._expected if other is not expected]
+    async def check_each(self, brokers: Iterable[int]) -> None:
+        """Raise ClusterError if the guards refuse the stop of any one of these brokers."""
 
-    async def _admit(self, brokers: Collection[int], witness: Witness) -> None:
-        """Raise ClusterError if these running brokers must not be stopped now. Otherwise count them as stopped."""
+        def check(reading: guards.Reading) -> guards.Refusal | None:
+            refusals = (guards.check_stop(reading, {one}, is_shared=self._options.shared) for one in brokers)
+            return next(filter(None, refusals), None)
+
+        await self.inspector.read_until_safe(check)
+
+    async def _begin_stop(self, name: StopAction, action: StopAction, brokers: Collection[int]) -> list[Command]:
+        """Pass the guards with a fresh reading, and start a command for each broker. Raise ClusterError if refused."""
+
+        def check(reading: guards.Reading) -> guards.Refusal | None:
+            for surprise in self._core.surprises:
+                what = f"no further broker is stopped, because {surprise.what}"
+                raise ClusterError(surprise.code, what, surprise.why, surprise.do)
+            for gone in sorted(reading.stopped_by_run & set(brokers)):
+                raise ClusterError(Code.CONFLICT, f"broker {gone} is already killed or paused", "", f"restart {gone}")
+            return guards.check_stop(reading, set(brokers), is_shared=self._options.shared)
+
         async with self._admitting:
-            for wrong in self._wrong_effects.values():
-                what = f"no further broker is stopped, because {wrong.what}"
-                raise ClusterError(wrong.code, what, wrong.why, wrong.do)
-            # The metadata still lists a broker that somebody else has just stopped, but the witness cannot reach it.
-            running = witness.contacts.keys() & self._running()
-            await self._guards.check_stop(brokers, down=self._metadata.addresses.keys() - running)
-            self._starting -= set(brokers)
-            self._count_as_stopped(brokers)
+            reading = await self.inspector.read_until_safe(check)
+            for sentence, harm in guards.blocked_by(reading, set(brokers)).warnings(brokers):
+                self._warnings.add(sentence, harm)
+            self.stops.min_isr = reading.min_isr
+            now_s, at = trio.current_time(), datetime.now().astimezone().isoformat(timespec="seconds")
+            commands = [self._core.stop(name, broker, now_s) for broker in sorted(brokers)]
+            for command in commands:
+                self.stops.begin(Stop(command.broker, action, at, now_s))
+                self._restarting.discard(command.broker)
+                self._tell_model(self.states[command.broker])
+                self._nursery.start_soon(self._run_command, command)
+            return commands
 
-    def _count_as_stopped(self, brokers: Collection[int]) -> None:
-        for stopped in (self._stopped, *self._expected):
-            stopped.update(brokers)
-        self._observer.avoid(brokers)
+    async def _await_stop(self, commands: list[Command]) -> None:
+        """Wait until these commands have stopped their brokers, and all others have answered since."""
+        what = f"{processes_name([command.broker for command in commands])} to stop"
+        await self._until(lambda: all(one.settled_s < inf for one in commands), what, 0)
+        for command in commands:
+            if command.error is not None:
+                raise command.error
+        stopped_s = max(command.settled_s for command in commands)
 
-    async def inject(self, name: str, brokers: list[int], *, has_prober: bool) -> list[Fault]:
+        def have_answered() -> bool:
+            return all(broker.seen.answered_s >= stopped_s for broker in self.states.values() if broker.is_up)
+
+        await self._until(have_answered, "a response from the other brokers", 0)
+
+    async def inject(self, name: StopAction, brokers: list[int], *, has_prober: bool) -> list[Fault]:
         """Record a fault for each broker, and run the user's command `kill`, `stop` or `pause` for all at once."""
-        if gone := sorted(self._metadata.away & set(brokers)):
-            raise ClusterError(Code.CONFLICT, f"broker {gone[0]} is already killed or paused", "", f"restart {gone[0]}")
-        async with self._witnessing() as effect_of:
-            effect = effect_of(name, brokers)
-            await self._admit(brokers, effect.witness)
-            faults = self._record_faults(name, brokers, has_prober=has_prober)
-            await self._stop(effect)
+        commands = await self._begin_stop(name, name, brokers)
+        faults = self._record_faults(name, brokers, has_prober=has_prober)
+        await self._await_stop(commands)
         if name != "stop" and self.session_timeout_ms:
             notices.say(f"the cluster may take its session timeout of {self.session_timeout_ms / 1000:g} s to notice")
         return faults
@@ -144,194 +249,115 @@ class BrokerControl:
                 injected["injected_with"] = ids
             self._log.emit(injected)
             if kind == "pause":
-                self.paused[broker] = injected
+                self._pauses[broker] = injected
         return [model.fault(fault_id) for fault_id in ids]
-
-    async def _stop(self, effect: Effect) -> None:
-        """Run a command that stops its targets, and wait until that was observed. Raise ClusterError otherwise."""
-        # Shielded, and locked against the cleanup: after an interruption, nobody would know which brokers are down.
-        with trio.CancelScope(shield=True):
-            async with AsyncExitStack() as locks:
-                for broker in sorted(effect.targets):
-                    await locks.enter_async_context(self._commands[broker])
-                try:
-                    await for_all(effect.targets, partial(self._options.run, effect.name))
-                    await effect.confirm()
-                except ClusterError as error:
-                    if isinstance(error, WrongEffect):
-                        self._note_wrong_effect(effect, error)
-                    for broker in effect.missed():
-                        if await self._observer.responds(broker):  # so there is nothing to restore
-                            self._note_running(broker)
-                    await self._observer.refresh()
-                    raise
-                if effect.name == "restart":
-                    self._starting.update(effect.targets)
-
-    def _note_wrong_effect(self, effect: Effect, error: WrongEffect) -> None:
-        """Forbid further stops, and count the brokers that a command has hit by mistake as stopped."""
-        notices.say(f"error: {error.what}")  # the report follows only after the cleanup
-        self._wrong_effects.setdefault(effect.name, error)
-        self._count_as_stopped(error.strays)
-        for broker in error.strays:
-            if effect.name == "restart":
-                self._starting.add(broker)  # the same command starts it again
-            elif effect.name == "pause" and not effect.witness.contacts[broker].has_disconnected:
-                self.paused[broker] = None
-
-    async def await_commands(self) -> None:
-        """Wait until the commands of interrupted requests have ended, and their effects are known."""
-        for lock in list(self._commands.values()):
-            async with lock:
-                pass
 
     # --- bringing back
 
-    def _note_running(self, broker: int) -> None:
-        """End the fault of a broker that runs again."""
-        self._returned.add(broker)
-        self._timed_out.pop(broker, None)
-        self._stopped.discard(broker)
-        self._starting.discard(broker)
-        was_away = broker in self._metadata.away
-        self._metadata.away.discard(broker)
-        if (pause := self.paused.pop(broker, None)) is not None:
-            self._log.emit(healed_event(pause))
-            self._nursery.start_soon(self._report_if_unnoticed, pause["fault"])
-        elif was_away and not self._log.model.state.broker(broker).is_running:
-            # The metadata has listed it all along. The model needs the next response to count as a registration.
-            for event in self._metadata.lose(broker):
-                self._log.emit(event, SOURCE)
+    def forget_returned(self) -> None:
+        """Count the killed brokers that have returned by themselves as restored, so that `restart` restarts them."""
+        for broker in self.states.values():
+            if broker.phase is Phase.RETURNED:
+                self._want_back(broker.id)
 
-    async def _report_if_unnoticed(self, fault_id: str) -> None:
-        await trio.sleep(self.session_timeout_ms / 2000)  # the session may have expired just before the pause ended
-        fault = self._log.model.fault(fault_id)
-        if not fault.settled and fault.detected_by is None:
-            self._log.emit({"event": "fault_unnoticed", "fault": fault_id})
+    async def not_serving(self) -> set[int]:
+        """Ask the brokers now, and return those that do not serve."""
+        serving = await self._witness.serving(self.running)
+        return self.states.keys() - (serving & self.running)
 
-    async def _run_repair(self, name: str, broker: int) -> None:
-        if (wrong := self._wrong_effects.get(name)) is not None and wrong.strays:
-            raise ClusterError(wrong.code, f"the command is not run again, because {wrong.what}", wrong.why, wrong.do)
-        try:
-            await self._options.run(name, broker)
-        except ClusterError:
-            if command := self._options.command(name, broker):
-                self._warnings.add(f"broker {broker} was not restored by this command, which has failed: {command}")
-            raise
+    def _want_back(self, broker: int, within_ms: float = 0) -> None:
+        self._core.restore(broker, trio.current_time(), max(within_ms, PATIENCE_MS) / 1000)
+        self._step()
+
+    async def restore(self, broker: int, within_ms: float = 0, known_surprises: float = inf) -> None:
+        """Resume or start a broker if necessary, and wait until it serves. Raise ClusterError if it does not."""
+        state, began_s = self.states[broker], trio.current_time()
+
+        def is_decided() -> bool:
+            if self.states[broker] is not state:  # it has returned, and another request has stopped it since
+                return True
+            if state.failure is None and state.patience_s is None and not state.is_up:
+                self._want_back(broker, within_ms)  # it was hanging already, which has only now become clear
+            return state.seen.answered_s >= began_s if state.is_up else state.failure is not None
+
+        self._want_back(broker, within_ms)
+        what = f"the effect of the command for broker {broker}"
+        await self._until(lambda: state.phase is not Phase.STOPPING, what, known_surprises)
+        what = f"a response from broker {broker}"
+        await self._until(is_decided, what, known_surprises)
+        if state.failure is not None:
+            raise state.failure
+        await self._observer.refresh()
+        await self._while_up(state, lambda: broker in self._metadata.live, f"broker {broker} to be back", within_ms)
+
+    async def _while_up(self, broker: Broker, holds: Callable[[], bool], what: str, within_ms: float) -> None:
+        """Wait for a condition of a broker that has returned. Raise ClusterError if the broker stops again."""
+        await self._observer.until(lambda: holds() or not broker.is_up, what, within_ms)
+        if not broker.is_up:
+            raise ClusterError(
+                Code.UNHEALTHY, f"broker {broker.id} is down", f"it has stopped during the wait for {what}"
+            )
 
     async def resume_after(self, broker: int, seconds: float) -> None:
         """End a broker's present pause after the duration that the user asked for."""
-        pause = self.paused.get(broker)
+        pause = self._pauses.get(broker)
         await trio.sleep(max(0, seconds - PAUSED_AFTER_S))  # it has taken that long to observe the pause
-        if pause is not None and self.paused.get(broker) is pause:
+        if pause is not None and self._pauses.get(broker) is pause:
             with suppress(ClusterError):  # the cleanup retries, and reports a failure
-                await self.resume(broker)
+                await self.restore(broker)
 
-    async def resume(self, broker: int) -> None:
-        """Resume a paused broker, and wait until it responds and the metadata lists it."""
-        async with self._commands[broker]:
-            if broker not in self.paused:  # the pause has had no effect, or another request has ended it
-                return
-            await self._run_repair("resume", broker)
-            await self._observer.await_response(broker)
-            self._note_running(broker)
-        await self._observer.until(lambda: broker in self._metadata.live, f"broker {broker} to be back")
-
-    async def restart(self, brokers: list[int], within_ms: float = 0) -> list[RestartedBroker]:
+    async def restart(self, brokers: list[int], within_ms: float = 0, down_for_ms: float = 0) -> list[RestartedBroker]:
         """Restart the running ones of these brokers and start the others, all at once. Wait until they are in sync.
 
         If an earlier call was interrupted, continue its wait. A killed broker that has returned by itself, as under
         Kubernetes, is not stopped again.
         """
-        for broker in self.paused.keys() & brokers:  # a paused process would not act on the command's SIGTERM
-            await self.resume(broker)
-        async with self._witnessing() as effect_of:
-            running = self._running().intersection(brokers) - self._stopped
-            stop = effect_of("stop" if self._options.stop else "restart", running)
-            if running:
-                await self._admit(running, stop.witness)
-            began_s, began_ns = trio.current_time(), time.monotonic_ns()
-            restarted = {b: RestartedBroker(broker=b, registered_ms=None, in_sync_ms=None) for b in brokers}
-            for broker in running:
-                restarted[broker]["stopped_ns"] = began_ns
-            if running:
-                stop.witness.on_exit = lambda broker: self._report_exit(broker) if broker in running else None
-                await self._stop(stop)
+        await for_all(self.paused.intersection(brokers), self.restore)  # a paused process would not act on SIGTERM
+        running = [b for b in brokers if b in self.running and self.states[b].phase is not Phase.RETURNED]
+        name: StopAction = "stop" if self._options.stop else "restart"
+        commands = await self._begin_stop(name, "restart", running) if running else []
+        began_s, began_ns, known_surprises = trio.current_time(), time.monotonic_ns(), len(self._core.surprises)
+        restarted = {b: RestartedBroker(broker=b, registered_ms=None, in_sync_ms=None) for b in brokers}
+        for broker in running:
+            restarted[broker]["stopped_ns"] = began_ns
+            self._restarting.add(broker)
+        if commands:
+            await self._await_stop(commands)
+            await trio.sleep(down_for_ms / 1000)
 
-            async def bring_back(broker: int) -> None:
-                await self._start(effect_of("restart", [broker]), broker, within_ms)
-                restarted[broker]["registered_ms"] = round((trio.current_time() - began_s) * 1000, 1)
-                await self._await_in_sync(broker, within_ms)
-                restarted[broker]["in_sync_ms"] = round((trio.current_time() - began_s) * 1000, 1)
+        async def bring_back(broker: int) -> None:
+            def is_in_sync() -> bool:
+                return all(broker in p.isr for p in self._metadata.run_partitions().values() if broker in p.replicas)
 
-            await for_all(brokers, bring_back)
+            await self.restore(broker, within_ms, known_surprises)
+            restarted[broker]["registered_ms"] = round((trio.current_time() - began_s) * 1000, 1)
+            what = f"the replicas of broker {broker} to be in sync"
+            await self._while_up(self.states[broker], is_in_sync, what, within_ms)
+            restarted[broker]["in_sync_ms"] = round((trio.current_time() - began_s) * 1000, 1)
+
+        await for_all(brokers, bring_back)
         await self.await_replicas()  # so that the next fault endangers nobody's records
         return list(restarted.values())
-
-    def _report_exit(self, broker: int) -> None:
-        """Tell the model of an exit that no fault has announced, so that it sees the outage."""
-        exited = ProcessExited(event="process_exited", process=f"broker {broker}", pid=0, certainty="proven")
-        self._log.emit({**exited, "broker": broker, "code": None, "expected": True})
-
-    async def _start(self, effect: Effect, broker: int, within_ms: float) -> None:
-        """Run the restart command for a broker that is down, unless it has been run. Wait until the broker is back."""
-        async with self._commands[broker]:
-            if broker not in self._starting and not (
-                broker in self._metadata.listed and await self._observer.responds(broker)
-            ):
-                await self._run_repair("restart", broker)
-                self._starting.add(broker)
-        try:
-            # The metadata may still list the broker from before its restart, so wait until it responds itself.
-            with trio.move_on_after(SLOW_START_S) as slow:
-                await self._observer.await_response(broker, within_ms, effect.check_bystanders)
-            if slow.cancelled_caught:
-                command = self._options.command("restart", broker)
-                self._warnings.add(
-                    f"broker {broker} did not respond within {SLOW_START_S} s of this command: {command}"
-                )
-                await self._await_slow_start(effect, broker, within_ms)
-            effect.check_bystanders()
-        except ClusterError as error:
-            self._starting.discard(broker)
-            if isinstance(error, WrongEffect):
-                self._note_wrong_effect(effect, error)
-            raise
-        self._note_running(broker)
-        await self._observer.refresh()
-        await self._observer.until(lambda: broker in self._metadata.live, f"broker {broker} to be back", within_ms)
-
-    async def _await_slow_start(self, effect: Effect, broker: int, within_ms: float) -> None:
-        """Wait for a broker that its command may not have started. After a timeout, do not wait again."""
-        if (timed_out := self._timed_out.get(broker)) is not None:
-            raise timed_out
-        timeout_s = max(within_ms, PATIENCE_MS) / 1000
-        notices.say(f"if that command does not start it, start it yourself; the run waits for {timeout_s:g} s more")
-        try:
-            await self._observer.await_response(broker, within_ms, effect.check_bystanders)
-        except ClusterError as error:
-            if error.code == Code.TIMED_OUT:
-                self._timed_out[broker] = error
-            raise
-
-    async def _await_in_sync(self, broker: int, within_ms: float) -> None:
-        def is_in_sync() -> bool:
-            return all(broker in p.isr for p in self._metadata.run_partitions().values() if broker in p.replicas)
-
-        await self._observer.until(is_in_sync, f"the replicas of broker {broker} to be in sync", within_ms)
 
     async def await_replicas(self, ignored_topics: Container[str] = ()) -> None:
         """Read all topics, and wait until the brokers that the run has brought back are in sync with their leaders."""
 
         def have_caught_up() -> bool:
-            running = self._metadata.live - set(self.unrestored())
+            running = self.running
             returned, partitions = self._returned & running, self._metadata.state.partitions.items()
             led = (p for key, p in partitions if p.leader in running and key.topic not in ignored_topics)
             return all(returned.intersection(p.replicas).issubset(p.isr) for p in led)
 
-        if self._running():
+        if self.running:
             await self._observer.read_all_topics()
         await self._observer.until(have_caught_up, "the replicas of all topics to be in sync")
+
+
+async def _await_background(command: Command, background: trio.abc.ReceiveStream) -> None:
+    async with background:
+        async for _ in background:
+            pass
+    command.finished_s = trio.current_time()
 
 
 async def for_all(brokers: Iterable[int], action: Callable[[int], Awaitable[object]]) -> None:

@@ -9,6 +9,7 @@ import signal
 import tempfile
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cached_property
 from subprocess import DEVNULL
 
 import trio
@@ -17,7 +18,8 @@ from brokerdemo.client.client_config import ClientConfig
 from brokerdemo.client.security_settings import Login
 from brokerdemo.cluster.up_options import PORT_MAX
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external import notices
+from brokerdemo.external import notices, redaction
+from brokerdemo.external.reconciler import CommandTimedOut
 
 BROKER = "{broker}"
 COMMAND_WITHIN_S = 60
@@ -29,12 +31,13 @@ Apache Kafka takes 9 s or 18 s to notice a dead broker, and up to two minutes to
 COMMANDS = ("kill", "restart", "pause", "resume", "stop")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class ExternalOptions:
     """An external cluster: its bootstrap addresses, and shell commands in which `{broker}` stands for a broker id.
 
     `restart` must start a broker. Unless there is a `stop`, which asks for a controlled shutdown, it must also stop a
-    running one first. `client_config` is the path of a client.properties file for TLS and SASL.
+    running one first. `client_config` is the path of a client.properties file for TLS and SASL. `shared` refuses a
+    stop that would block other people's topics.
     """
 
     bootstrap: str
@@ -44,15 +47,16 @@ class ExternalOptions:
     resume: str = ""
     client_config: str = ""
     stop: str = ""
+    shared: bool = False
 
     def __post_init__(self) -> None:
-        _ = self.addresses, self.login
+        _ = self.addresses, self.login, self._secrets
         for name in COMMANDS:
             command = getattr(self, name)
             if command and BROKER not in command:
                 raise ClusterError(
-                    Code.USAGE, f"--{name} {command!r} has no {BROKER}", "it is replaced by the id of the broker",
-                    f"--{name} 'docker {name} kafka-{BROKER}'",
+                    Code.USAGE, f"--{name} {self.command(name)!r} has no {BROKER}",
+                    "it is replaced by the id of the broker", f"--{name} 'docker {name} kafka-{BROKER}'",
                 )  # fmt: skip
 
     @property
@@ -72,6 +76,10 @@ class ExternalOptions:
     def login(self) -> Login:
         return ClientConfig.read(self.client_config).login()
 
+    @cached_property
+    def _secrets(self) -> set[str]:
+        return redaction.secrets_of([getattr(self, name) for name in COMMANDS], os.environ, self.client_settings)
+
     def need(self, *names: str) -> None:
         """Raise ClusterError (SCENARIO_BROKEN) if the user has not supplied one of these commands."""
         if missing := [name for name in names if not getattr(self, name)]:
@@ -80,19 +88,37 @@ class ExternalOptions:
                 " ".join(f"--{name} 'COMMAND {BROKER}'" for name in missing),
             )  # fmt: skip
 
-    def command(self, name: str, broker: int) -> str:
-        """Return the user's command `name` for a broker, or "" if there is none."""
-        return str(getattr(self, name)).replace(BROKER, str(broker))
+    def command(self, name: str, broker: int | str = BROKER) -> str:
+        """Return the user's command `name` for a broker as it may be shown, or "" if there is none."""
+        return self._redact(getattr(self, name)).replace(BROKER, str(broker))
 
-    async def run(self, name: str, broker: int) -> None:
-        """Run the user's command `name` for a broker. Raise ClusterError if it is missing, fails or times out."""
+    def _redact(self, text: str) -> str:
+        return redaction.redact(text, self._secrets)
+
+    async def run(self, name: str, broker: int) -> trio.abc.ReceiveStream | None:
+        """Run the user's command `name` for a broker. Raise ClusterError if it is missing, fails or times out.
+
+        If the command has left processes in the background, return a stream that ends when they have all exited.
+        """
         self.need(name)
-        command = self.command(name, broker)
+        reader, writer = os.pipe()  # every process of the command inherits the writing end
+        with open(reader, "rb", buffering=0) as pipe:  # noqa: ASYNC230 - it is read without blocking
+            try:
+                await self._run(name, broker, writer)
+            except OSError as error:
+                raise ClusterError(Code.ENVIRONMENT, f"the {name} command could not be run", str(error)) from None
+            finally:
+                os.close(writer)
+            os.set_blocking(reader, False)
+            return None if pipe.read(1) == b"" else trio.lowlevel.FdStream(os.dup(reader))
+
+    async def _run(self, name: str, broker: int, inherited_fd: int) -> None:
+        command, shell = self.command(name, broker), ["/bin/sh", "-c", getattr(self, name).replace(BROKER, str(broker))]
         notices.say(f"running the {name} command for broker {broker}")
         # Use a file for stderr, because a broker that the command starts would keep a pipe open.
         with tempfile.TemporaryFile() as errors:
             process = await trio.lowlevel.open_process(
-                ["/bin/sh", "-c", command], stdin=DEVNULL, stdout=DEVNULL, stderr=errors, start_new_session=True
+                shell, stdin=DEVNULL, stdout=DEVNULL, stderr=errors, start_new_session=True, pass_fds=[inherited_fd]
             )
             # Shielded: after an interrupted command the broker's state would be unknown.
             with trio.CancelScope(shield=True, deadline=trio.current_time() + COMMAND_WITHIN_S):
@@ -102,13 +128,13 @@ class ExternalOptions:
                     os.killpg(process.pid, signal.SIGKILL)
                 with trio.CancelScope(shield=True):
                     await process.wait()
-                raise ClusterError(
+                raise CommandTimedOut(
                     Code.ENVIRONMENT, f"{command!r} has not ended after {COMMAND_WITHIN_S} s",
                     "the command must not run as long as the broker; it may return before its effect",
                     f"--{name} '... &'",
                 )  # fmt: skip
             errors.seek(0)
-            output = errors.read().decode(errors="replace").strip()
+            output = self._redact(errors.read().decode(errors="replace").strip())
         if process.returncode:
             raise ClusterError(Code.ENVIRONMENT, f"{command!r} ended with exit code {process.returncode}", output)
 

@@ -2,21 +2,18 @@
 
 Requests that only a brokerdemo cluster supports are rejected with an error that names the feature.
 
-The cluster must be healthy at the start. `leave` restores that state: it resumes and restarts brokers, deletes the
-topics that were created, restores settings, and re-elects the former leaders.
+The cluster must be healthy at the start, and `leave` restores that state.
 """
 
 import os
 import random
-import shlex
-from collections.abc import Awaitable, Callable
-from functools import partial
+from collections.abc import Iterable
+from datetime import datetime
 from typing import Any
 
 import trio
 
-from brokerdemo.client.admin import AdminClient
-from brokerdemo.client.connection import ConnectionEnded
+from brokerdemo.client.admin import CHANGED_TIMEOUT_MS, AdminClient
 from brokerdemo.cluster import event_log, targets
 from brokerdemo.cluster.control_socket.server import Handler, Request
 from brokerdemo.cluster.control_socket.verbs import VERBS
@@ -35,23 +32,26 @@ from brokerdemo.cluster.replies import (
 from brokerdemo.cluster.up_options import LOAD_PER_S_MAX
 from brokerdemo.cluster.waiting import Timeout, retry
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external import notices
+from brokerdemo.external import guards, notices
 from brokerdemo.external.brokers import BrokerControl, for_all
-from brokerdemo.external.commands import ExternalOptions, only_here
-from brokerdemo.external.guards import Guards
+from brokerdemo.external.cleanup import Cleanup
+from brokerdemo.external.commands import COMMANDS, ExternalOptions, only_here
+from brokerdemo.external.drill_report import DrillReport, Setup
 from brokerdemo.external.load import Load
 from brokerdemo.external.observer import Observer, StickyConnections
 from brokerdemo.external.requirements import ONLY_HERE
 from brokerdemo.external.resources import RunResources
 from brokerdemo.internal_topics import INTERNAL_TOPICS, PROBER_TOPIC
+from brokerdemo.kafka.api.topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.observe.broker_stops import StopAction
 from brokerdemo.observe.event_types import Event, RecordsChecked
 from brokerdemo.observe.events import JSON, partition_name, some
 from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import BrokerState
+from brokerdemo.observe.model.state import MIN_ISR
 from brokerdemo.prober.producer import CHECK_WITHIN_MS
-from brokerdemo.topic_partition import TopicPartition
 
 
 class ExternalCluster:
@@ -66,16 +66,23 @@ class ExternalCluster:
         self._metadata = self._observer.metadata
         self._admin = AdminClient(StickyConnections(options, self._metadata, nursery))
         self._warnings = notices.Warnings()
-        self._guards = Guards(self._observer, self._admin, self._warnings)
-        self._brokers = BrokerControl(options, self._observer, self._guards, log, nursery, self._warnings)
+        self._brokers = BrokerControl(options, self._observer, self._admin, log, nursery, self._warnings)
         self._resources = RunResources(self._admin, self._observer, log)
         self._load = Load(log, options.login, nursery)
         self._checks = PartitionChecks(log, self._observer, self._load)
         self._options = options
         self._rng = rng
         self._nursery = nursery
-        self._leaders: dict[TopicPartition, int] = {}
-        """The leader of each partition at the start of the run."""
+        self._cleanup = Cleanup(options, self._observer, self._admin, self._brokers, self._resources)
+        self.setup = Setup(
+            cluster_id=None,
+            bootstrap=options.bootstrap,
+            began=datetime.now().astimezone().isoformat(timespec="seconds"),
+            commands={name: options.command(name) for name in COMMANDS if options.command(name)},
+            shared=options.shared,
+            unseen=[],
+        )
+        self._limits: list[str] = []
         self._leaving = trio.Lock()
         self._problems: list[str] | None = None
         log.listeners += [self._load.listen, self._announce_recoveries, self._checks.listen]
@@ -84,28 +91,64 @@ class ExternalCluster:
 
     async def arrive(self, brokers: int, away: int, controller: bool = False, owns_new_topics: bool = False) -> None:
         """Start to observe the cluster. Raise ClusterError if it is unhealthy, or does not meet the run's `Needs`."""
-        await self._observer.begin(self._options.bootstrap)
-        state = self._metadata.state
-        if len(self._metadata.live) < brokers:
-            listed = f"its metadata lists {processes_name(sorted(self._metadata.live))}"
-            raise _unfit(f"this needs {brokers} brokers, and the cluster has {len(self._metadata.live)}", listed)
-        if short := [partition_name(*key) for key, p in state.partitions.items() if set(p.replicas) - set(p.isr)]:
-            raise _unfit(f"the cluster is not healthy: {some(short, 3)} are under-replicated")
-        self._guards.check_quorum(away)
-        self._guards.earlier_topics = set(self._metadata.topic_ids)
-        self._leaders = {key: p.leader for key, p in state.partitions.items()}
-        settings = await self._resources.in_force(f"broker:{min(self._metadata.live)}")
-        if controller:
-            self._check_controller_is_broker()
-        timeout = "broker.session.timeout.ms" if self._observer.voters else "zookeeper.session.timeout.ms"
-        self._brokers.session_timeout_ms = int(settings.get(timeout) or settings.get("session.timeout.ms") or 0)
-        self._resources.broker_settings = settings
+        reading = await self.inspect()
+        self.check_fit(brokers, away, controller)
+        for sentence in self._limits:
+            self._warnings.add(sentence)
+        self._cleanup.leaders = {key: partition.leader for key, partition in reading.partitions.items()}
         self._metadata.follows_new_topics = owns_new_topics
+        await self._nursery.start(self._brokers.run)
         self._nursery.start_soon(self._observer.run)
         self._nursery.start_soon(self._checks.run)
 
+    async def inspect(self) -> guards.Reading:
+        """Read the cluster for the first time, and complete `setup`. Raise ClusterError if it cannot be read."""
+        await self._observer.begin(self._options.bootstrap)
+        inspector, unseen = self._brokers.inspector, self.setup["unseen"]
+        inspector.earlier_topics = set(self._metadata.topic_ids)
+        self.setup["cluster_id"] = self._metadata.cluster_id
+        try:
+            reading = await inspector.read()
+            self._limits = await inspector.limits()
+            settings = await self._resources.read_broker_settings(min(reading.serving or reading.brokers))
+        except KafkaError as error:
+            raise _unfit("the cluster cannot be inspected", str(error)) from None
+        unseen += self._limits
+        if topics := sorted(inspector.earlier_topics - reading.min_isr.keys()):
+            unseen.append(f"{MIN_ISR} is unknown for {some(topics)} (the client lacks DescribeConfigs on them)")
+        if not settings:
+            unseen.append("the session timeout is unknown (the client lacks DescribeConfigs on the cluster)")
+        timeout = "broker.session.timeout.ms" if self._observer.is_kraft else "zookeeper.session.timeout.ms"
+        self._brokers.session_timeout_ms = int(settings.get(timeout) or settings.get("session.timeout.ms") or 0)
+        return reading
+
+    def check_fit(self, brokers: int, away: int, controller: bool) -> None:
+        """Raise ClusterError if the cluster is unhealthy, or does not meet the run's `Needs`."""
+        live, partitions = self._metadata.live, self._metadata.state.partitions
+        if len(live) < brokers:
+            listed = f"its metadata lists {processes_name(sorted(live))}"
+            raise _unfit(f"this needs {brokers} brokers, and the cluster has {len(live)}", listed)
+        if short := [partition_name(*key) for key, p in partitions.items() if set(p.replicas) - set(p.isr)]:
+            raise _unfit(f"the cluster is not healthy: {some(short, 3)} are under-replicated")
+        guards.check_planned_stops(self._observer.voters, live, away, is_hidden=self._observer.is_quorum_hidden)
+        if controller:
+            self._check_controller_is_broker()
+
+    async def check_creatable(self, topics: Iterable[str]) -> None:
+        """Raise ClusterError if the client may not create one of these topics. Create none."""
+        wanted = [
+            CreatableTopic(name=name, num_partitions=1, replication_factor=1, assignments=[], configs=[])
+            for name in topics
+        ]
+        request = CreateTopicsRequest(topics=wanted, timeout_ms=CHANGED_TIMEOUT_MS, validate_only=True)
+        results = (await self._admin.ask(CREATE_TOPICS, request, lambda _: ())).topics if wanted else []
+        if denied := sorted(one.name for one in results if one.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED):
+            raise _unfit(f"the run's topics cannot be created: {some(denied)}", "the client lacks Create on them")
+
     def _check_controller_is_broker(self) -> None:
         controller = self._metadata.state.controller
+        if controller is None and self._observer.is_quorum_hidden:
+            raise _unfit("this stops the controller, which is unknown", "the client lacks Describe on the cluster")
         if controller is not None and controller.broker not in self._metadata.addresses:
             raise _not_a_broker(controller.broker)
 
@@ -113,71 +156,22 @@ class ExternalCluster:
         """Restore the cluster, once. For each step that has failed, return a message with the command to repeat it."""
         async with self._leaving:
             if self._problems is None:
-                self._problems = await self._restore()
+                self._load.stop()
+                self._problems = await self._cleanup.run()
             return self._problems
-
-    async def _restore(self) -> list[str]:
-        self._load.stop()
-        problems: list[str] = []
-        brokers, resources, journal = self._brokers, self._resources, self._resources.journal
-
-        async def attempt(what: str, work: Callable[[], Awaitable[object]], *repairs: str) -> None:
-            try:
-                await work()
-            except (ClusterError, KafkaError, ConnectionEnded) as error:
-                reason = "; ".join(line.strip() for line in str(error).splitlines())
-                problems.append("\n    try: ".join([f"{what}: {reason}", *filter(None, repairs)]))
-
-        async def bring_back(broker: int) -> None:
-            if broker in brokers.paused:
-                resume = self._options.command("resume", broker)
-                await attempt(f"broker {broker} is paused", partial(brokers.resume, broker), resume)
-            else:
-                restart = self._options.command("restart", broker)
-                await attempt(f"broker {broker} is not back", partial(brokers.restart, [broker]), restart)
-
-        await brokers.await_commands()
-        await for_all(brokers.unrestored(), bring_back)
-        await attempt("replicas are out of sync", brokers.await_replicas)
-        for scope, settings in list(journal.settings.items()):
-            repairs = [
-                self._command("config", *(("unset", scope, key) if value is None else ("set", scope, f"{key}={value}")))
-                for key, value in settings.items()
-            ]
-            await attempt(
-                f"{scope} has the run's settings", partial(journal.restore_settings, resources, scope), *repairs
-            )
-        repairs = [self._command("topics", "delete", topic) for topic in resources.created_topics()]
-        await attempt("the run's topics are not deleted", partial(journal.delete_topics, resources), *repairs)
-        await attempt("partitions have other leaders", self._restore_leaders, self._command("elect"))
-        return problems
-
-    def _command(self, *words: str) -> str:
-        """Return a brokerdemo command for this cluster."""
-        login = ["--client-config", self._options.client_config] if self._options.client_config else []
-        return shlex.join(["brokerdemo", *words, "--bootstrap", self._options.bootstrap, *login])
-
-    async def _restore_leaders(self) -> None:
-        """Elect the preferred leader in new partitions, and in partitions that it led before the run."""
-        partitions, down = self._metadata.state.partitions, self._brokers.unrestored()
-
-        def is_due(key: TopicPartition) -> bool:
-            preferred = partitions[key].replicas[0]
-            led_before = self._leaders.get(key, preferred) == preferred
-            can_lead = preferred in partitions[key].isr and preferred not in down
-            return led_before and can_lead and partitions[key].leader != preferred
-
-        if due := [key for key in partitions if is_due(key)]:
-            await self._admin.elect(due)
-            what = f"the leaders of {some((partition_name(*key) for key in due), 3)}"
-            await self._observer.refresh(all_topics=True)
-            await self._observer.until(lambda: not any(is_due(key) for key in due if key in partitions), what)
 
     async def down(self, request: Request) -> JSON:
         began = trio.current_time()
         with trio.CancelScope(shield=True):
             problems = await self.leave()
-        return {"problems": problems, "ms": (trio.current_time() - began) * 1000}
+        drill: DrillReport = {
+            **self.setup,
+            "stops": self._brokers.stops.rows(),
+            "run_topics": sorted(self._resources.measured),
+            "outage_resolution_ms": self._observer.all_topics_every_s * 1000,
+            "after": self._cleanup.final_state,
+        }
+        return {"problems": problems, "drill": drill, "ms": (trio.current_time() - began) * 1000}
 
     async def ping(self, request: Request) -> JSON:
         return {"pid": os.getpid(), "external": True}
@@ -188,7 +182,7 @@ class ExternalCluster:
         state, metadata = self._metadata.state, self._metadata
         rows: list[BrokerSummary] = []
         for broker, (host, port) in sorted(metadata.addresses.items()):
-            is_live = broker in metadata.live - metadata.away
+            is_live = broker in self._brokers.running
             how: BrokerState = "paused" if broker in self._brokers.paused else "live" if is_live else "dead"
             # A killed broker has no pid. The pids of other brokers are unknown, so report 0.
             rows.append({"id": broker, "state": how, "host": host, "port": port, "pid": None if how == "dead" else 0})
@@ -204,7 +198,7 @@ class ExternalCluster:
             "run_topics": sorted(metadata.followed & metadata.topic_ids.keys()),
             "unreplicated_topics": sorted(unreplicated - metadata.followed),
             "warnings": self._warnings.worst_first(),
-            "harm": self._warnings.worst_first(notices.Harm.REJECTS_WRITES),
+            "harm": self._warnings.worst_first(guards.Harm.REJECTS_WRITES),
         }
 
     # --- faults
@@ -223,7 +217,10 @@ class ExternalCluster:
             if separate := self._observer.voters.intersection(part.ids) - self._metadata.addresses.keys():
                 raise _not_a_broker(min(separate))
             named = INTERNAL_TOPICS if part.kind == "coordinator" else [part.topic]
-            await self._resources.follow(self._metadata.topic_ids.keys() & named)
+            existing = self._metadata.topic_ids.keys() & named
+            if self._options.shared:  # somebody else may have created one since the start
+                self._brokers.inspector.earlier_topics |= existing - self._metadata.followed
+            await self._resources.follow(existing)
 
     async def _find_live(self, request: Request) -> list[int]:
         """Resolve the targets of a fault. If the holder of a role has just died, wait for its successor."""
@@ -244,7 +241,7 @@ class ExternalCluster:
             brokers=tuple(sorted(self._metadata.addresses)),
             live=frozenset(self._metadata.live - self._metadata.away),
             dead=frozenset(self._metadata.away if successors else ()),
-            stopped=frozenset(self._metadata.away - self._brokers.paused.keys()),
+            stopped=frozenset(self._metadata.away - self._brokers.paused),
             controller=None if state.controller is None else state.controller.broker,
             leaders={key: p.leader for key, p in partitions.items()},
             followers={key: tuple(b for b in p.isr if b != p.leader) for key, p in partitions.items()},
@@ -256,7 +253,7 @@ class ExternalCluster:
 
     async def kill(self, request: Request) -> FaultsReply:
         signal = request.text("signal", "KILL")
-        if (command := {"KILL": "kill", "TERM": "stop"}.get(signal)) is None:
+        if (command := _COMMAND_OF_SIGNAL.get(signal)) is None:
             raise only_here(f"the signal {signal}")
         if damage := request.text("damage", ""):
             raise only_here(f"kill --{damage}")
@@ -267,7 +264,7 @@ class ExternalCluster:
         self._options.need("pause", "resume")
         return await self._inject("pause", request)
 
-    async def _inject(self, command: str, request: Request) -> FaultsReply:
+    async def _inject(self, command: StopAction, request: Request) -> FaultsReply:
         brokers = await self._find_live(request)
         faults = await self._brokers.inject(command, brokers, has_prober=self._load.is_running)
         if for_ms := request.whole("for_ms"):
@@ -284,7 +281,7 @@ class ExternalCluster:
 
     async def resume(self, request: Request) -> ResumeReply:
         brokers = [broker for broker in await self._find(request) if broker in self._brokers.paused]
-        await for_all(brokers, self._brokers.resume)
+        await for_all(brokers, self._brokers.restore)
         return {"resumed": list(brokers)}
 
     async def restart(self, request: Request) -> RestartReply:
@@ -295,13 +292,14 @@ class ExternalCluster:
         await self._resources.read_min_isr()
         brokers = await self._find(request)
         done: list[RestartedBroker | RestartedServer] = []
+        if request.flag("rolling") and self._brokers.running.issuperset(brokers):
+            await self._brokers.check_each(brokers)  # so that a foreseeable refusal does not come halfway
         for together in [[broker] for broker in brokers] if request.flag("rolling") else [brokers]:
             done += await self._brokers.restart(together, request.ms("within_ms"))
         return {"restarted": done}
 
     async def heal(self, request: Request) -> HealReply:
         """Heal nothing: an external cluster has no network or disk faults, and `resume` ends pauses."""
-        await self._brokers.await_commands()  # so that `status` shows the brokers that are really down
         self._brokers.forget_returned()
         return {"healed": []}
 
@@ -377,6 +375,7 @@ async def _handle(cluster: ExternalCluster, request: Request) -> Any:
         raise ClusterError(code, what, str(error)) from None
 
 
+_COMMAND_OF_SIGNAL: dict[str, StopAction] = {"KILL": "kill", "TERM": "stop"}
 _NEED_OF_VERB = {"cut": "network", "slow": "network", "disk": "disk", "on": "requests"}
 _SUPPORTED: dict[str, Handler[Any]] = {
     "ping": ExternalCluster.ping,

@@ -33,6 +33,7 @@ class StateFromMetadata:
 
     def __init__(self) -> None:
         self.state = ClusterState()
+        self.cluster_id: str | None = None
         self.addresses: dict[int, tuple[str, int]] = {}
         self.racks: dict[int, str] = {}
         self.listed: set[int] = set()
@@ -54,7 +55,7 @@ class StateFromMetadata:
 
     def apply(self, response: MetadataResponse, t_ns: int, *, has_all_topics: bool = True) -> list[Event]:
         """Update the state from a Metadata response, and return an event for each change."""
-        self.state.read_ns = t_ns
+        self.state.read_ns, self.cluster_id = t_ns, response.cluster_id
         events = [*self._apply_brokers(response), *self._apply_topics(response, has_all_topics)]
         return [stamped(event, t_ns, SOURCE) for event in events]
 

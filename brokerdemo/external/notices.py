@@ -2,20 +2,13 @@
 
 import sys
 from contextlib import suppress
-from enum import IntEnum
 
 import trio
 
+from brokerdemo.external.guards import Harm
+
 REPORT_AFTER_S = 1.0
 INTERRUPTED = "interrupted; restoring the cluster"
-
-
-class Harm(IntEnum):
-    """What a fault does to somebody else's topic. A higher value is worse."""
-
-    NONE = 0
-    REJECTS_WRITES = 1
-    OFFLINE = 2
 
 
 def say(text: str) -> None:

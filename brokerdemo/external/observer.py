@@ -1,8 +1,9 @@
 """Polls an external Kafka cluster for its metadata and its controller, and appends the changes to the event log."""
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from math import inf
 
 import trio
 
@@ -14,7 +15,11 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
 from brokerdemo.external.metadata import StateFromMetadata
 from brokerdemo.external.notices import Progress
+from brokerdemo.external.quorum import Quorum
 from brokerdemo.kafka.api.metadata import DESCRIBE_QUORUM, METADATA, METADATA_LOG, MetadataRequest, MetadataRequestTopic
+from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.observe.model.entities import Partition
+from brokerdemo.topic_partition import TopicPartition
 
 POLL_S = 0.02
 OTHER_PARTITIONS_PER_S = 500
@@ -23,8 +28,11 @@ FEW_PARTITIONS = 100
 """This many partitions of other topics are cheap enough for every poll."""
 ASK_QUORUM_S = 0.03
 """The mean time between two requests for the controller, to all brokers together."""
+ASK_HIDDEN_QUORUM_S = 5.0
+"""The same if the request is denied, which adds a line to the cluster's log each time."""
 ANSWER_WITHIN_S = 2.0
 FIRST_ANSWER_WITHIN_S = 15
+_NOT_ALLOWED = (ErrorCode.CLUSTER_AUTHORIZATION_FAILED, ErrorCode.UNSUPPORTED_VERSION, ErrorCode.POLICY_VIOLATION)
 
 
 class StickyConnections(Connections):
@@ -54,21 +62,29 @@ class StickyConnections(Connections):
 class Observer:
     """Polls an external cluster: the run's topics often, and all topics as often as their number allows.
 
-    `metadata` is the latest state. `voters` are the ids of the controllers, if the cluster runs in KRaft mode.
+    `metadata` is the latest state. `quorum` is the latest description of the controllers, if there has been one.
     """
 
     reread_pause_s = 0.0
 
     def __init__(self, options: ExternalOptions, log: EventLog, nursery: trio.Nursery) -> None:
         self.metadata = StateFromMetadata()
-        self.voters: frozenset[int] = frozenset()
+        self.quorum: Quorum | None = None
+        self.is_kraft = False
+        self.is_quorum_hidden = False
+        self.all_topics_every_s = 0.0
+        self.on_all_topics: Callable[[float, Mapping[TopicPartition, Partition]], None] = lambda asked_s, read: None
         self._connections = StickyConnections(options, self.metadata, nursery)
         self._to_controllers: Connections = self._connections
         self._log = log
         self._nursery = nursery
         self._polling = trio.Lock()
         self._request = trio.CancelScope()
-        self._all_topics_due = 0.0
+        self._all_topics_due = -inf
+
+    @property
+    def voters(self) -> frozenset[int]:
+        return frozenset() if self.quorum is None else self.quorum.voters
 
     async def begin(self, bootstrap: str) -> None:
         """Fetch the initial metadata and the controller. Raise ClusterError (NOT_FOUND) if no broker responds."""
@@ -115,8 +131,9 @@ class Observer:
         async with self._polling:
             metadata = self.metadata
             if all_topics:
-                self._all_topics_due = 0.0
-            is_full = self._all_topics_due <= time.monotonic()
+                self.ask_for_all_topics()
+            asked_s, listed = trio.current_time(), metadata.listed
+            is_full = self._all_topics_due <= asked_s
             topics = None if is_full else [MetadataRequestTopic(name=name) for name in sorted(metadata.followed)]
             request = MetadataRequest(topics=topics, allow_auto_topic_creation=False)
             within_s = ANSWER_WITHIN_S * (3 if is_full else 1)
@@ -127,9 +144,18 @@ class Observer:
                     self._log.append(event)
                 if is_full:
                     others = len(metadata.state.partitions) - len(metadata.run_partitions())
-                    self._all_topics_due = time.monotonic() + (others - FEW_PARTITIONS) / OTHER_PARTITIONS_PER_S
+                    self.all_topics_every_s = max(0, others - FEW_PARTITIONS) / OTHER_PARTITIONS_PER_S
+                    if self._all_topics_due <= asked_s:  # unless they were asked for again meanwhile
+                        self._all_topics_due = trio.current_time() + self.all_topics_every_s
+                    self.on_all_topics(asked_s, metadata.state.partitions)
+                elif metadata.listed != listed:
+                    self.ask_for_all_topics()
                 return True
             return False
+
+    def ask_for_all_topics(self) -> None:
+        """Have the next poll read all topics, because an outage may have begun or ended."""
+        self._all_topics_due = trio.current_time()
 
     async def read_or_last_known(self) -> tuple[ClusterState, bool]:
         """Return the state, and whether a broker has just confirmed it."""
@@ -149,18 +175,34 @@ class Observer:
         while True:
             if broker in self.metadata.live:  # or else its response may be outdated
                 await self._ask_quorum(broker)
-            await trio.sleep(ASK_QUORUM_S * len(self.metadata.addresses))
+            pause_s = ASK_HIDDEN_QUORUM_S if self.is_quorum_hidden else ASK_QUORUM_S
+            await trio.sleep(pause_s * len(self.metadata.addresses))
+
+    async def read_quorum(self) -> Quorum | None:
+        """Describe the quorum now. Return None if that is denied, or no broker gets a response from its leader."""
+        began_s = trio.current_time()
+        for broker in sorted(self.metadata.live - self.metadata.away):
+            with trio.move_on_after(ANSWER_WITHIN_S):
+                await self._ask_quorum(broker)
+            if self.quorum is not None and self.quorum.read_s >= began_s:
+                return self.quorum
+            if self.is_quorum_hidden:
+                break
+        return None
 
     async def _ask_quorum(self, broker: int) -> None:
         """Ask a broker for the current controller: with DescribeQuorum in KRaft mode, and otherwise with Metadata."""
         try:
             connection = await self._to_controllers.to_broker(broker)
             if DESCRIBE_QUORUM.key in connection.versions:
+                self.is_kraft, asked_s = True, trio.current_time()
                 answer = await connection.request(DESCRIBE_QUORUM, METADATA_LOG)
+                self.is_quorum_hidden = answer.error_code in _NOT_ALLOWED
                 if answer.error_code or answer.topics[0].partitions[0].error_code:
                     return
                 (quorum,) = answer.topics[0].partitions
-                self.voters = frozenset(voter.replica_id for voter in quorum.current_voters)
+                if self.quorum is None or self.quorum.read_s <= asked_s:
+                    self.quorum = Quorum.of(quorum, asked_s)
                 controller, epoch = quorum.leader_id, quorum.leader_epoch
             else:
                 controller = (await connection.request(METADATA, MetadataRequest(topics=[]))).controller_id
@@ -185,24 +227,6 @@ class Observer:
             return "" if await self.refresh(all_topics=True) else "the metadata of all topics"
 
         await self._wait(check, 0)
-
-    async def responds(self, broker: int) -> bool:
-        """Return True if this broker itself responds to a Metadata request."""
-        with trio.move_on_after(ANSWER_WITHIN_S), suppress(ConnectionEnded):
-            await (await self._connections.to_broker(broker)).request(METADATA, MetadataRequest(topics=[]))
-            return True
-        return False
-
-    async def await_response(
-        self, broker: int, within_ms: float = 0, check_others: Callable[[], None] = lambda: None
-    ) -> None:
-        """Wait as `until` does for a broker to respond. `check_others` may end the wait with an exception."""
-
-        async def check() -> str:
-            check_others()
-            return "" if await self.responds(broker) else f"a response from broker {broker}"
-
-        await self._wait(check, within_ms)
 
     async def _wait(self, check: Check, within_ms: float) -> None:
         timeout, progress = Timeout(max(within_ms, PATIENCE_MS)), Progress()

@@ -25,6 +25,8 @@ class RunResources:
         self.broker_settings: Mapping[str, str] = {}
         """All settings that a broker of this cluster has, with their values at the start."""
         self.journal = Journal()
+        self.measured: set[str] = set()
+        """The topics that have counted among the run's, including those that it has deleted since."""
         self.topic_ids, self.own_settings = admin.topic_ids, admin.own_settings
         self._admin = admin
         self._observer = observer
@@ -39,6 +41,7 @@ class RunResources:
         """Count these existing topics among the run's, so that faults are measured on them."""
         if new := set(topics) - self._metadata.followed:
             self._metadata.followed |= new
+            self.measured |= new
             await self._observer.refresh()
 
     async def read_min_isr(self) -> None:
@@ -52,6 +55,7 @@ class RunResources:
     async def ensure_topic(self, name: str, partitions: int, rf: int, config: Mapping[str, str]) -> bool:
         """Create a topic unless it exists, and wait until every partition has a leader. Return True if it is new."""
         self._metadata.followed.add(name)
+        self.measured.add(name)
         await self._observer.refresh()  # an earlier topic of this name may have just been deleted
         is_new = True
         with trio.CancelScope(shield=True):  # an interruption must not leave a topic that nobody remembers
@@ -90,6 +94,15 @@ class RunResources:
         """Return the effective settings of a scope, without secret ones."""
         return {one.name: one.value or "" for one in await self._admin.settings(scope) if not one.is_sensitive}
 
+    async def read_broker_settings(self, broker: int) -> Mapping[str, str]:
+        """Read and return `broker_settings`, which stay empty if the client may not describe them."""
+        try:
+            self.broker_settings = await self.in_force(f"broker:{broker}")
+        except KafkaError as error:
+            if error.code is not ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
+                raise
+        return self.broker_settings
+
     async def apply_settings(self, scope: str, settings: Settings) -> list[str]:
         """Note and change settings, except those that only brokerdemo has. Return the names of these.
 
@@ -97,6 +110,9 @@ class RunResources:
         """
         is_for_brokers = scope.partition(":")[0] in ("cluster", "broker")
         known = self.broker_settings if is_for_brokers else await self.in_force(scope)
+        if is_for_brokers and not known:
+            what = f"the settings of {scope} could not be restored after the run"
+            raise ClusterError(Code.SCENARIO_BROKEN, what, "the client lacks DescribeConfigs on the cluster")
         only_ours = [key for key in settings if key in SETTINGS and key not in known]
         if wanted := {key: value for key, value in settings.items() if key not in only_ours}:
             before = await self.own_settings(scope)
@@ -115,7 +131,7 @@ class RunResources:
 
         Kafka 4 forgets the eligible leader replicas when `min.insync.replicas` changes.
         """
-        if MIN_ISR in settings and self._observer.voters:
+        if MIN_ISR in settings and self._observer.is_kraft:
             await self._observer.read_all_topics()
             offline = {key.topic for key, one in self._metadata.state.partitions.items() if not one.isr}
             others = sorted(offline - set(self.created_topics()))

@@ -12,10 +12,10 @@ import random
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
-from typing import Any
+from typing import Any, cast
 
 import trio
 
@@ -28,8 +28,8 @@ from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import notices
 from brokerdemo.external.commands import ExternalOptions
+from brokerdemo.external.drill_report import DrillReport
 from brokerdemo.external.external_cluster import HANDLERS, ExternalCluster
-from brokerdemo.kafka.errors import KafkaError
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,8 +58,14 @@ class InterruptedUnrestored(KeyboardInterrupt):
 
 
 @contextmanager
-def supervised(options: ExternalOptions, needs: Needs, name: str, seed: int) -> Iterator[StateDir]:
-    """Run a supervisor for an external cluster during a `with` block.
+def supervised(
+    options: ExternalOptions,
+    needs: Needs,
+    name: str,
+    seed: int,
+    on_report: Callable[[DrillReport], object] = lambda report: None,
+) -> Iterator[StateDir]:
+    """Run a supervisor for an external cluster during a `with` block. Call `on_report` after the cleanup.
 
     Raises ClusterError on entry if the cluster is unfit for faults, and `NotRestored` on exit if the cleanup fails.
     That error replaces any exception of the block. After Ctrl-C it is `InterruptedUnrestored`.
@@ -87,7 +93,9 @@ def supervised(options: ExternalOptions, needs: Needs, name: str, seed: int) -> 
             if is_interrupted:
                 notices.say(notices.INTERRUPTED)
             try:
-                problems = ControlClient(place.socket_path).call(verbs.down())["problems"]
+                reply = ControlClient(place.socket_path).call(verbs.down())
+                problems = reply["problems"]
+                on_report(cast("DrillReport", reply.get("drill")))
             except KeyboardInterrupt:
                 raise InterruptedUnrestored(
                     "the cluster is not restored yet; that continues in the background"
@@ -124,9 +132,8 @@ async def _supervise(place: StateDir, request: dict[str, Any]) -> None:
             options, rng = ExternalOptions(**request["options"]), random.Random(request["seed"])
             cluster = ExternalCluster(options, rng, log, nursery)
             await cluster.arrive(**request["needs"])
-        except (ClusterError, KafkaError) as error:
-            unusable = ClusterError(Code.SCENARIO_BROKEN, "the cluster cannot be inspected", str(error))
-            _answer({"error": (error if isinstance(error, ClusterError) else unusable).to_json()})
+        except ClusterError as error:
+            _answer({"error": error.to_json()})
             nursery.cancel_scope.cancel()
             return
         listener = listen(place)

@@ -1,120 +1,82 @@
-"""Observes what one of the user's commands does to the brokers, which need not be what the command was meant to do.
+"""Keeps sending requests to every broker of an external cluster, to see which of them respond.
 
 Kafka's protocol reveals neither a broker's pid nor its epoch, and the metadata lists a dead broker until its session
-expires. So the witness connects to every broker before the command runs, and keeps sending requests. A connection
-ends when its broker's process exits, and falls silent when the process is paused or its machine is gone.
+expires. But a broker refuses connections when its process has exited, and falls silent when the process is paused or
+its machine is gone.
 """
 
-from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection
+from math import inf
 
 import trio
 
 from brokerdemo.client.connection import ConnectionEnded, Connections
-from brokerdemo.external.commands import ExternalOptions
-from brokerdemo.external.metadata import StateFromMetadata
+from brokerdemo.client.security_settings import Login
+from brokerdemo.external.observer import Observer
+from brokerdemo.external.reconciler import MARGIN_S, Sighting
 from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest
 
 POLL_S = 0.05
-CONNECT_WITHIN_S = 5.0
+ANSWER_WITHIN_S = 5.0
 _PING = MetadataRequest(topics=[])
 
 
-@dataclass(slots=True)
-class Contact:
-    """What the witness has seen of a broker that responded before the command."""
-
-    answered_s: float = field(default_factory=trio.current_time)
-    """When the latest request that it has answered was sent."""
-    has_disconnected: bool = False
-    """True if the connection from before the command has ended."""
-    was_unreachable: bool = False
-    """True if a new connection has failed after that. The disconnection alone could be a proxy's doing."""
-    was_unlisted: bool = False
-    """True if the cluster has dropped it from the metadata."""
-
-    @property
-    def has_left(self) -> bool:
-        return self.has_disconnected or self.was_unlisted
-
-
 class Witness:
-    """The contacts with the brokers during one command. `contacts` lacks the brokers that were down before it."""
+    """The sightings of all brokers that the metadata has listed."""
 
-    def __init__(self, connections: Connections, metadata: StateFromMetadata) -> None:
-        self.contacts: dict[int, Contact] = {}
-        self.on_exit: Callable[[int], None] = lambda broker: None
-        """Called when the connection to a broker ends."""
-        self._connections = connections
-        self._metadata = metadata
+    def __init__(self, login: Login, observer: Observer, nursery: trio.Nursery) -> None:
+        self.on_refusal: Callable[[], None] = lambda: None
+        self._connections = Connections([], "brokerdemo", nursery, login)
+        self._observer = observer
+        self._metadata = observer.metadata
+        self._nursery = nursery
+        self._answered_s: dict[int, float] = {}
+        self._refused_s: dict[int, float] = {}
 
-    def has_answered(self, brokers: Iterable[int], since_s: float) -> bool:
-        """Return True if each of these brokers has answered a request that was sent after `since_s`."""
-        return all(self.contacts[broker].answered_s >= since_s for broker in brokers)
+    def sightings(self) -> dict[int, Sighting]:
+        """Return the latest evidence of each broker, and begin to watch the new ones."""
+        for broker in self._metadata.addresses.keys() - self._answered_s.keys():
+            self._answered_s[broker] = self._refused_s[broker] = -inf
+            self._nursery.start_soon(self._watch, broker)
+        quorum = self._observer.quorum
+        fetches = quorum.fetched_s if quorum and quorum.read_s > trio.current_time() - MARGIN_S else {}
+        return {
+            broker: Sighting(
+                answered_s,
+                self._refused_s[broker],
+                broker in self._metadata.listed,
+                fetches.get(broker, -inf) if fetches else None,
+            )
+            for broker, answered_s in self._answered_s.items()
+        }
 
-    def silence_s(self, broker: int) -> float:
-        """Return for how long a broker has not answered."""
-        return trio.current_time() - self.contacts[broker].answered_s
-
-    async def _watch(self, broker: int, connected: trio.Event) -> None:
-        with trio.move_on_after(CONNECT_WITHIN_S), suppress(ConnectionEnded):
-            connection = await self._connections.to_broker(broker)
-            await connection.request(METADATA, _PING)
-            self.contacts[broker] = Contact()
-        connected.set()
-        if (contact := self.contacts.get(broker)) is None:
-            return
-        with suppress(ConnectionEnded):
-            while True:
-                await trio.sleep(POLL_S)
-                sent_s = trio.current_time()
-                await connection.request(METADATA, _PING, timeout_s=float("inf"))
-                contact.answered_s = sent_s
-        contact.has_disconnected = True
-        self.on_exit(broker)
+    async def serving(self, brokers: Collection[int]) -> set[int]:
+        """Return those of these brokers that are listed, and answer a request that is sent from now on."""
+        began_s = trio.current_time()
         while True:
-            sent_s = trio.current_time()
+            seen = self.sightings()
+            is_known = all(max(seen[broker].answered_s, seen[broker].refused_s) > began_s for broker in brokers)
+            if is_known or trio.current_time() > began_s + ANSWER_WITHIN_S:
+                return {broker for broker in brokers if seen[broker].serves(began_s)}
+            await trio.sleep(POLL_S / 2)
+
+    async def _watch(self, broker: int) -> None:
+        is_connected = False
+        while True:
+            self._connections.learn_address(broker, self._metadata.addresses[broker])
+            sent_s, connection = trio.current_time(), None
             try:
-                await (await self._connections.to_broker(broker)).request(METADATA, _PING)
-                contact.answered_s = sent_s
+                with trio.fail_after(ANSWER_WITHIN_S):
+                    connection = await self._connections.to_broker(broker)
+                    await connection.request(METADATA, _PING)
+                self._answered_s[broker], is_connected = sent_s, True
+            except trio.TooSlowError:
+                if connection is not None:  # after a reboot, TCP may take minutes to notice that it is dead
+                    await connection.close()
             except ConnectionEnded:
-                contact.was_unreachable = True
+                if is_connected and connection is not None:
+                    is_connected = False
+                    continue  # a proxy may have closed it, so try a new connection at once
+                self._refused_s[broker] = trio.current_time()
+                self.on_refusal()
             await trio.sleep(POLL_S)
-
-    async def _watch_metadata(self) -> None:
-        while True:
-            for broker in self.contacts.keys() - self._metadata.listed:
-                self.contacts[broker].was_unlisted = True
-            await trio.sleep(POLL_S)
-
-
-@asynccontextmanager
-async def witnessing(
-    options: ExternalOptions, metadata: StateFromMetadata, parent: trio.Nursery
-) -> AsyncIterator[Witness]:
-    """Connect to the brokers that are believed to run, and observe them during the block.
-
-    The witness runs in `parent`, so that it continues while a cancelled block finishes a shielded command.
-    """
-
-    async def open_nursery(task_status: trio.TaskStatus[trio.Nursery]) -> None:
-        async with trio.open_nursery() as nursery:
-            task_status.started(nursery)
-            await trio.sleep_forever()
-
-    nursery = await parent.start(open_nursery)
-    assert isinstance(nursery, trio.Nursery)
-    try:
-        connections = Connections([], "brokerdemo", nursery, options.login)
-        witness, connected = Witness(connections, metadata), []
-        for broker in metadata.live - metadata.away:
-            connections.learn_address(broker, metadata.addresses[broker])
-            connected.append(trio.Event())
-            nursery.start_soon(witness._watch, broker, connected[-1])
-        for event in connected:
-            await event.wait()
-        nursery.start_soon(witness._watch_metadata)
-        yield witness
-    finally:
-        nursery.cancel_scope.cancel()

@@ -218,15 +218,16 @@ class ExternalClusters(Clusters):
             pytest.skip(f"this test needs {describe(needed)}, which cannot be applied to an external cluster")
         if unapplied:
             self._warn(f"{describe(unapplied)} cannot be applied to an external cluster; tests use it as it is")
+        is_dedicated = shape.get("isolate", self._isolate) and not self._options.shared
         if self._brokers is None:
-            self._brokers = self._supervise(shape.get("seed", 42), is_dedicated=shape.get("isolate", self._isolate))
+            self._brokers = self._supervise(shape.get("seed", 42), is_dedicated=is_dedicated)
             self.undone = self._brokers._undone
         elif shape.get("seed") != self._brokers.shape.get("seed"):
             self._brokers.aio.random.seed(shape.get("seed", 42))
         here = len(self._brokers.view().brokers)
         if (wanted := shape.get("n", 1)) > here:
             pytest.skip(f"this test needs {wanted} brokers, and the cluster has {here}")
-        self._brokers.shape, self._brokers.isolate = shape, shape.get("isolate", self._isolate)
+        self._brokers.shape, self._brokers.isolate = shape, is_dedicated
         if self._brokers.isolate and not self._has_checked_others:
             self._has_checked_others = True
             self._warn_of_others(*self._brokers.others())
@@ -239,7 +240,7 @@ class ExternalClusters(Clusters):
             self._warn(
                 f"the external cluster has other {' and '.join(others)}\n"
                 "  topics and groups that any client creates during a test are deleted, and settings are reverted\n"
-                "  try: pytest -o brokers_isolate=false, or isolate=False in the marker, if the cluster is shared"
+                "  try: pytest --brokers-shared if others use it; -o brokers_isolate=false only limits the cleanup"
             )
 
     def for_session(self, **shape: Any) -> "Brokers":

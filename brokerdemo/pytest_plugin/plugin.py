@@ -78,6 +78,12 @@ def pytest_addoption(parser: "pytest.Parser") -> None:
         help="client.properties file with TLS and SASL settings for the external cluster",
     )
     group.addoption(
+        "--brokers-shared",
+        action="store_true",
+        help="Refuse a stop that would block other people's topics on the external cluster, and undo only the changes "
+        "of the marker and of the methods of `brokers`",
+    )
+    group.addoption(
         "--zookeeper",
         metavar="HOSTS",
         help="Use this ensemble for the `zookeeper` fixture instead of starting a server",
@@ -117,8 +123,8 @@ def external_options(config: "pytest.Config", prefix: str) -> "ExternalOptions |
     from brokerdemo.external.commands import ExternalOptions
 
     commands = {verb: config.getoption(f"--{prefix}-{verb}") for verb in _COMMANDS}
-    client_config = config.getoption("--brokers-client-config")
+    client_config, shared = config.getoption("--brokers-client-config"), config.getoption("--brokers-shared")
     try:
-        return ExternalOptions(bootstrap=bootstrap, client_config=client_config, **commands)
+        return ExternalOptions(bootstrap=bootstrap, client_config=client_config, shared=shared, **commands)
     except ClusterError as error:
         raise pytest.UsageError(str(error)) from None

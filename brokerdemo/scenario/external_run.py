@@ -7,15 +7,19 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, cast
 
+import trio
+
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.replies import ExternalStatus
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external import requirements
+from brokerdemo.external import dry_run, requirements
 from brokerdemo.external.commands import ExternalOptions, only_here
+from brokerdemo.external.drill_report import DrillReport
 from brokerdemo.external.supervisor import InterruptedUnrestored, Needs, NotRestored, supervised
+from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.report import Result, Run
 from brokerdemo.scenario.thresholds import Threshold
@@ -43,22 +47,42 @@ def last_result(external: ExternalOptions, name: str, directory: Path) -> Mappin
     return {}
 
 
+def _why_impossible(scenario: Scenario, options: ExternalOptions) -> ClusterError | None:
+    declared = [*scenario.needs, *(["replica_moves"] if requirements.awaits_replica_moves(scenario.story) else [])]
+    if error := requirements.why_impossible(scenario.story, options, declared):
+        return error
+    return only_here(f"the option {', '.join(scenario.up_fields)}") if scenario.up_fields else None
+
+
+def _needs_of(scenario: Scenario) -> Needs:
+    return Needs(
+        brokers=max([1 + scenario.away, *(topic.rf for topic in scenario.topics)]),
+        away=scenario.away,
+        controller=requirements.CONTROLLER in (*scenario.needs, *requirements.certain_needs(scenario.story)),
+    )
+
+
+def foresee(scenario: Scenario, options: ExternalOptions) -> dry_run.DryRun:
+    """Return what a run of this scenario would find, without calling its function or changing the cluster."""
+    topics = {topic.name for topic in scenario.topics} | ({PROBER_TOPIC} if scenario.load_per_s else set())
+    result = trio.run(dry_run.inspect, options, _needs_of(scenario), sorted(topics))
+    if error := _why_impossible(scenario, options):
+        result["refused"] = str(error)
+    return result
+
+
 @contextmanager
 def prepared(result: Result, run: Run, options: ExternalOptions) -> Iterator[Path]:
     """Supervise an external cluster for one run, create the scenario's topics, and yield the control socket."""
     scenario = result.scenario
-    declared = [*scenario.needs, *(["replica_moves"] if requirements.awaits_replica_moves(scenario.story) else [])]
-    if error := requirements.why_impossible(scenario.story, options, declared):
+
+    def keep(report: DrillReport) -> None:
+        run.drill = report
+
+    if error := _why_impossible(scenario, options):
         raise error
-    if scenario.up_fields:
-        raise only_here(f"the option {', '.join(scenario.up_fields)}")
-    needs = Needs(
-        brokers=max([1 + scenario.away, *(topic.rf for topic in scenario.topics)]),
-        away=scenario.away,
-        controller=requirements.CONTROLLER in (*declared, *requirements.certain_needs(scenario.story)),
-    )
     try:
-        with supervised(options, needs, f"external-{os.getpid()}-{run.number}", run.seed) as place:
+        with supervised(options, _needs_of(scenario), f"external-{os.getpid()}-{run.number}", run.seed, keep) as place:
             client = ControlClient(place.socket_path)
             _create_topics(scenario, client)
             status = _status(client)

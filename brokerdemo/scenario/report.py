@@ -11,11 +11,12 @@ import os
 import platform
 import re
 import statistics
+import sys
 import traceback
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from itertools import product
 from pathlib import Path
@@ -24,6 +25,8 @@ from xml.etree import ElementTree
 
 import brokerdemo
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.external import drill_report
+from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.metrics import BUILT_IN, MOMENTS, NOT_CHECKED, OF_AWAITED_FAULTS, Value
 from brokerdemo.observe.statements import answers
@@ -107,6 +110,8 @@ class Run:
     harm: list[str] = field(default_factory=list)
     """Those of the warnings that are about other people's topics on an external cluster, the worst first."""
     outages: list[hidden_outages.Outage] = field(default_factory=list)
+    drill: drill_report.DrillReport | None = None
+    """What the run has done to an external cluster."""
 
     def record(self, metric: str, value: float, fault: str) -> None:
         self.samples.setdefault(metric, []).append(Sample(value, self.number, fault))
@@ -129,6 +134,7 @@ class Run:
             "values": {metric: [s.value for s in samples] for metric, samples in self.samples.items()},
             "missing": {metric: [{"fault": m.fault, "why": m.why} for m in ms] for metric, ms in self.missing.items()},
             "faults": [dict(fault) for fault in self.faults],
+            **({} if self.drill is None else {"drill": self.drill}),
         }
 
 
@@ -245,6 +251,7 @@ class Result:
             )
             for t in thresholds
         ]
+        self.verdicts = [self._with_scope(verdict) for verdict in self.verdicts]
         troubles = [run.trouble for run in self.runs if run.trouble]
         broken = [trouble for trouble in troubles if trouble.kind == "could_not_run"]
         breached = [verdict for verdict in self.verdicts if not verdict.passed]
@@ -259,6 +266,17 @@ class Result:
             )
             self.trouble = Trouble("threshold", "thresholds", reasons)
         self.finished = True
+
+    def _with_scope(self, verdict: Verdict) -> Verdict:
+        """Say which topics a count of offline partitions covers. On an external cluster, others cause no events."""
+        if verdict.threshold.metric != "offline" or not self.drills():
+            return verdict
+        topics = sorted({topic for drill in self.drills() for topic in drill["run_topics"]})
+        scope = f"only the run's topics: {some(topics) or 'none'}"
+        return replace(verdict, note="; ".join(filter(None, [verdict.note, scope])))
+
+    def drills(self) -> list[drill_report.DrillReport]:
+        return [run.drill for run in self.runs if run.drill is not None]
 
     def as_json(self) -> dict[str, Any]:
         return {
@@ -405,7 +423,7 @@ def html(result: Result) -> str:
         list(runs.values()),
         status=result.status,
         message="\n".join(filter(None, messages)),
-        comparison="\n".join(result.changes()),
+        comparison="\n".join([*result.changes(), *_drill(result, most_topics=sys.maxsize)]),
         external="bootstrap" in result.environment,
         thresholds=[verdict.as_json() for verdict in result.verdicts] + result.skipped_json(),
     )
@@ -472,8 +490,16 @@ def lines(result: Result, paint: Paint) -> list[str]:
         *_answers(result, paint),
         *_troubles(result, paint),
         *_not_applied(result),
+        *_drill(result, most_topics=3),
         *_not_restored(result, paint),
     ]
+
+
+def _drill(result: Result, most_topics: int) -> list[str]:
+    """Report what the runs have done to an external cluster, and the state in which the last one has left it."""
+    if not (drills := result.drills()):
+        return []
+    return [*drill_report.stop_lines(drills, most_topics), *drill_report.final_lines(drills[-1]["after"])]
 
 
 def _thresholds(result: Result, paint: Paint) -> list[str]:

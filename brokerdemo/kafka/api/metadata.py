@@ -7,12 +7,12 @@ from brokerdemo.kafka.schema import NO_UUID, Int8, Int16, Int32, Int64, Uuid, me
 # operation that Kafka defines for the resource type.
 NOT_ASKED = -(1 << 31)
 
-_READ, _WRITE, _CREATE, _DELETE, _ALTER, _DESCRIBE, _CLUSTER_ACTION = (1 << bit for bit in range(3, 10))
+_READ, _WRITE, _CREATE, _DELETE, ALTER, _DESCRIBE, _CLUSTER_ACTION = (1 << bit for bit in range(3, 10))
 _DESCRIBE_CONFIGS, _ALTER_CONFIGS, _IDEMPOTENT_WRITE = (1 << bit for bit in range(10, 13))
 
 ON_GROUP = _READ | _DELETE | _DESCRIBE
-ON_TOPIC = _READ | _WRITE | _CREATE | _DELETE | _ALTER | _DESCRIBE | _DESCRIBE_CONFIGS | _ALTER_CONFIGS
-ON_CLUSTER = _CREATE | _ALTER | _DESCRIBE | _CLUSTER_ACTION | _DESCRIBE_CONFIGS | _ALTER_CONFIGS | _IDEMPOTENT_WRITE
+ON_TOPIC = _READ | _WRITE | _CREATE | _DELETE | ALTER | _DESCRIBE | _DESCRIBE_CONFIGS | _ALTER_CONFIGS
+ON_CLUSTER = _CREATE | ALTER | _DESCRIBE | _CLUSTER_ACTION | _DESCRIBE_CONFIGS | _ALTER_CONFIGS | _IDEMPOTENT_WRITE
 
 
 @message
@@ -246,6 +246,8 @@ class DescribeQuorumRequest:
 class ReplicaState:
     replica_id: Int32
     log_end_offset: Int64
+    last_fetch_timestamp: Int64 = since(1, -1)
+    last_caught_up_timestamp: Int64 = since(1, -1)
 
 
 @message
@@ -271,7 +273,7 @@ class DescribeQuorumResponse:
     topics: list[DescribedQuorumTopic]
 
 
-DESCRIBE_QUORUM = Api(55, DescribeQuorumRequest, DescribeQuorumResponse, versions=(0, 0), flexible_since=0)
+DESCRIBE_QUORUM = Api(55, DescribeQuorumRequest, DescribeQuorumResponse, versions=(0, 1), flexible_since=0)
 
 METADATA_LOG = DescribeQuorumRequest(
     topics=[QuorumTopic(topic_name="__cluster_metadata", partitions=[QuorumPartition(partition_index=0)])]

@@ -38,6 +38,11 @@ class Node:
     state: str = "running"
     starts: int = 0
     is_listed: bool = True
+    lost_s: float = 0
+    exits_s: float = 0
+    """Until when the old process exists after it has closed its port."""
+    boots_s: float = 0
+    starting: trio.CancelScope | None = None
 
 
 @dataclass
@@ -83,6 +88,14 @@ class FakeKafka:
         self.topics, self.topic_ids, self.settings, self.moves = {}, {}, {}, []
         self.hidden_topics = set()
         """The topics whose settings the client may not describe."""
+        self.denied = set()
+        """What else the client may not do: "quorum", "topics", "settings" or "elect"."""
+        self.dead_voters = {}
+        """When each separate controller has died."""
+        self.start_s, self.linger_s, self.boot_s = START_S, 0, 1
+        """How long a start takes, a process outlives its port, and a new process needs to reach the controllers."""
+        self.bounced = []
+        """The brokers that a command has stopped while they were starting."""
         self.most_down = 0
         """The largest number of brokers that were down at the same time."""
         self._nursery = nursery
@@ -119,6 +132,10 @@ class FakeKafka:
 
     def _lose(self, broker, state):
         node = self.nodes[broker]
+        if node.state == "dead":
+            return
+        if node.state == "running":
+            node.lost_s = trio.current_time()
         node.state, starts = state, node.starts
         self.most_down = max(self.most_down, len(self.down()))
         self._later(SESSION_S, lambda: node.state != "running" and node.starts == starts and self._fence(broker))
@@ -138,7 +155,14 @@ class FakeKafka:
                 if partition.leader < 0:
                     partition.leader, partition.epoch = broker, partition.epoch + 1
 
+    def _abort_start(self, broker):
+        if starting := self.nodes[broker].starting:
+            starting.cancel()
+            self.nodes[broker].starting = None
+            self.bounced.append(broker)
+
     async def kill(self, broker):
+        self._abort_start(broker)
         self._lose(broker, "dead")
 
     async def pause(self, broker):
@@ -149,23 +173,34 @@ class FakeKafka:
             self._unfence(broker)
 
     async def stop(self, broker):
-        if self.nodes[broker].state != "dead":
+        """Shut a broker down, and wait until its process has exited."""
+        node = self.nodes[broker]
+        self._abort_start(broker)
+        if node.state != "dead":
             self._fence(broker)
             await trio.sleep(0.5)
             self._lose(broker, "dead")
+            node.exits_s = trio.current_time() + 0.3 + self.linger_s
+        await trio.sleep_until(node.exits_s)
+
+    async def term(self, broker):
+        self._nursery.start_soon(self.stop, broker)
 
     async def start(self, broker):
+        """Start a broker unless it has a process, as `docker start` does."""
         node = self.nodes[broker]
 
-        async def register():
-            await trio.sleep(START_S)
-            while node.is_listed:  # noqa: ASYNC110 - the session of the old process must expire first
-                await trio.sleep(0.2)
-            node.starts += 1
-            self._unfence(broker)
+        async def register(starting):
+            with starting:
+                await trio.sleep(self.start_s)
+                while node.is_listed:  # noqa: ASYNC110 - the session of the old process must expire first
+                    await trio.sleep(0.2)
+                node.starts, node.starting = node.starts + 1, None
+                self._unfence(broker)
 
-        if node.state == "dead":
-            self._nursery.start_soon(register)
+        if node.state == "dead" and node.starting is None and trio.current_time() >= node.exits_s:
+            node.starting, node.boots_s = trio.CancelScope(), trio.current_time() + self.boot_s
+            self._nursery.start_soon(register, node.starting)
 
     async def restart(self, broker):
         await self.stop(broker)
@@ -195,6 +230,9 @@ class FakeKafka:
         return {
             metadata.METADATA.key: self._metadata,
             metadata.DESCRIBE_QUORUM.key: self._quorum,
+            metadata.DESCRIBE_CLUSTER.key: lambda _: _result(
+                cluster_authorized_operations=0 if "elect" in self.denied else metadata.ON_CLUSTER
+            ),
             topics.CREATE_TOPICS.key: self._create,
             topics.CREATE_PARTITIONS.key: self._add_partitions,
             topics.DELETE_TOPICS.key: self._delete,
@@ -215,17 +253,39 @@ class FakeKafka:
                 for number, one in enumerate(self.topics.get(name, ()))
             ]  # fmt: skip
             error = 0 if partitions else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+            if "topics" in self.denied and name.endswith(".brokerdemo"):
+                error = ErrorCode.TOPIC_AUTHORIZATION_FAILED
             return Message(name=name, topic_id=self.topic_ids.get(name), partitions=partitions, error_code=error)
 
         names = self.topics if request.topics is None else [topic.name for topic in request.topics]
         brokers = [
             Message(node_id=b, host="kafka", port=b, rack=f"r{b}") for b, node in self.nodes.items() if node.is_listed
         ]
-        return Message(brokers=brokers, controller_id=self.controller, topics=[described(name) for name in names])
+        return Message(
+            cluster_id="fake",
+            brokers=brokers,
+            controller_id=self.controller,
+            topics=[described(name) for name in names],
+        )
 
     def _quorum(self, _request):
-        voters = [Message(replica_id=voter) for voter in self.voters]
-        quorum = _result(current_voters=voters, leader_id=self.controller, leader_epoch=1)
+        def state_of(number):
+            now_s, node = trio.current_time(), self.nodes.get(number)
+            if node is None:
+                fetched_s = self.dead_voters.get(number, now_s)
+            else:
+                fetched_s = (
+                    now_s if node.state == "running" or (node.starting and now_s > node.boots_s) else node.lost_s
+                )
+            ms = int(1e6 + fetched_s * 1000)
+            return Message(replica_id=number, last_fetch_timestamp=ms, last_caught_up_timestamp=ms)
+
+        if "quorum" in self.denied:
+            return _result(ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
+        if 2 * len({*self.voters} - {*self.dead_voters, *self.down()}) <= len(self.voters):
+            return _result(ErrorCode.REQUEST_TIMED_OUT)
+        voters, observers = [*map(state_of, self.voters)], [*map(state_of, self.nodes.keys() - self.voters)]
+        quorum = _result(current_voters=voters, observers=observers, leader_id=self.controller, leader_epoch=1)
         return _result(topics=[Message(partitions=[quorum])])
 
     def _create(self, request):
@@ -257,6 +317,8 @@ class FakeKafka:
             is_hidden = name in self.hidden_topics
             error = ErrorCode.TOPIC_AUTHORIZATION_FAILED if is_hidden else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
             return _result(error, resource_name=name, configs=[])
+        if "settings" in self.denied and not scope.startswith("topic:"):
+            return _result(ErrorCode.CLUSTER_AUTHORIZATION_FAILED, resource_name=name, configs=[])
         layers = [(ConfigSource.ALL_BROKERS, self.settings.get("cluster", {}))]
         if name:
             own = ConfigSource.TOPIC if scope.startswith("topic:") else ConfigSource.BROKER
@@ -284,6 +346,8 @@ class FakeKafka:
 
     def _elect(self, broker, request):
         error = ErrorCode.NOT_CONTROLLER if not self.voters and broker != self.controller else 0
+        if "elect" in self.denied:
+            error = ErrorCode.CLUSTER_AUTHORIZATION_FAILED
         results = []
         for topic in request.topic_partitions:
             for partition in (self.topics[topic.topic][number] for number in topic.partitions if not error):

@@ -1,69 +1,12 @@
 """What a run may do to a real cluster, and what it must notice. The cluster is a fake, and the clock is a mock."""
 
-import random
-
 import pytest
 import trio
 
-from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external import effects, observer, witness
-from brokerdemo.external.commands import COMMANDS, ExternalOptions
-from brokerdemo.external.external_cluster import HANDLERS, ExternalCluster
+from brokerdemo.external import observer
 from brokerdemo.kafka.api.metadata import METADATA
-from tests.brokerdemo.external.fake_kafka import SESSION_S, FakeConnection, FakeKafka
-
-BY_DEFAULT = {name: f"{name} {{broker}}" for name in COMMANDS if name != "stop"}
-
-
-class Drill:
-    """A run on a fake cluster with somebody else's topic `payments`. `ran` has the commands that were run."""
-
-    def __init__(self, nursery, monkeypatch):
-        self.kafka, self.ran, self.log, self._nursery = FakeKafka(nursery, monkeypatch), [], EventLog(), nursery
-        self.kafka.add_topic("payments", [1, 2, 3], [2, 3, 1], [3, 1, 2])
-
-        async def run(options, name, broker):
-            options.need(name)
-            self.ran.append(options.command(name, broker))
-            if self.ran[-1].startswith("false"):
-                raise ClusterError(Code.ENVIRONMENT, "it ended with exit code 1")
-            with trio.CancelScope(shield=True):
-                await self.kafka.execute(self.ran[-1])
-
-        monkeypatch.setattr(ExternalOptions, "run", run)
-
-    async def begin(self, brokers=1, away=1, controller=False, **commands):
-        options = ExternalOptions(bootstrap=self.kafka.bootstrap, **BY_DEFAULT | commands)
-        self.cluster = ExternalCluster(options, random.Random(0), self.log, self._nursery)
-        await self.cluster.arrive(brokers, away, controller)
-
-    async def __call__(self, verb, targets=None, **arguments):
-        return await HANDLERS[verb](
-            self.cluster, Request(verb, {"targets": [targets], "wait": False, **arguments}, None)
-        )
-
-    async def fails(self, verb, targets=None, **arguments):
-        with pytest.raises(ClusterError) as caught:
-            await self(verb, targets, **arguments)
-        return caught.value
-
-    async def warnings(self):
-        return (await self("status"))["warnings"]
-
-    async def leaves_it_healthy(self):
-        assert await self.cluster.leave() == []
-        assert self.kafka.down() == []
-        assert [(p.leader, len(p.isr)) for p in self.kafka.topics["payments"]] == [(1, 3), (2, 3), (3, 3)]
-
-
-@pytest.fixture
-async def drill(nursery, monkeypatch):
-    for module, name in ((observer, "POLL_S"), (observer, "ASK_QUORUM_S"), (witness, "POLL_S"), (effects, "POLL_S")):
-        monkeypatch.setattr(module, name, 0.2)  # fewer polls in the same simulated time
-    return Drill(nursery, monkeypatch)
-
+from tests.brokerdemo.external.fake_kafka import SESSION_S, FakeConnection
 
 # --- observing the commands
 
@@ -111,7 +54,7 @@ async def test_a_broker_that_does_not_start_is_awaited_once(drill, autojump_cloc
 async def test_a_restart_of_the_wrong_broker_is_awaited_and_not_repeated(drill, autojump_clock, capsys):
     await drill.begin(restart="restart 3 # {broker}")
     error = await drill.fails("restart", "all", rolling=True)
-    assert error.what == "the restart command was run for broker 1, but it has stopped broker 3"
+    assert error.what == "the restart command was run for broker 1, and broker 3 has stopped meanwhile"
     assert f"error: {error.what}" in capsys.readouterr().err
     await drill.leaves_it_healthy()
     assert len(drill.ran) == 1
@@ -120,7 +63,7 @@ async def test_a_restart_of_the_wrong_broker_is_awaited_and_not_repeated(drill, 
 async def test_a_start_that_stops_another_broker_is_not_repeated(drill, autojump_clock):
     await drill.begin(restart="restart 3 # {broker}")
     await drill("kill", 1)
-    assert (await drill.fails("restart", 1)).what.endswith("it has stopped broker 3")
+    assert (await drill.fails("restart", 1)).what.endswith("broker 3 has stopped meanwhile")
     (problem,) = await drill.cluster.leave()
     assert problem.startswith("broker 1 is not back: the command is not run again")
     assert drill.kafka.down() == [1]
@@ -140,7 +83,7 @@ async def test_the_broker_that_is_really_down_is_named_and_restored(drill, autoj
     await drill.begin(**{verb: command})
     began_s = trio.current_time()
     error = await drill.fails(verb, 2)
-    assert error.what == f"the {verb} command was run for broker 2, but it has stopped broker 3"
+    assert error.what == f"the {verb} command was run for broker 2, and broker 3 has stopped meanwhile"
     assert error.code == Code.ENVIRONMENT, "pytest would skip a test after SCENARIO_BROKEN"
     assert trio.current_time() - began_s < SESSION_S + 2
     await drill.leaves_it_healthy()
@@ -150,7 +93,7 @@ async def test_the_broker_that_is_really_down_is_named_and_restored(drill, autoj
 async def test_a_pause_of_the_wrong_broker_is_noticed_even_if_no_controller_reports_it(drill, autojump_clock):
     drill.kafka._fence = lambda broker: None
     await drill.begin(pause="pause 3 # {broker}")
-    assert (await drill.fails("pause", 2)).what.endswith("it has stopped broker 3")
+    assert (await drill.fails("pause", 2)).what.endswith("broker 3 has stopped meanwhile")
 
 
 @pytest.mark.parametrize("verb", ["kill", "pause"])

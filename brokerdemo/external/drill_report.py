@@ -1,0 +1,133 @@
+"""The record of a run on an external cluster, as a change ticket needs it: what was done, and what it has left."""
+
+from collections.abc import Sequence
+from typing import TypedDict
+
+from brokerdemo.external.guards import Reading
+from brokerdemo.external.stop_log import DatedStop
+from brokerdemo.observe import broker_stops
+from brokerdemo.observe.events import some
+from brokerdemo.observe.fault_kinds import processes_name
+from brokerdemo.plurals import plural
+
+
+class ClusterHealth(TypedDict):
+    """The brokers, controllers and visible partitions of a cluster, as they were read at one moment."""
+
+    serving: list[int]
+    down: list[int]
+    is_kraft: bool
+    voters: list[int]
+    caught_up_voters: list[int] | None
+    """Null if the quorum could not be read, or there is none."""
+    partitions: int
+    under_replicated: list[str]
+    offline: list[str]
+
+
+class FinalState(ClusterHealth):
+    """The state that was read back after the cleanup."""
+
+    other_leaders: list[str]
+    """The partitions whose leader is not the one from before the run."""
+    undone: list[str]
+    """Each deletion of a topic and each change of a setting, once it was read back."""
+
+
+class Setup(TypedDict):
+    """An external cluster, and how a run controls it."""
+
+    cluster_id: str | None
+    bootstrap: str
+    began: str
+    commands: dict[str, str]
+    """The user's commands by name, without secrets."""
+    shared: bool
+    unseen: list[str]
+    """A sentence for each thing that the credentials do not allow."""
+
+
+class DrillReport(Setup):
+    """One run on an external cluster."""
+
+    stops: list[DatedStop]
+    run_topics: list[str]
+    """The topics that the metrics cover."""
+    outage_resolution_ms: float
+    """The longest time between two reads of all topics, beyond the usual poll."""
+    after: FinalState | None
+    """Null if the cluster could not be read."""
+
+
+def health_of(reading: Reading) -> ClusterHealth:
+    """Summarise a reading."""
+    controllers, partitions, serving = reading.controllers, sorted(reading.partitions.items()), reading.serving
+    down = reading.brokers - serving
+    caught_up = None if controllers is None else controllers.caught_up
+    return ClusterHealth(
+        serving=sorted(serving),
+        down=sorted(down),
+        is_kraft=controllers is not None,
+        voters=[] if controllers is None else sorted(controllers.voters),
+        caught_up_voters=None if caught_up is None else sorted(caught_up - down),
+        partitions=len(partitions),
+        under_replicated=[str(key) for key, one in partitions if set(one.replicas) - (set(one.isr) & serving)],
+        offline=[str(key) for key, one in partitions if one.leader not in serving],
+    )
+
+
+def setup_lines(setup: Setup) -> list[str]:
+    """Format the cluster, the date, the commands and what cannot be seen."""
+    rows = [
+        ("cluster", f"{setup['cluster_id'] or 'without an id'} at {setup['bootstrap']}"),
+        ("date", setup["began"]),
+        *((f"--{name}", command) for name, command in setup["commands"].items()),
+        *([("--shared", "a stop that would block other people's topics is refused")] if setup["shared"] else []),
+        *(("limit", sentence) for sentence in setup["unseen"]),
+    ]
+    return [f"  {label:<11}{text}" for label, text in rows]
+
+
+def health_lines(health: ClusterHealth) -> list[str]:
+    """Format the state of the brokers, the controllers and the partitions."""
+    serving, down, caught_up = health["serving"], health["down"], health["caught_up_voters"]
+    lines = [f"{len(serving)} of {plural(len(serving) + len(down), 'broker')} serving"]
+    if down:
+        lines[0] += f"; down: {processes_name(down)}"
+    if caught_up is not None:
+        lines.append(f"{len(caught_up)} of {plural(len(health['voters']), 'controller')} caught up")
+    elif health["is_kraft"]:
+        lines.append("the controllers' quorum could not be read")
+    behind = health["under_replicated"]
+    in_sync = f"{health['partitions'] - len(behind)} of {plural(health['partitions'], 'visible partition')} in sync"
+    lines.append(in_sync if health["partitions"] else "no partition is visible")
+    for label, names in (("under-replicated", behind), ("offline", health["offline"])):
+        if names:
+            lines[-1] += f"; {label}: {some(names)}"
+    return [f"  {line}" for line in lines]
+
+
+def stop_lines(reports: Sequence[DrillReport], most_topics: int) -> list[str]:
+    """Format the setup and the stops of a scenario's runs."""
+    stops = [stop for report in reports for stop in report["stops"]]
+    lines = ["DRILL", *setup_lines(reports[0])]
+    if not stops:
+        return [*lines, "  no broker was stopped"]
+    clock = ["time", *(stop["at"].partition("T")[2][: len("00:00:00")] for stop in stops)]
+    lines.append("STOPS, timed from each command, with the outages of all visible topics")
+    lines += [f"  {at:<11}{row}" for at, row in zip(clock, broker_stops.table(stops, most_topics), strict=True)]
+    if (resolution_s := max(report["outage_resolution_ms"] for report in reports) / 1000) >= 1:
+        lines.append(f"  with this many partitions, an outage may have ended up to {resolution_s:.0f} s earlier")
+    return lines
+
+
+def final_lines(after: FinalState | None) -> list[str]:
+    """Format the state that was verified after a run."""
+    if after is None:
+        return ["NOT VERIFIED AFTER THE RUN: the cluster could not be read"]
+    lines = ["VERIFIED AFTER THE RUN", *health_lines(after)]
+    if after["other_leaders"]:
+        lines.append(f"  other leaders than before: {some(after['other_leaders'])}")
+    elif after["partitions"]:
+        lines.append("  the leaders are the same as before")
+    return lines + [f"  {step}" for step in after["undone"]]

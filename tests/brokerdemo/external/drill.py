@@ -1,0 +1,78 @@
+"""A run on a fake Kafka cluster, for tests under trio's mock clock."""
+
+import random
+
+import pytest
+import trio
+import trio.testing
+
+from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.event_log import EventLog
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.external import brokers, observer, witness
+from brokerdemo.external.commands import COMMANDS, ExternalOptions
+from brokerdemo.external.external_cluster import HANDLERS, ExternalCluster
+from tests.brokerdemo.external.fake_kafka import FakeKafka
+
+BY_DEFAULT = {name: f"{name} {{broker}}" for name in COMMANDS if name != "stop"}
+
+
+class Drill:
+    """A run on a fake cluster with somebody else's topic `payments`. `ran` has the commands that were run."""
+
+    def __init__(self, nursery, monkeypatch):
+        for module, name in (
+            (observer, "POLL_S"),
+            (observer, "ASK_QUORUM_S"),
+            (witness, "POLL_S"),
+            (brokers, "POLL_S"),
+        ):
+            monkeypatch.setattr(module, name, 0.2)  # fewer polls in the same simulated time
+        self.kafka, self.ran, self.log, self._nursery = FakeKafka(nursery, monkeypatch), [], EventLog(), nursery
+        self.kafka.add_topic("payments", [1, 2, 3], [2, 3, 1], [3, 1, 2])
+
+        async def run(options, name, broker):
+            options.need(name)
+            self.ran.append(options.command(name, broker))
+            if self.ran[-1].startswith("false"):
+                raise ClusterError(Code.ENVIRONMENT, "it ended with exit code 1")
+            if self.ran[-1].endswith("&"):
+                return self.in_background(self.kafka.execute, self.ran[-1].removesuffix("&"))
+            await self.kafka.execute(self.ran[-1])
+            return None
+
+        monkeypatch.setattr(ExternalOptions, "run", run)
+
+    def in_background(self, action, *arguments):
+        """Run an action as a shell's `&` does. Return the stream that ends with it."""
+        writer, reader = trio.testing.memory_stream_one_way_pair()
+
+        async def run():
+            async with writer:
+                await action(*arguments)
+
+        self._nursery.start_soon(run)
+        return reader
+
+    async def begin(self, brokers=1, away=1, controller=False, **commands):
+        options = ExternalOptions(bootstrap=self.kafka.bootstrap, **BY_DEFAULT | commands)
+        self.cluster = ExternalCluster(options, random.Random(0), self.log, self._nursery)
+        await self.cluster.arrive(brokers, away, controller)
+
+    async def __call__(self, verb, targets=None, **arguments):
+        return await HANDLERS[verb](
+            self.cluster, Request(verb, {"targets": [targets], "wait": False, **arguments}, None)
+        )
+
+    async def fails(self, verb, targets=None, **arguments):
+        with pytest.raises(ClusterError) as caught:
+            await self(verb, targets, **arguments)
+        return caught.value
+
+    async def warnings(self):
+        return (await self("status"))["warnings"]
+
+    async def leaves_it_healthy(self):
+        assert await self.cluster.leave() == []
+        assert self.kafka.down() == []
+        assert [(p.leader, len(p.isr)) for p in self.kafka.topics["payments"]] == [(1, 3), (2, 3), (3, 3)]

@@ -1,0 +1,175 @@
+"""Random drills with unreliable commands keep the invariants of `reconciler.py` and `guards.py`.
+
+The supervisor's real code runs against the fake cluster, whose true state judges each command when it begins.
+"""
+
+from contextlib import suppress
+from dataclasses import dataclass
+
+import pytest
+import trio
+import trio.testing
+from hypothesis import given, note, settings
+from hypothesis import strategies as st
+
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.external import brokers, observer
+from brokerdemo.external.commands import ExternalOptions
+from brokerdemo.external.reconciler import CommandTimedOut
+from tests.brokerdemo.external.drill import Drill
+
+WORKING = ["blocks", "returns early", "background", "late"]
+BROKEN = ["fails", "acts and fails", "times out", "does nothing", "hits another", "hits both"]
+BROKER = st.integers(1, 3)
+MOMENT_S = st.sampled_from([0, 0.3, 0.7, 1.5, 4, 12])
+UNSEEN_S = 0.7
+"""No client can notice what happens between its last request and its command. Polls are ten times slower here."""
+
+
+@dataclass
+class Step:
+    verb: str
+    broker: int
+    mishap: tuple | None
+    """What else happens, to which broker, and how long after the request."""
+
+
+@dataclass
+class Plan:
+    voters: tuple
+    shared: bool
+    has_stop: bool
+    start_bounces: bool
+    start_s: float
+    linger_s: float
+    behaviours: list
+    """How each command behaves, in the order in which they are run. Further ones block."""
+    steps: list
+
+
+MISHAPS = st.tuples(st.sampled_from(["kill", "term", "deny", "Ctrl-C"]), BROKER, MOMENT_S)
+STEPS = st.builds(Step, st.sampled_from(["restart", "kill", "pause", "resume"]), BROKER, st.none() | MISHAPS)
+PLANS = st.builds(
+    Plan,
+    voters=st.sampled_from([(1, 2, 3), (101,), ()]),
+    start_s=st.sampled_from([2, 2, 40]),
+    linger_s=st.sampled_from([0, 8]),
+    behaviours=st.lists(st.sampled_from(WORKING) | st.sampled_from(BROKEN), max_size=5),
+    steps=st.lists(STEPS, min_size=1, max_size=4),
+)
+
+
+class RandomDrill(Drill):
+    def __init__(self, plan, nursery, monkeypatch):
+        super().__init__(nursery, monkeypatch)
+        self.plan, self.behaviours = plan, iter(plan.behaviours)
+        self.kafka.voters, self.kafka.start_s, self.kafka.linger_s = plan.voters, plan.start_s, plan.linger_s
+        self.kafka.settings["topic:payments"]["min.insync.replicas"] = "2"
+        self.targets = set()
+        self.foreign = {}
+        """When somebody else has stopped each broker, unless a command of the run could have done so."""
+        self.has_broken_command = self.has_crashed = False
+        monkeypatch.setattr(ExternalOptions, "run", self.run_command)
+        monkeypatch.setattr(observer, "ASK_QUORUM_S", 0.5)
+        monkeypatch.setattr(brokers, "PATIENCE_MS", 60_000)
+
+    async def run_command(self, name, broker):
+        behaviour = next(self.behaviours, "blocks")
+        note(f"{trio.current_time():.1f} {name} {broker} {behaviour}; down: {self.kafka.down()}")
+        self.judge(name, broker)
+        self.has_broken_command |= behaviour in BROKEN
+        action = "start" if name == "restart" and self.plan.has_stop and not self.plan.start_bounces else name
+        own, other = f"{action} {broker}", f"{action} {broker % 3 + 1}"
+        execute = self.kafka.execute
+        match behaviour:
+            case "background":
+                return self.in_background(execute, own)
+            case "returns early":
+                self._nursery.start_soon(execute, own)
+            case "late" | "times out":
+                await trio.sleep(60 if behaviour == "times out" else 0)
+                await execute(f"later {own}")
+            case "blocks" | "acts and fails":
+                await execute(own)
+            case "hits another" | "hits both":
+                self.foreign.pop(broker % 3 + 1, None)
+                await execute(other if behaviour == "hits another" else f"{other}; {own}")
+        if behaviour in ("fails", "acts and fails", "times out"):
+            raise (CommandTimedOut if behaviour == "times out" else ClusterError)(Code.ENVIRONMENT, behaviour)
+        return None
+
+    def judge(self, name, broker):
+        """Check a command against the true state of the cluster."""
+        kafka, seen_s = self.kafka, trio.current_time() - UNSEEN_S
+        node = kafka.nodes[broker]
+        if self.state(broker).repairs:
+            assert broker not in self.foreign, "it starts somebody else's broker"
+            is_visible = kafka.voters and not kafka.denied and not kafka._quorum(None).error_code
+            if node.starting and name == "restart" and is_visible:
+                assert node.boots_s > seen_s - 1.5, "it repeats the start of a broker that the controllers can see"
+            return
+        self.targets.add(broker)
+        assert all(stopped_s > seen_s for stopped_s in self.foreign.values()), "it stops a broker beside a foreign one"
+        self.foreign.clear()
+        if self.plan.shared or len(kafka.voters) == 3:
+            assert all(kafka.nodes[other].lost_s > seen_s for other in kafka.down()), "it stops a second broker"
+
+    def state(self, broker):
+        return self.cluster._brokers.states[broker]
+
+    async def suffer(self, what, broker, after_s, story):
+        await trio.sleep(after_s)
+        note(f"{trio.current_time():.1f} mishap: {what} {broker}")
+        if what == "Ctrl-C":
+            story.cancel()
+        elif what == "deny":
+            self.kafka.denied.add("quorum")
+            self.kafka.hidden_topics.add("payments")
+        else:
+            self.has_crashed = True
+            stops = [stop for stop in (self.state(one).stop for one in self.kafka.nodes) if stop]
+            is_quiet = all(stop.settled_s < trio.current_time() - UNSEEN_S for stop in stops)
+            if is_quiet and broker not in self.kafka.down() and self.state(broker).phase is brokers.Phase.SERVING:
+                self.foreign[broker] = trio.current_time()
+            await self.kafka.execute(f"{what} {broker}")
+
+    async def play(self):
+        plan = self.plan
+        await self.begin(shared=plan.shared, stop="stop {broker}" if plan.has_stop else "")
+        async with trio.open_nursery() as mishaps:
+            with trio.CancelScope() as story:
+                for step in plan.steps:
+                    if step.mishap:
+                        mishaps.start_soon(self.suffer, *step.mishap, story)
+                    with suppress(ClusterError):
+                        await self(step.verb, step.broker)
+            problems = await self.cluster.leave()
+            mishaps.cancel_scope.cancel()
+        note(f"{trio.current_time():.1f} {problems}")
+        if not self.has_crashed:
+            await trio.sleep(10)  # no command may still be about to act
+        for broker in self.targets.intersection(self.kafka.down()):
+            if not self.has_crashed or self.kafka.nodes[broker].lost_s < trio.current_time() - UNSEEN_S:
+                assert any(one.startswith(f"broker {broker} ") and one.endswith(f" {broker}") for one in problems)
+        if not self.has_broken_command and not self.has_crashed:
+            assert (problems, self.kafka.down()) == ([], [])
+            # Only the controllers can tell a slow start from one that an exiting process has swallowed.
+            stops_early = plan.has_stop and {"returns early", "late"} & {*plan.behaviours}
+            if not stops_early or (plan.voters and not self.kafka.denied):
+                assert self.kafka.bounced == []
+
+
+def check(plan):
+    async def main():
+        with pytest.MonkeyPatch.context() as monkeypatch, trio.fail_after(3600):
+            async with trio.open_nursery() as nursery:
+                await RandomDrill(plan, nursery, monkeypatch).play()
+                nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("examples", [15, pytest.param(600, marks=pytest.mark.long)])
+def test_a_drill_keeps_its_invariants(examples):
+    settings(max_examples=examples, deadline=None)(given(PLANS)(check))()

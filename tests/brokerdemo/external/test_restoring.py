@@ -1,0 +1,198 @@
+"""Which brokers a run starts, when it repeats a start, and which stops it refuses. The cluster is a fake."""
+
+import pytest
+import trio
+
+from brokerdemo.errors import Code
+from tests.brokerdemo.external.fake_kafka import SESSION_S
+
+MODES = pytest.mark.parametrize("voters", [(1, 2, 3), ()], ids=["KRaft", "ZooKeeper"])
+
+# --- starts
+
+
+@MODES
+async def test_a_start_is_repeated_if_the_old_process_may_have_swallowed_it(drill, autojump_clock, voters):
+    drill.kafka.voters, drill.kafka.linger_s = voters, 8
+    await drill.begin(stop="term {broker}", restart="start {broker}")
+    await drill("restart", 1)
+    assert drill.ran == ["term 1", "start 1", "start 1"]
+    await drill.leaves_it_healthy()
+
+
+async def test_a_start_waits_for_a_stop_command_in_the_background(drill, autojump_clock):
+    drill.kafka.linger_s = 8
+    await drill.begin(stop="stop {broker} &", restart="start {broker}")
+    await drill("restart", 1)
+    assert drill.ran == ["stop 1 &", "start 1"]
+
+
+@pytest.mark.parametrize(
+    ("voters", "stop"), [((1, 2, 3), "term {broker}"), ((101,), "term {broker}"), ((), "stop {broker}"), ((), "")]
+)
+async def test_a_broker_that_is_slow_to_start_is_not_bounced(drill, autojump_clock, voters, stop):
+    drill.kafka.voters, drill.kafka.start_s = voters, 45
+    await drill.begin(stop=stop)
+    await drill("restart", 1)
+    assert drill.kafka.bounced == []
+
+
+async def test_a_start_is_not_repeated_while_it_runs_in_the_background(drill, autojump_clock):
+    drill.kafka.voters, drill.kafka.linger_s = (), 45
+    await drill.begin(stop="term {broker}", restart="restart {broker} &")
+    await drill("restart", 1)
+    assert drill.ran == ["term 1", "restart 1 &"]
+
+
+async def test_a_killed_broker_that_starts_by_itself_is_not_bounced(drill, autojump_clock):
+    drill.kafka.start_s = 20
+    await drill.begin(kill="bounce {broker}")
+    await drill("kill", 1)
+    await trio.sleep(3)
+    await drill("restart", 1)
+    assert drill.ran == ["bounce 1"]
+
+
+@pytest.mark.parametrize(("voters", "starts"), [((1, 2, 3), 2), ((), 1)], ids=["KRaft", "ZooKeeper"])
+async def test_after_a_kill_only_the_controllers_can_show_that_a_start_was_lost(drill, autojump_clock, voters, starts):
+    drill.kafka.voters = voters
+    await drill.begin(restart="nothing {broker}")
+    await drill("kill", 1)
+    (problem,) = await drill.cluster.leave()
+    assert problem.endswith("try: nothing 1")
+    assert drill.ran.count("nothing 1") == starts
+
+
+async def test_a_broker_that_stops_after_the_run_has_given_up_on_its_command_is_restored(drill, autojump_clock):
+    await drill.begin(kill="nothing {broker}")
+    await drill.fails("kill", 2)
+    await drill.kafka.kill(2)
+    await drill.leaves_it_healthy()
+
+
+async def test_a_broker_that_has_died_during_its_pause_is_started(drill, autojump_clock):
+    await drill.begin(resume="false {broker}")
+    await drill("pause", 2)
+    await drill.kafka.kill(2)
+    await trio.sleep(1)
+    await drill.leaves_it_healthy()
+
+
+# --- other people's brokers
+
+
+@pytest.mark.parametrize("target", [1, 3, "all"])
+@pytest.mark.parametrize("how", ["kill", "term", "pause"])
+async def test_a_broker_that_somebody_else_has_stopped_is_left_alone_and_ends_the_faults(
+    drill, autojump_clock, how, target
+):
+    drill.kafka.voters = (101,)
+    drill.kafka.topics.clear()
+    await drill.begin()
+    await drill.kafka.execute(f"{how} 3")
+    error = await drill.fails("restart", target, rolling=True)
+    assert "broker 3 is down" in error.what
+    assert error.code == Code.UNHEALTHY
+    reply = await drill("down")
+    assert (drill.ran, reply["problems"], reply["drill"]["after"]["down"]) == ([], [], [3])
+
+
+async def test_a_restarted_broker_that_stops_again_is_named_and_not_started(drill, autojump_clock):
+    await drill.begin()
+    await drill("restart", 1)
+    await drill.kafka.kill(1)
+    (problem,) = await drill.cluster.leave()
+    assert problem.startswith("broker 1 is not back")
+    assert drill.ran == ["restart 1"]
+
+
+@pytest.mark.parametrize(("command", "down"), [("kill {broker}; kill 3", [3]), ("kill 3 # {broker}", [])])
+async def test_on_a_shared_cluster_another_broker_is_started_only_if_the_command_has_missed(
+    drill, autojump_clock, command, down
+):
+    await drill.begin(kill=command, shared=True)
+    await drill.fails("kill", 2)
+    problems = await drill.cluster.leave()
+    assert drill.kafka.down() == down
+    assert ["cannot know who has stopped it" in problem for problem in problems] == [True] * len(down)
+
+
+async def test_a_colleagues_stop_does_not_keep_a_lost_start_from_being_repeated(drill, autojump_clock, nursery):
+    drill.kafka.linger_s = 8
+    await drill.begin(stop="term {broker}", restart="start {broker}")
+    nursery.start_soon(drill.kafka.execute, "later kill 3")
+    await drill.fails("restart", 1)
+    await drill.cluster.leave()
+    assert drill.kafka.down() == [3]
+
+
+# --- fresh readings
+
+
+async def test_a_replica_that_has_fallen_behind_since_the_start_is_noticed(drill, autojump_clock):
+    await drill.begin()
+    drill.kafka.topics["payments"][0].isr.remove(3)
+    assert (await drill.fails("kill", 1)).what.endswith("payments/0 are under-replicated")
+    assert drill.ran == []
+
+
+@pytest.mark.parametrize("died_s_ago", [0.1, 600])
+async def test_a_voter_that_is_not_a_broker_counts_as_down(drill, autojump_clock, died_s_ago):
+    drill.kafka.voters = (1, 2, 101)
+    await drill.begin()
+    drill.kafka.dead_voters[101] = trio.current_time() - died_s_ago
+    assert (await drill.fails("kill", 1)).why == "their quorum needs 2; down or behind already: node 101"
+    await drill("kill", 3)
+
+
+async def test_a_voter_that_was_down_before_the_run_counts_as_down(drill, autojump_clock):
+    drill.kafka.topics.clear()
+    await drill.kafka.stop(3)
+    await trio.sleep(SESSION_S)
+    await drill.begin()
+    assert "could leave 1 of 3 controllers" in (await drill.fails("kill", 1)).what
+    assert (await drill("down"))["drill"]["after"]["caught_up_voters"] == [1, 2]
+
+
+async def test_no_broker_is_stopped_while_the_quorum_has_no_leader(drill, autojump_clock):
+    drill.kafka.voters = (101,)
+    await drill.begin()
+    drill.kafka.dead_voters[101] = 0
+    assert (await drill.fails("kill", 1)).what == "the controllers' quorum cannot be read"
+
+
+@pytest.mark.parametrize("is_denied_at_first", [True, False])
+async def test_any_broker_may_be_a_controller_if_the_quorum_is_hidden(drill, autojump_clock, is_denied_at_first):
+    drill.kafka.voters, drill.kafka.denied = (101,), {"quorum", "settings"} if is_denied_at_first else set()
+    await drill.begin()
+    drill.kafka.denied.add("quorum")
+    await drill("kill", 1)
+    assert "any broker may be a controller" in (await drill.fails("restart", 2)).why
+    await drill.leaves_it_healthy()
+
+
+async def test_one_of_two_brokers_is_not_stopped_if_the_quorum_is_hidden(drill, autojump_clock):
+    drill.kafka.topics.clear()
+    drill.kafka.denied.add("quorum")
+    await drill.kafka.stop(3)
+    await drill.begin()
+    assert "with 1 of 2 brokers down" in (await drill.fails("kill", 1)).what
+
+
+@pytest.mark.parametrize("harm", ["offline", "reject writes", "may block"])
+async def test_a_shared_cluster_refuses_foreseen_harm_before_the_first_stop(drill, autojump_clock, harm):
+    await drill.begin(shared=True)
+    await drill("topics_create", name="mine", partitions=3, rf=1)
+    drill.kafka.add_topic("audit", [3] if harm == "offline" else [2, 3], min_insync_replicas="2")
+    if harm == "may block":
+        drill.kafka.hidden_topics.add("audit")
+    assert harm in (await drill.fails("restart", "all", rolling=True)).what
+    assert harm in (await drill.fails("kill", "leader:audit/0")).what
+    assert drill.ran == []
+    await drill("restart", 1)
+
+
+async def test_min_isr_is_read_again_before_each_stop_of_a_rolling_restart(drill, autojump_clock):
+    await drill.begin(shared=True)
+    drill.kafka._later(3, lambda: drill.kafka.settings["topic:payments"].update({"min.insync.replicas": "3"}))
+    assert "stopping broker 2 leaves other topics below" in (await drill.fails("restart", "all", rolling=True)).what
