@@ -4,6 +4,7 @@ Kafka 3.9 runs with Apache ZooKeeper, and Kafka 4.3 in KRaft mode. Both have Kaf
 """
 
 import shlex
+import signal
 import socketserver
 import subprocess
 import sys
@@ -89,15 +90,20 @@ class Kafka:
     def shell_commands(self) -> Iterator[dict[str, str]]:
         """Yield the commands for `--kill`, `--stop`, `--restart`, `--pause` and `--resume`.
 
-        They ask this process to act, so that a restarted broker remains its child and ends with the cluster.
+        They ask this process to act, so that a restarted broker remains its child and ends with the cluster. They
+        also accept the actions `term`, which does not wait for the exit, and `start`, which leaves a process alone.
         """
         nodes = self.nodes
 
         class Handler(socketserver.StreamRequestHandler):
             def handle(self) -> None:
                 action, node = self.rfile.readline().decode().split()
-                for method in ("stop", "start") if action == "restart" else (action,):
-                    getattr(nodes[int(node)], method)()
+                process = nodes[int(node)]
+                if action == "term":
+                    process.signal(signal.SIGTERM)
+                elif action != "start" or not process.is_running:
+                    for method in ("stop", "start") if action == "restart" else (action,):
+                        getattr(process, method)()
                 self.wfile.write(b"ok")
 
         script, address = self.directory / "control.py", str(self.directory / "control")
@@ -127,8 +133,13 @@ def with_zookeeper(brokers: int = 3, jvm: Sequence[str] = SMALL_JVM) -> Iterator
 
 
 @contextmanager
-def with_kraft(*, separate_controller: bool = False, count: int = 3, jvm: Sequence[str] = SMALL_JVM) -> Iterator[Kafka]:
-    """Run `count` brokers of Kafka 4.3 during the block. By default, each of them is also a controller."""
+def with_kraft(
+    *, separate_controller: bool = False, has_acls: bool = False, count: int = 3, jvm: Sequence[str] = SMALL_JVM
+) -> Iterator[Kafka]:
+    """Run `count` brokers of Kafka 4.3 during the block. By default, each of them is also a controller.
+
+    With `has_acls`, the SASL user may do only what an ACL allows.
+    """
     java = ["java", *jvm, "-cp", class_path(KRAFT_VERSION)]
     brokers = tuple(range(1, count + 1))
     voters = (SEPARATE_CONTROLLER,) if separate_controller else brokers
@@ -150,6 +161,9 @@ def with_kraft(*, separate_controller: bool = False, count: int = 3, jvm: Sequen
                 "sasl.enabled.mechanisms": "PLAIN",
                 "listener.name.sasl_plaintext.plain.sasl.jaas.config": f'{_PLAIN} user_tester="for-tests";',
             }
+            if has_acls:
+                settings["authorizer.class.name"] = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+                settings["super.users"] = "User:ANONYMOUS"
             config = cluster.add_node(node, java, settings)
             format_storage = [*java, "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", str(config)]
             subprocess.run(format_storage, check=True, stdout=subprocess.DEVNULL)

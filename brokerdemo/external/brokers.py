@@ -139,6 +139,8 @@ class BrokerControl:
         if not broker.is_up and broker.id not in self._absent:
             self._absent.add(broker.id)
             self._observer.avoid([broker.id])
+            if broker.phase is Phase.FOREIGN:
+                self._warnings.add(f"broker {broker.id} has stopped responding while no command of the run was at work")
         elif broker.is_up and broker.id in self._absent:
             self._absent.remove(broker.id)
             self._note_running(broker.id)

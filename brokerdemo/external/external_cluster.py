@@ -287,7 +287,11 @@ class ExternalCluster:
     async def restart(self, request: Request) -> RestartReply:
         if request.flag("clean"):
             raise only_here("an empty disk")
-        self._options.need("restart")
+        if request.flag("new_port"):
+            raise only_here("a broker that returns at a new port")
+        down_for_ms = request.ms("down_for_ms", 0)
+        self._options.need("restart", *(["stop"] if down_for_ms else []))
+        earlier_stops = len(self._brokers.stops.rows())
         await self._prepare_fault(request)
         await self._resources.read_min_isr()
         brokers = await self._find(request)
@@ -295,8 +299,8 @@ class ExternalCluster:
         if request.flag("rolling") and self._brokers.running.issuperset(brokers):
             await self._brokers.check_each(brokers)  # so that a foreseeable refusal does not come halfway
         for together in [[broker] for broker in brokers] if request.flag("rolling") else [brokers]:
-            done += await self._brokers.restart(together, request.ms("within_ms"))
-        return {"restarted": done}
+            done += await self._brokers.restart(together, request.ms("within_ms"), down_for_ms)
+        return {"restarted": done, "stops": [*self._brokers.stops.rows()[earlier_stops:]]}
 
     async def heal(self, request: Request) -> HealReply:
         """Heal nothing: an external cluster has no network or disk faults, and `resume` ends pauses."""

@@ -343,11 +343,15 @@ class Reconciler:
         return self._now_s >= min(stop.finished_s, waits_until_s) and not self._has_process(broker)
 
     def _repeated_repair(self, broker: Broker) -> CommandName | None:
-        """Return the command to run if the last one for a starting broker must be taken to have had no effect."""
+        """Return the command to run if the last one for a starting broker must be taken to have had no effect.
+
+        A retry follows a failure, when the broker is asked for again. An overdue start is repeated with backoff if the
+        old process may have made it do nothing. The last resort is one more start when the wait has timed out.
+        """
         last = broker.repairs[-1]
         if last.finished_s == inf or self._has_process(broker):
             return None
-        is_retry = last.has_failed and last.exited_s < broker.wanted_s and last.began_s < broker.wanted_s
+        is_retry = last.has_failed and last.began_s < broker.wanted_s
         is_overdue = self._now_s >= last.finished_s + SLOW_START_S * len(broker.repairs) and broker.timed_out_s == inf
         is_last_resort = last.began_s < broker.timed_out_s < inf
         if last.name == "resume":
@@ -365,7 +369,10 @@ class Reconciler:
         """Return why the run no longer waits for a broker, or None if it does."""
         assert broker.patience_s is not None
         if broker.phase is Phase.FOREIGN:
-            return self.not_ours(broker.id)
+            # Whoever has stopped it may be restarting it.
+            is_starting = broker.seen.has_process(self._now_s - MARGIN_S)
+            deadline_s = broker.deadline_s if is_starting else broker.since_s + SLOW_START_S
+            return _not_ours(broker) if self._now_s >= deadline_s else None
         last = broker.repairs[-1] if broker.repairs else None
         waited_s = self._now_s - broker.wanted_s
         if last is not None and last.has_failed and last.began_s >= broker.wanted_s and not broker.may_have_lingered:
@@ -380,12 +387,12 @@ class Reconciler:
         what = f"waited {broker.patience_s:.0f} s for a response from broker {broker.id}"
         return ClusterError(Code.TIMED_OUT, what, str(last.error) if last is not None and last.error else why)
 
-    def not_ours(self, broker: int) -> ClusterError:
-        """Return the error that says what was seen of a broker that the run leaves down."""
-        suspect = self.brokers[broker].stop
-        if suspect is None:
-            why = "it has stopped responding while no command of the run was at work"
-        else:
-            why = f"it has stopped during the {suspect.name} command for broker {suspect.broker}"
-            why += ", and the run cannot know who has stopped it"
-        return ClusterError(Code.UNHEALTHY, f"broker {broker} is down, and the run does not start it", why)
+
+def _not_ours(broker: Broker) -> ClusterError:
+    """Return the error that says what was seen of a broker that the run leaves down."""
+    if (suspect := broker.stop) is None:
+        why = "it has stopped responding while no command of the run was at work"
+    else:
+        during = f"during the {suspect.name} command for broker {suspect.broker}"
+        why = f"it has stopped {during}, and the run cannot know who has stopped it"
+    return ClusterError(Code.UNHEALTHY, f"broker {broker.id} is down, and the run does not start it", why)

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
 import threading
@@ -13,7 +14,7 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
+from confluent_kafka.admin import AclBinding, AdminClient, ConfigResource, NewTopic
 
 from bench import kafka_peer
 from brokerdemo.external.commands import COMMANDS
@@ -87,13 +88,13 @@ async def min_isr(cluster):
 class Staging:
     """A Kafka cluster with somebody else's topics and group. Each run checks that it is left as it was."""
 
-    def __init__(self, kafka, options):
-        self.options = options
+    def __init__(self, kafka, options, *, has_scratch=True):
+        self.kafka, self.options = kafka, options
         self.directory = kafka.directory
         self._client = {"bootstrap.servers": kafka.bootstrap, "log_level": 0}
         admin = AdminClient(self._client)
         payments = {"retention.ms": "3600000", "min.insync.replicas": "2"}
-        topics = [NewTopic("payments", 3, 3, config=payments), NewTopic("scratch", 3, 1)]
+        topics = [NewTopic("payments", 3, 3, config=payments), *([NewTopic("scratch", 3, 1)] if has_scratch else [])]
         for created in admin.create_topics(topics).values():
             created.result()
         consumer = Consumer({**self._client, "group.id": "billing"})
@@ -121,12 +122,15 @@ class Staging:
     def _python(self, *words):
         command, env = [sys.executable, "-m", *words], os.environ | {"BROKERDEMO_HOME": str(self.directory / "home")}
         done = subprocess.run(command, env=env, cwd=self.directory, stdout=subprocess.PIPE, text=True)
+        self.check_unchanged()
+        return done
+
+    def check_unchanged(self):
         # The run ends with an election, after which a new coordinator must load its groups before it lists them.
         deadline, contents = time.monotonic() + 10, self._contents()
         while contents != self._before and time.monotonic() < deadline:
             contents = self._contents()
         assert contents == self._before
-        return done
 
     def scenario(self, name, source="", **options):
         if source:
@@ -179,7 +183,7 @@ class Staging:
 
 
 @contextmanager
-def staging_on(cluster, *, sasl=False):
+def staging_on(cluster, *, sasl=False, has_scratch=True):
     if reason := apache.why_unavailable():
         pytest.skip(reason)
     with cluster as kafka, kafka.shell_commands() as commands:
@@ -187,7 +191,7 @@ def staging_on(cluster, *, sasl=False):
         if sasl:
             (kafka.directory / "client.properties").write_text(kafka_peer.SASL_CLIENT)
             options |= {"bootstrap": kafka.sasl_bootstrap, "client-config": "client.properties"}
-        yield Staging(kafka, options)
+        yield Staging(kafka, options, has_scratch=has_scratch)
 
 
 def example(page, name):
@@ -246,7 +250,7 @@ class TestBrokersThatAreControllers:
         with combined.traffic() as deliveries:
             result = combined.scenario("rolling_restart", stop="", restart=restart)
         assert result["trouble"]["message"].startswith(
-            "the restart command was run for broker 1, but it has stopped broker 3"
+            "the restart command was run for broker 1, and broker 3 has stopped meanwhile"
         )
         assert result["not_restored"] is None
         assert {error for error, _ in deliveries} == {None}
@@ -290,6 +294,80 @@ class TestSeparateControllerAndSasl:
     @pytest.mark.parametrize("name", ["kill_master", "pause_master", "kill_master_and_worker"])
     def test_faults_of_the_controller_are_refused(self, separate, name):
         assert separate.refuses(name)
+
+
+@pytest.fixture(scope="class")
+def shared():
+    with staging_on(kafka_peer.with_kraft(has_acls=True), has_scratch=False) as staging:
+        yield staging
+
+
+class TestTheManualsRollingRestartOnASharedCluster:
+    def drill(self, shared, *flags, on_line=lambda line: None):
+        """Run it with a stop that returns early, beside another client, which must lose nothing."""
+        stop, start = (shared.options["stop"].replace(" stop ", f" {action} ") for action in ("term", "start"))
+        command = [sys.executable, "-m", "brokerdemo", "scenario", "run", "rolling_restart", "--shared", "--json"]
+        command += ["--bootstrap", shared.kafka.bootstrap, "--stop", stop, "--restart", start, *flags]
+        env, output = os.environ | {"BROKERDEMO_HOME": str(shared.directory / "home")}, shared.directory / "out.json"
+        with (
+            shared.traffic() as deliveries,
+            output.open("w") as file,
+            subprocess.Popen(command, env=env, stdout=file, stderr=subprocess.PIPE, text=True) as process,
+        ):
+            for line in process.stderr:
+                print(line, end="")
+                on_line(line)
+        assert {error for error, _ in deliveries} == {None}
+        return json.loads(output.read_text()), max(latency_s for _, latency_s in deliveries)
+
+    def test_a_stop_that_returns_early(self, shared):
+        result, waited_s = self.drill(shared)
+        assert result["status"] == "passed", result["trouble"]
+        assert waited_s < 15
+        drill = result["runs"][0]["drill"]
+        assert [(stop["broker"], stop["outages"]) for stop in drill["stops"]] == [(1, []), (2, []), (3, [])]
+        assert drill["after"]["caught_up_voters"] == [1, 2, 3]
+        shared.check_unchanged()
+
+    def test_a_user_with_few_acls_and_then_with_those_of_the_manual(self, shared):
+        admin = AdminClient({"bootstrap.servers": shared.kafka.bootstrap, "log_level": 0})
+
+        def allow(kind, name, *operations):
+            acls = [AclBinding(kind, name, "LITERAL", "User:tester", "*", one, "ALLOW") for one in operations]
+            for created in admin.create_acls(acls).values():
+                created.result()
+
+        (shared.directory / "client.properties").write_text(kafka_peer.SASL_CLIENT)
+        login = ["--bootstrap", shared.kafka.sasl_bootstrap, "--client-config", shared.directory / "client.properties"]
+        assert "cannot be created: __prober, demo" in self.drill(shared, *login, "--dry-run")[0]["refused"]
+        for topic in ("demo", "__prober"):
+            allow("TOPIC", topic, "CREATE", "DELETE", "READ", "WRITE", "DESCRIBE_CONFIGS")
+        result, waited_s = self.drill(shared, *login)
+        assert result["status"] == "passed", result["trouble"]
+        assert waited_s < 15
+        assert any("quorum cannot be checked" in warning for warning in result["warnings"])
+        assert any("topics that the client cannot see" in warning for warning in result["warnings"])
+        shared.command("elect", broker=1)  # the run could not see these leaders
+
+        allow("TOPIC", "*", "DESCRIBE", "DESCRIBE_CONFIGS")
+        allow("BROKER", "kafka-cluster", "DESCRIBE", "DESCRIBE_CONFIGS", "ALTER")
+        result, _ = self.drill(shared, *login)
+        assert (result["status"], result["runs"][0]["drill"]["unseen"]) == ("passed", []), result["trouble"]
+        shared.check_unchanged()
+
+    def test_a_broker_that_is_stopped_by_hand(self, shared):
+        by_hand = shared.kafka.nodes[3]
+
+        def colleague(line):
+            if line.startswith("running the restart command for broker 1") and by_hand.is_running:
+                by_hand.signal(signal.SIGTERM)
+
+        result, _ = self.drill(shared, on_line=colleague)
+        assert result["exit_code"] == 11
+        drill = result["runs"][0]["drill"]
+        assert ([stop["broker"] for stop in drill["stops"]], drill["after"]["down"]) == ([1], [3])
+        assert drill["after"]["undone"] == ["deleted the topic __prober", "deleted the topic demo"]
+        assert not by_hand.is_running
 
 
 def test_zookeeper_mode():

@@ -109,6 +109,81 @@ def test_a_rolling_restart_with_a_controlled_shutdown(elsewhere, capfd):
     code, found = run(capfd, options | {"stop": options["kill"] + " -s TERM --no-wait &"}, "rolling_restart")
     assert code == 0, found["trouble"]
     assert found["metrics"]["writable_ms"]["n"] == 3
+    (offline,) = (row for row in found["thresholds"] if row["metric"] == "offline")
+    assert offline["note"] == "only the run's topics: __prober, demo"
+    drill = found["runs"][0]["drill"]
+    assert [stop["broker"] for stop in drill["stops"]] == drill["after"]["serving"] == [1, 2, 3]
+    page = Path(found["directory"], "report.html").read_text()
+    assert drill["cluster_id"] in page
+    assert "VERIFIED AFTER THE RUN" in page
+
+
+def test_a_dry_run_foresees_what_a_shared_run_refuses(elsewhere, capsys):
+    client, options = elsewhere
+    options = options | {"restart": "TOKEN=hunter22 false {broker}"}
+    client.call("topics_create", name="scratch", partitions=3, rf=1)
+    assert main(["scenario", "run", "rolling_restart", *as_words(options), "--dry-run"]) == 0
+    assert "broker 1   allowed  offline: scratch" in capsys.readouterr().out
+    dry_code, foreseen = run(capsys, options, "rolling_restart", "--shared", "--dry-run")
+    assert client.call("status")["internal_topics"] == []
+    code, result = run(capsys, options, "rolling_restart", "--shared")
+    client.call("topics_delete", name="scratch")
+    assert (dry_code, code, result["runs"][0]["drill"]["stops"]) == (11, 11, [])
+    assert result["trouble"]["message"].startswith(foreseen["stops"][0]["refused"])
+    assert [file.name for file in Path(result["directory"]).iterdir() if "hunter22" in file.read_text()] == []
+
+
+ON_A_SHARED_CLUSTER = """
+import pytest
+from confluent_kafka.admin import AdminClient, NewTopic
+
+@pytest.mark.brokers(topics={"orders": (1, 3)}, isolate=True)
+def test_beside_a_colleague(brokers):
+    colleague = AdminClient(brokers.secure_settings)
+    colleague.create_topics([NewTopic("theirs", 3, 1)])["theirs"].result()
+    brokers.kill(1)
+"""
+
+
+def test_pytest_on_a_shared_cluster_neither_blocks_nor_deletes_other_topics(elsewhere, tmp_path):
+    client, options = elsewhere
+    (tmp_path / "pyproject.toml").write_text("")
+    (tmp_path / "test_shop.py").write_text(ON_A_SHARED_CLUSTER)
+    where = [f"--brokers-{name}={value}" for name, value in options.items()]
+    _, out = run_pytest(tmp_path, *PLAIN, "-rs", "--brokers-shared", *where)
+    assert [topic["name"] for topic in client.call("status")["topics"]] == ["demo", "theirs"], out
+    client.call("topics_delete", name="theirs")
+    assert "the cluster is shared, and stopping broker 1 takes partitions of other topics offline: theirs" in out
+
+
+STOPPED_BY_HAND = """
+import subprocess, pytest
+
+pytestmark = pytest.mark.brokers(topics={{"orders": (1, 3)}})
+
+def test_a_colleague_stops_a_broker(brokers):
+    subprocess.run({kill!r}.format(broker=3), shell=True, check=True)
+
+def test_meanwhile(brokers):
+    raise AssertionError("it ran")
+
+def test_the_colleague_starts_it():
+    subprocess.run({restart!r}.format(broker=3), shell=True, check=True)
+
+def test_afterwards(brokers):
+    assert brokers.view().not_steady() == []
+"""
+
+
+@pytest.mark.long
+@pytest.mark.timeout(180)
+def test_pytest_continues_when_a_colleagues_broker_is_back(elsewhere, tmp_path):
+    _, options = elsewhere
+    (tmp_path / "pyproject.toml").write_text("")
+    (tmp_path / "test_shop.py").write_text(STOPPED_BY_HAND.format(**options))
+    _, out = run_pytest(tmp_path, *PLAIN, *(f"--brokers-{name}={value}" for name, value in options.items()))
+    assert "broker 3 is down, and the run does not start it" in out
+    assert "3 passed, 2 errors" in out
 
 
 NEEDS_NINE_BROKERS = """

@@ -78,7 +78,20 @@ async def test_a_broker_that_has_died_during_its_pause_is_started(drill, autojum
     await drill.leaves_it_healthy()
 
 
+async def test_a_restart_keeps_a_broker_down_for_the_time_that_was_asked_for(drill, autojump_clock):
+    await drill.begin(stop="stop {broker}")
+    (stop,) = (await drill("restart", 1, down_for_ms=10_000))["stops"]
+    assert stop["back_ms"] - stop["down_ms"] > 10_000
+
+
 # --- other people's brokers
+
+
+async def test_a_broker_that_somebody_else_restarts_is_awaited(drill, autojump_clock):
+    await drill.begin()
+    await drill.kafka.restart(3)
+    await drill.leaves_it_healthy()
+    assert drill.ran == []
 
 
 @pytest.mark.parametrize("target", [1, 3, "all"])

@@ -202,7 +202,7 @@ def test_the_options_for_an_external_cluster_reach_the_fixture_and_the_scenarios
     (project / "scenarios").mkdir()
     (project / "scenarios" / "too_slow.py").write_text(SCENARIOS)
     (project / "test_shop.py").write_text("def test_shop(brokers): pass")
-    words, expected = ["--brokers-client-config=client.properties"], []
+    words, expected = ["--brokers-client-config=client.properties", "--brokers-shared"], []
     for prefix, user, address in (
         ("brokers", "the fixture", "127.0.0.1:1"),
         ("scenario", "the scenario", "127.0.0.1:2"),
@@ -210,7 +210,7 @@ def test_the_options_for_an_external_cluster_reach_the_fixture_and_the_scenarios
         commands = {verb: f"{prefix}-{verb} {{broker}}" for verb in ("kill", "restart", "pause", "resume", "stop")}
         words += [f"--{prefix}-{name}={value}" for name, value in {"bootstrap": address, **commands}.items()]
         *released, stop = commands.values()
-        expected.append(f"{user} got {(address, *released, 'client.properties', stop)}")
+        expected.append(f"{user} got {(address, *released, 'client.properties', stop, True)}")
     _, out = run(project, *PLAIN, *words)
     assert [line for line in expected if line not in out] == [], out
 
