@@ -46,7 +46,7 @@ class KafkaWithGroups(FakeKafka):
 
 
 @pytest.fixture
-async def kafka(nursery, monkeypatch, autojump_clock):
+async def kafka(nursery, monkeypatch):
     return KafkaWithGroups(nursery, monkeypatch)
 
 
@@ -71,7 +71,9 @@ HIDDEN_OFFSETS = {OFFSETS_TOPIC: ErrorCode.TOPIC_AUTHORIZATION_FAILED}
         ("nothing 2", ErrorCode.CLUSTER_AUTHORIZATION_FAILED, {}, "may not"),
     ],
 )
-async def test_a_group_that_could_not_be_listed_is_not_new(kafka, command, listing_error, topic_errors, reason):
+async def test_a_group_that_could_not_be_listed_is_not_new(
+    kafka, autojump_clock, command, listing_error, topic_errors, reason
+):
     kafka.listing_error, kafka.topic_errors = listing_error, topic_errors
     await kafka.execute(command)
     before = await Snapshot.read(kafka.admin)
@@ -83,13 +85,13 @@ async def test_a_group_that_could_not_be_listed_is_not_new(kafka, command, listi
     assert reason in remark
 
 
-async def test_a_group_that_moves_during_the_listing_is_found(kafka):
+async def test_a_group_that_moves_during_the_listing_is_found(kafka, autojump_clock):
     kafka.moves_coordinator = True
     assert (await Snapshot.read(kafka.admin)).groups == {"billing"}
 
 
 @pytest.mark.parametrize("topic_errors", [{}, HIDDEN_OFFSETS])
-async def test_new_groups_are_deleted_as_far_as_permitted(kafka, topic_errors):
+async def test_new_groups_are_deleted_as_far_as_permitted(kafka, autojump_clock, topic_errors):
     kafka.topic_errors = topic_errors
     await kafka.stop(3)
     before = await Snapshot.read(kafka.admin)
@@ -101,7 +103,7 @@ async def test_new_groups_are_deleted_as_far_as_permitted(kafka, topic_errors):
 
 
 @pytest.mark.parametrize("topic_errors", [{}, {"orders": ErrorCode.LEADER_NOT_AVAILABLE}])
-async def test_a_topic_that_could_not_be_read_stays_with_its_settings(kafka, topic_errors):
+async def test_a_topic_that_could_not_be_read_stays_with_its_settings(kafka, autojump_clock, topic_errors):
     kafka.hidden_topics, kafka.topic_errors = {"orders"}, topic_errors
     before = await Snapshot.read(kafka.admin)
     kafka.hidden_topics, kafka.topic_errors = set(), {}
@@ -109,14 +111,14 @@ async def test_a_topic_that_could_not_be_read_stays_with_its_settings(kafka, top
     assert remark.startswith("did not check the settings of topic:orders")
 
 
-async def test_a_removed_secret_is_reported(kafka):
+async def test_a_removed_secret_is_reported(kafka, autojump_clock):
     kafka.settings["cluster"] = {"a.password": "secret"}
     before = await Snapshot.read(kafka.admin)
     kafka.settings["cluster"] = {}
     assert await restore(kafka, before) == ["did not restore a.password of cluster: the cluster hid its earlier value"]
 
 
-async def test_an_undo_without_effect_names_everything_that_differs(kafka):
+async def test_an_undo_without_effect_names_everything_that_differs(kafka, autojump_clock):
     async def ignore(*_):
         pass
 
@@ -133,13 +135,13 @@ async def test_an_undo_without_effect_names_everything_that_differs(kafka):
     ]
 
 
-async def test_the_read_back_waits_for_a_slow_cluster(kafka, monkeypatch):
+async def test_the_read_back_waits_for_a_slow_cluster(kafka, autojump_clock, monkeypatch):
     monkeypatch.setattr(f"{FakeKafka.__module__}.PROPAGATION_S", 8)
     await Journal(settings={"topic:orders": {"retention.ms": "5"}}).undo(kafka.admin)
     assert kafka.settings["topic:orders"] == {"retention.ms": "5"}
 
 
-async def test_a_change_that_was_not_noted_is_reported_and_left(kafka):
+async def test_a_change_that_was_not_noted_is_reported_and_left(kafka, autojump_clock):
     journal = Journal()
     journal.note_settings("topic:orders", ["min.insync.replicas"], {"retention.ms": "7"})
     await journal.undo(kafka.admin)
@@ -148,7 +150,7 @@ async def test_a_change_that_was_not_noted_is_reported_and_left(kafka):
     ]
 
 
-async def test_a_topic_that_the_supervisor_no_longer_has_needs_no_undo(kafka):
+async def test_a_topic_that_the_supervisor_no_longer_has_needs_no_undo(kafka, autojump_clock):
     async def missing(scope):
         raise ClusterError(Code.NOT_FOUND, "no topic orders")
 
