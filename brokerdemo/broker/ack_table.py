@@ -5,6 +5,9 @@ event for each response would cost too much. So the broker writes to shared memo
 
 The table is an array of 64-bit words. The first is the number of entries, and each entry is about one partition in one
 leader epoch. Words are written one at a time, so the table is valid at whichever moment the broker is killed.
+
+An entry does not say which offsets in its range were not acknowledged. So the entries are followed by a ring of the
+latest runs of consecutive acknowledged offsets, and by the number of runs so far.
 """
 
 import mmap
@@ -20,6 +23,7 @@ from brokerdemo.topic_partition import PartitionKey
 
 ENTRIES_MAX: Final = 250_000
 """Once a table is full, its broker counts no further leader epochs. Only the entries in use take up memory."""
+RUNS_MAX: Final = 16_384
 
 
 class AckedOffsets(NamedTuple):
@@ -33,6 +37,8 @@ class AckedOffsets(NamedTuple):
     been written with acks=0, or have got an error."""
     end_with_acks_1: int
     end_with_acks_all: int
+    runs_from: int = 0
+    """The ring has every acknowledged offset from this one on. Earlier runs have been overwritten."""
 
     @property
     def end(self) -> int:
@@ -40,10 +46,24 @@ class AckedOffsets(NamedTuple):
         return max(self.end_with_acks_1, self.end_with_acks_all)
 
 
+class Run(NamedTuple):
+    """Consecutive offsets that were acknowledged with the same `acks`. `entry_at` is the first word of their entry."""
+
+    entry_at: int
+    first: int
+    end: int
+    acks: int
+
+
 _WORDS: Final = len(AckedOffsets._fields)
-_LEADER_EPOCH, _FIRST, _CONTIGUOUS_FROM, _END_WITH_ACKS_1, _END_WITH_ACKS_ALL = range(1, _WORDS)
+_LEADER_EPOCH, _FIRST, _CONTIGUOUS_FROM, _END_WITH_ACKS_1, _END_WITH_ACKS_ALL, _RUNS_FROM = range(1, _WORDS)
 _COUNT, _ENTRY = struct.Struct("q"), struct.Struct(f"{_WORDS}q")
-_SIZE_BYTES: Final = _COUNT.size + ENTRIES_MAX * _ENTRY.size
+_RUN_WORDS: Final = len(Run._fields)
+_RUN_FIRST, _RUN_END, _RUN_ACKS = range(1, _RUN_WORDS)
+_RUN = struct.Struct(f"{_RUN_WORDS}q")
+_RING_AT: Final = 1 + ENTRIES_MAX * _WORDS
+_RUN_COUNT_AT: Final = _RING_AT + RUNS_MAX * _RUN_WORDS
+_SIZE_BYTES: Final = (_RUN_COUNT_AT + 1) * _COUNT.size
 
 
 @lru_cache(maxsize=1 << 15)
@@ -58,6 +78,8 @@ class AckTableWriter:
         self._words = memoryview(mmap.mmap(-1 if fd is None else fd, _SIZE_BYTES)).cast("q")
         self._positions: dict[PartitionKey, int] = {}
         """The index of the first word of each partition's latest entry."""
+        self._runs: dict[PartitionKey, int] = {}
+        """The same for its latest run."""
 
     def note(self, key: PartitionKey, leader_epoch: int, offsets: range, acks: int) -> None:
         """Record that these offsets are acknowledged to a producer, which has asked for `acks` 1 or all."""
@@ -75,6 +97,20 @@ class AckTableWriter:
             words[at + _FIRST] = offsets.start
         end = at + (_END_WITH_ACKS_ALL if acks == ACKS_ALL else _END_WITH_ACKS_1)
         words[end] = max(words[end], offsets.stop)
+        self._note_run(key, at, offsets, acks)
+
+    def _note_run(self, key: PartitionKey, entry_at: int, offsets: range, acks: int) -> None:
+        words, at = self._words, self._runs.get(key, _RING_AT)
+        if words[at] == entry_at and words[at + _RUN_END] == offsets.start and words[at + _RUN_ACKS] == acks:
+            words[at + _RUN_END] = offsets.stop
+            return
+        at = self._runs[key] = _RING_AT + words[_RUN_COUNT_AT] % RUNS_MAX * _RUN_WORDS
+        if overwritten_at := words[at]:
+            words[overwritten_at + _RUNS_FROM] = max(words[overwritten_at + _RUNS_FROM], words[at + _RUN_END])
+        words[at] = 0  # the run belongs to no entry until it is complete
+        words[at + _RUN_FIRST], words[at + _RUN_END], words[at + _RUN_ACKS] = offsets.start, offsets.stop, acks
+        words[at] = entry_at
+        words[_RUN_COUNT_AT] += 1
 
     def latest(self, key: PartitionKey) -> AckedOffsets | None:
         """Return the last entry that this process has written for a partition."""
@@ -107,6 +143,12 @@ class AckTableReader:
             self._numbers.setdefault(self._read(number).partition_hash, []).append(number)
         self._indexed = count
         return [self._read(number) for number in self._numbers.get(hash_of(key), ())] if count else []
+
+    def runs(self, key: PartitionKey, index: int) -> list[Run]:
+        """Return the remaining runs of `entries(key)[index]`, by offset. Those of a retried batch may overlap."""
+        entry_at = 1 + self._numbers[hash_of(key)][index] * _WORDS
+        ring = os.pread(self.fd, RUNS_MAX * _RUN.size, _RING_AT * _COUNT.size)
+        return sorted(Run(*words) for words in _RUN.iter_unpack(ring) if words[0] == entry_at)
 
     def _read(self, number: int) -> AckedOffsets:
         return AckedOffsets(*_ENTRY.unpack(os.pread(self.fd, _ENTRY.size, _COUNT.size + number * _ENTRY.size)))

@@ -25,7 +25,7 @@ from brokerdemo.observe import logs
 
 if TYPE_CHECKING:
     from brokerdemo.observe.event_types import BrokerEvent, ControllerEvent
-    from brokerdemo.observe.samples import BrokerSample
+    from brokerdemo.observe.samples import BrokerSample, Writes
 
 # A supervisor that leaves this many events unread is hung. The broker continues, and drops the oldest events.
 QUEUED_LINES_MAX = 100_000
@@ -93,6 +93,11 @@ class Channel:
     def certificate(self, session_id: int, password: bytes) -> None:
         """Send the session's id and password to the supervisor, which closes the session if this process dies."""
         self._send({"certificate": {"session_id": session_id, "password": password.hex()}})
+
+    def last_writes(self, writes: "list[Writes]") -> None:
+        """Send the counts that no sample has collected, because this process is about to exit."""
+        if writes:
+            self._send({"last_writes": writes})
 
     def log(self, level: str, event: str, **fields: object) -> None:
         """Write to the log only. `level` is debug, info, warning or error."""

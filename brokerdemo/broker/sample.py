@@ -15,6 +15,7 @@ from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.observe.events import partition_name
 from brokerdemo.observe.samples import EPOCHS_MAX
+from brokerdemo.replication.partition import Role
 
 if TYPE_CHECKING:
     from brokerdemo.observe.samples import BrokerSample, GroupSample, LogSample
@@ -28,6 +29,11 @@ def sample_of(apis: KafkaApis, logs_max: int | None = None) -> "BrokerSample":
     """Return a sample. If it cannot have all logs, it has the first `logs_max` that hold records."""
     broker = apis.channel.broker_id
     replicas = [one for one in apis.replica_manager.replicas.values() if one.topic not in OWN_TOPICS]
+    log_starts = {
+        partition_name(*one.where): (one.partition.leader_epoch, one.log.log_start_offset)
+        for one in replicas
+        if one.log.log_start_offset and one.partition.role is Role.LEADER
+    }
     if logs_max is not None:
         replicas = _first(replicas, logs_max)
     logs = {partition_name(*replica.where): _log_of(replica) for replica in replicas}
@@ -59,6 +65,8 @@ def sample_of(apis: KafkaApis, logs_max: int | None = None) -> "BrokerSample":
             "acked": acked,
         },
         "groups": groups if apis.may_serve() else None,
+        "log_starts": log_starts,
+        "unanswered": apis.producer_activity.unanswered(),
         "writes": apis.producer_activity.collect(),
         "connected": apis.producer_activity.connected(),
         "client_ids": [one for one in set(apis.client_ids.values()) if one and not is_internal_client(one)],

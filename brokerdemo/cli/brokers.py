@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from brokerdemo.cli import screen
+from brokerdemo.cli import kill, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.health import as_model, lines_of
@@ -18,6 +18,7 @@ from brokerdemo.observe.statements.conditions import offline
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import Status
+    from brokerdemo.observe.fault_report import StopReport
 
 
 SHARE_WITHIN_S = 5.0
@@ -29,6 +30,7 @@ def add(app: typer.Typer) -> None:
             "brokerdemo restart 2               # restart broker 2, wait until in sync",
             "brokerdemo restart dead            # start only the dead brokers",
             "brokerdemo restart all --rolling   # one broker at a time",
+            "brokerdemo restart 2 --down-for 5s --new-port   # return later, elsewhere",
             "brokerdemo restart coordination    # SIGKILL and restart; sessions survive",
         )
     )(restart)
@@ -50,19 +52,34 @@ def restart(
     clean: Annotated[bool, typer.Option("--clean", help="Delete the broker's data before starting it.")] = False,
     within: opt.Within = "",
     as_json: opt.Json = False,
+    down_for: Annotated[
+        str, typer.Option("--down-for", metavar="DURATION", help="Leave each broker down for this long.")
+    ] = "",
+    new_port: Annotated[
+        bool, typer.Option("--new-port", help="Start each broker on another port, with the same id and data.")
+    ] = False,
 ) -> None:
     """Restart running brokers, or start dead ones.
 
-    Waits until the brokers are registered and in sync.
+    Waits until the brokers are registered and in sync. If they were running, it then shows which records and
+    partitions of yours were affected.
     """
-    call = verbs.restart(targets=targets, rolling=rolling, clean=clean, within_ms=opt.duration_ms(within, "--within"))
+    call = verbs.restart(
+        targets=targets,
+        rolling=rolling,
+        clean=clean,
+        within_ms=opt.duration_ms(within, "--within"),
+        down_for_ms=opt.duration_ms(down_for, "--down-for"),
+        new_port=new_port or None,
+    )
     try:
-        found = opt.client().call(call, _say_wait)
+        found = opt.client().call(call, _say_step)
     except ClusterError as error:
         if error.result and not as_json:
             warn_of_lost_records(error.result.get("given_up", ()))
             started = error.result.get("restarted", ())
             _print_restarted(one for one in started if "process" in one or one["registered_ms"] is not None)
+            _print_report(error.result.get("report"))
         raise
     warn_of_lost_records(found.get("given_up", ()))
     restarted: Sequence[JSON] = found["restarted"]  # brokers and coordination servers
@@ -83,17 +100,27 @@ def restart(
             f"no broker of this host is dead; dead on other hosts: {some(remote)}" if remote else "no broker is dead"
         )
     _print_restarted(restarted)
+    _print_report(found.get("report"))
 
 
-def _say_wait(answer: JSON) -> None:
+def _print_report(report: "StopReport | None") -> None:
+    if report is not None:
+        screen.out()
+        kill.show_stop(report)
+
+
+def _say_step(answer: JSON) -> None:
     if (step := answer.get("step")) and step["name"] == "waiting":
         screen.say(f"waiting for {step['detail']}")
+    elif step and step["name"] == "warning":
+        screen.warn(step["detail"])
 
 
 def _print_restarted(restarted: Iterable[JSON]) -> None:
     for one in sorted(restarted, key=lambda one: one.get("broker", 0)):
         name = f"broker {one['broker']}" if "broker" in one else one["process"]
         parts = [f"pid {one['pid']}"] if "pid" in one else []  # the brokers of an external cluster have none
+        parts += [f"port {one['port']}"] if "port" in one else []
         parts += [
             f"{label} after {one[key]:.0f} ms"
             for key, label in (("ready_ms", "answers"), ("registered_ms", "registered"), ("in_sync_ms", "in sync"))

@@ -7,6 +7,7 @@ import os
 import re
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
@@ -21,7 +22,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe import event_line
 
 if TYPE_CHECKING:
-    from brokerdemo.observe.fault_report import FaultReport, Incident
+    from brokerdemo.observe.fault_report import FaultReport, Incident, StopReport
 
 
 def add(app: typer.Typer) -> None:
@@ -34,7 +35,7 @@ def add(app: typer.Typer) -> None:
     )(events)
     app.command(
         epilog=opt.examples(
-            "brokerdemo timeline                      # the most recent fault",
+            "brokerdemo timeline                      # the latest fault or restart",
             "brokerdemo timeline --verbose            # every step",
             "brokerdemo timeline f7 --events          # fault f7 and its events",
             "brokerdemo timeline f7 --svg f7.svg      # save the chart as SVG",
@@ -103,7 +104,11 @@ def show(event: Mapping[str, Any], *, as_json: bool) -> None:
 def timeline(
     fault: Annotated[
         str,
-        typer.Argument(metavar="[FAULT]", help="Fault id, such as f7 (default: last).", show_default=False),
+        typer.Argument(
+            metavar="[FAULT]",
+            help="Fault id such as f7, or a restart's such as s1 (default: last).",
+            show_default=False,
+        ),
     ] = "last",
     svg: Annotated[
         str, typer.Option("--svg", metavar="FILE", help="Write the chart to an SVG file (- for stdout).")
@@ -119,46 +124,72 @@ def timeline(
         bool, typer.Option("--verbose", help="List every step, also of reassignments and internal topics.")
     ] = False,
 ) -> None:
-    """List what happened after a fault, and time the recovery."""
+    """List what followed a fault or a restart, and time the recovery."""
     # This is slow to import, and `events` does not need it.
-    from brokerdemo.observe.timeline import timeline_of, verbose_timeline_of
+    from brokerdemo.observe.timeline import timeline_of, timeline_of_stop, verbose_timeline_of
 
     recorded = _recorded_events()
     try:
         found, reports, incident = _live(fault, verbose) if recorded is None else _replayed(fault, recorded, verbose)
     except ClusterError as error:
-        has_no_fault = error.code == Code.NOT_FOUND and fault == "last" and not (as_json or svg or html)
-        if has_no_fault and _show_changes(recorded or state_dir.recorded_events(find_place()), verbose):
-            screen.say("no fault has been injected, so there is no recovery to time")
-            raise typer.Exit(error.code) from None
-        raise
-    select = verbose_timeline_of if verbose else timeline_of
+        if error.code != Code.NOT_FOUND:
+            raise
+        if (stop := _find_stop(fault, recorded, verbose)) is None:
+            is_plain = fault == "last" and not (as_json or svg or html)
+            if is_plain and _show_changes(recorded or state_dir.recorded_events(find_place()), verbose):
+                screen.say("no fault has been injected, so there is no recovery to time")
+                raise typer.Exit(error.code) from None
+            raise
+        shown, name, document, reports = timeline_of_stop(stop), stop["stop"], dict(stop), []
+    else:
+        shown = (verbose_timeline_of if verbose else timeline_of)(reports, incident)
+        name, document = found["fault"], dict(found)
     if svg:
         from brokerdemo.observe.waterfall import draw
 
-        _write(svg, draw(select(reports, incident)), "brokerdemo timeline --svg ./timeline.svg")
+        _write(svg, draw(shown), "brokerdemo timeline --svg ./timeline.svg")
     if html:
         from brokerdemo.dashboard.recording import Recording, page_with
 
         place = find_place()
         recording = Recording(recorded if recorded is not None else state_dir.recorded_events(place))
         if fault != "last":
-            recording.keep_only(found["fault"])
-        page = page_with(place.name, [recording], fault=found["fault"])
-        _write(html, page, "brokerdemo timeline --html ./report.html")
+            recording.keep_only(name)
+        _write(html, page_with(place.name, [recording], fault=name), "brokerdemo timeline --html ./report.html")
     if as_json:
-        screen.emit(found)
+        screen.emit(document)
+    if as_json or svg or html:
         return
-    if svg or html:
-        return
-    look = screen.look()
-    if events:
-        by_seq = {event["seq"]: event for report in reports for event in report["events"]}
-        for _seq, event in sorted(by_seq.items()):
-            since = f"{(event['t_ns'] - reports[0]['t_ns']) / 1e6:+.1f} ms".rjust(11)
-            screen.out(look.paint(event_line.line(event, clock=since), event_line.role_of(event)))
+    if events and reports:
+        _show_events([event for report in reports for event in report["events"]], reports[0]["t_ns"])
+    elif events:
+        everything = recorded or state_dir.recorded_events(find_place())
+        _show_events([event for event in everything if event["t_ns"] >= shown.t0_ns], shown.t0_ns)
+    kill.show(shown)
+    # Scripts expect the latest fault here, so a later restart does not replace it.
+    if fault == "last" and "last_stop" in document and (stop := _find_stop("last", recorded, verbose=False)):
         screen.out()
-    kill.show(select(reports, incident))
+        kill.show_stop(stop)
+
+
+def _show_events(events: list[Any], t0_ns: int) -> None:
+    for _seq, event in sorted({event["seq"]: event for event in events}.items()):
+        since = f"{(event['t_ns'] - t0_ns) / 1e6:+.1f} ms".rjust(11)
+        screen.out(screen.look().paint(event_line.line(event, clock=since), event_line.role_of(event)))
+    screen.out()
+
+
+def _find_stop(name: str, recorded: list[Any] | None, verbose: bool) -> "StopReport | None":
+    """Return the report of a stop, or None if there is no such stop, or the supervisor is of an earlier release."""
+    with suppress(ClusterError):
+        if recorded is None:
+            return opt.client().call(verbs.stop_report(stop=name, verbose=verbose))
+        from brokerdemo.observe.incident import stop_with_changes
+        from brokerdemo.observe.model.cluster_model import ClusterModel
+
+        model = ClusterModel(recorded)
+        return stop_with_changes(model, model.stop(name), verbose=verbose)
+    return None
 
 
 _Found: TypeAlias = tuple["FaultReport", list["FaultReport"], "Incident | None"]
@@ -191,7 +222,7 @@ def _replayed(fault: str, events: list[Any], verbose: bool) -> _Found:
 
 
 def _show_changes(events: list[Any], verbose: bool) -> bool:
-    """List the changes of a cluster that has had no fault, such as those of `restart`. Return False if it has none."""
+    """List the changes of a cluster that has had no fault, such as those of `add`. Return False if it has none."""
     from brokerdemo.observe import incident, timeline, waterfall
     from brokerdemo.observe.model.cluster_model import ClusterModel
 

@@ -17,7 +17,7 @@ from brokerdemo.observe.fault_kinds import damage_of, process_name
 if TYPE_CHECKING:
     from brokerdemo.cluster.control_socket.client import ControlClient
     from brokerdemo.cluster.replies import FaultsReply, ResumeReply
-    from brokerdemo.observe.fault_report import FaultReport, Incident
+    from brokerdemo.observe.fault_report import FaultReport, Incident, StopReport
     from brokerdemo.observe.timeline import Timeline
 
 
@@ -149,6 +149,13 @@ def show_summary(faults: Sequence["FaultReport"], incident: "Incident | None") -
     from brokerdemo.observe.timeline import summary_of  # slow to import, and most commands do not need it
 
     show(summary_of(faults, incident), f"brokerdemo timeline {faults[0]['fault']}")
+
+
+def show_stop(report: "StopReport") -> None:
+    """Print the result of a restart, or of a pause by another program."""
+    from brokerdemo.observe.timeline import timeline_of_stop  # slow to import
+
+    show(timeline_of_stop(report))
 
 
 def show(timeline: "Timeline", *more: str) -> None:

@@ -98,7 +98,7 @@ def _final_results(reports: list["FaultReport"], incident: "Incident | None") ->
             results[type(result), result.ms] = result
         elif isinstance(result, types.Probed) and not result.check.unreadable:
             results[result.check.lost, result.check.duplicates] = result
-        elif isinstance(result, types.RecordsLost | types.PartitionsOut | types.ProducerGap):
+        elif isinstance(result, types.RecordsLost | types.PartitionsOut | types.ProducerGap | types.GroupsOut):
             results |= {} if getattr(result, "is_ongoing", False) else {result: result}
     return {key: (wording.say(result), role_of(result) or "good") for key, result in results.items()}
 

@@ -25,22 +25,26 @@ from brokerdemo.cluster.data_directories import DataDirectories, up_arguments
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import FaultInjector
 from brokerdemo.cluster.partition_checks import PartitionChecks
+from brokerdemo.cluster.processes import security_files
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, LocalBrokers
 from brokerdemo.cluster.processes.child import ZygoteClient
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer, Ensemble
 from brokerdemo.cluster.processes.demo_clients import DemoClients
-from brokerdemo.cluster.processes.host import start_time
+from brokerdemo.cluster.processes.host import check_ports_free, start_time
 from brokerdemo.cluster.processes.prober import ProberProcess
 from brokerdemo.cluster.rejected_settings import RejectedSettings
 from brokerdemo.cluster.replies import DownReply
 from brokerdemo.cluster.sampler import Sampler
 from brokerdemo.cluster.state_dir import StateDir
+from brokerdemo.cluster.stops import Stops
 from brokerdemo.cluster.targets import Candidates, Target
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import ClusterError
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.listeners import PLAINTEXT, format_endpoints
 from brokerdemo.observe.events import NO_FENCE
 from brokerdemo.settings.assignments import as_texts
+from coordination.connect_string import host_and_port
+from coordination.ports import unused_ports
 
 ANY_HOST, LOOPBACK = ("0.0.0.0", "::", ""), "127.0.0.1"
 GRACE_S = 5.0
@@ -83,6 +87,7 @@ class ClusterContext:
         self.request_faults = RequestFaults(
             paths.state_dir / "request-faults", log, forks.fault_table, self.faults, nursery
         )
+        self.stops = Stops(self.brokers, self.faults, nursery)
         self.remote_brokers = RemoteBrokers(self.brokers)
         self.partition_checks = PartitionChecks(log, self.coordination, self.prober)
         self.sampler = Sampler(self.brokers)
@@ -113,21 +118,17 @@ class ClusterContext:
         """Create a broker with the next port and the next rack, and add it to this host without starting it."""
         options, place = self.options, len(self.brokers.by_id)
         port_place = self.brokers.next_place
-        ports = options.ports_at(port_place)
         directory = self.paths.broker_dir(broker_id)
         data_dir = self.data_root / "brokers" / str(broker_id) / "data"
         broker_options: dict[str, Any] = {
             "broker_id": broker_id,
             "host": options.host,
-            "port": ports.pop(PLAINTEXT),
-            "secure_port": ports.pop(options.secure_listener, 0),
-            "listener_ports": ports,
+            **self._addresses(port_place, options.ports_at(port_place)),
             "connect": self.brokers.connect,
             "session_timeout_ms": options.session_timeout_ms,
             "data_dir": os.fspath(data_dir),
             "rack": options.racks[place % len(options.racks)] if options.racks else "",
             "log_file": os.fspath(directory / "log.ndjson"),
-            "advertise": format_endpoints(options.advertised_at(port_place)),
             "request_log": os.fspath(directory / "requests.ndjson") if options.certifies else None,
             "kafka_version": options.kafka_version,
             "like_kafka": options.like_kafka,
@@ -138,6 +139,41 @@ class ClusterContext:
         broker = LocalBroker(broker_id, broker_options, directory, data_dir, self.brokers, port_place)
         self.brokers.by_id[broker_id] = broker
         return broker
+
+    def _addresses(self, place: int, ports: dict[str, int]) -> dict[str, Any]:
+        """Return the options of a broker that say where it listens, given the port of each listener."""
+        return {
+            "port": ports.pop(PLAINTEXT),
+            "secure_port": ports.pop(self.options.secure_listener, 0),
+            "listener_ports": ports,
+            "advertise": format_endpoints(self.options.advertised_at(place)),
+        }
+
+    async def give_new_ports(self, broker: LocalBroker) -> None:
+        """Give each listener of a broker that is not running another port. Raise ClusterError if none is free."""
+        options, place = self.options, self.brokers.next_place
+        while not self._are_ports_free(place, broker.name):
+            place += 1
+        # The operating system must not choose, because a link that is cut is known by its port before the start.
+        taken = {port for one in self.brokers.by_id.values() for port in one.start_settings.ports.values()}
+        unused = (port for port in unused_ports(options.host) if port not in taken)
+        ports = {listener: port or next(unused) for listener, port in options.ports_at(place).items()}
+        broker.options |= self._addresses(place, ports)
+        broker.place, broker.port = place, broker.options["port"]
+        if secure := options.secure_listener:
+            addresses = [host_and_port(*one.start_settings.advertised()[secure]) for one in self.brokers.by_id.values()]
+            security_files.write_client_settings(self.paths.security_dir, addresses, options)
+        self.prober.learn_address(broker)
+        await self.faults.announce_ports()
+
+    def _are_ports_free(self, place: int, name: str) -> bool:
+        try:
+            check_ports_free(self.options.host, self.options.port_users({place: name}))
+        except ClusterError as error:
+            if error.code != Code.CONFLICT:
+                raise
+            return False
+        return True
 
     async def find_targets(
         self, texts: list[str | int], *, successors: bool = False

@@ -12,6 +12,7 @@ import os
 import signal
 import time
 from collections.abc import Collection, Mapping, Sequence
+from math import inf
 from types import MappingProxyType
 from typing import Any
 
@@ -142,7 +143,7 @@ class FaultInjector:
             raise being_changed(process)
         if process is None or not process.alive:
             raise ClusterError(Code.CONFLICT, f"{name} is already dead", "", f"brokerdemo restart {target}")
-        if kind == "pause" and process.paused:
+        if kind == "pause" and process.paused and self.pause_of(target) is not None:
             raise ClusterError(Code.CONFLICT, f"{name} is already paused", "", f"brokerdemo resume {target}")
 
     def _describe(
@@ -267,6 +268,10 @@ class FaultInjector:
         await self._announce(events)
         return [event["fault"] for event in events]
 
+    async def announce_ports(self) -> None:
+        """Make the network faults apply to the present ports of the brokers."""
+        await self._announce(self.present)
+
     async def _announce(self, changed: list[FaultInjected]) -> None:
         for part in {kind_of(event).part for event in changed}:
             present = [event for event in self.present if kind_of(event).part == part]
@@ -293,6 +298,13 @@ class FaultInjector:
             return None
         resumed_ns = time.monotonic_ns()  # before anything that the process reports
         self._child(target).send(signal.SIGCONT)
-        if pause is not None:
-            self._log.emit(healed_event(pause) | {"t_ns": resumed_ns})
+        self.note_resumed(target, resumed_ns)
         return pause
+
+    def note_resumed(self, target: Target, t_ns: int) -> None:
+        """Report that a process runs again, whether a fault or another program has paused it, or both."""
+        if (pause := self.pause_of(target)) is not None:
+            self._log.emit(healed_event(pause) | {"t_ns": t_ns})
+        absences = (one for stop in self._model.open_stops for one in stop.absences if one.ended_ns == inf)
+        if any(one.broker == target and one.action == "pause" for one in absences):
+            self._log.emit({"event": "broker_continued", "broker": int(target), "t_ns": t_ns})

@@ -2,7 +2,8 @@
 
 The brokers' tables (`broker/ack_table.py`) say which offsets were acknowledged in which leader epoch. A `Cut` says from
 which offset on the records of earlier epochs are gone. Whatever lies beyond a cut and was acknowledged is lost, for any
-client and any setting of `acks`. A truncation of records that nobody has acknowledged is no loss.
+client and any setting of `acks`. A truncation of records that nobody has acknowledged is no loss, and neither
+are records that retention or DeleteRecords had deleted before.
 """
 
 from collections.abc import Iterator, Mapping
@@ -13,6 +14,7 @@ from brokerdemo.broker.ack_table import AckedOffsets, AckTableReader
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.fault_table import is_client_end
 from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.observe.event_types import Event, GivenUp, LeaderStarted, LogTruncated, Lost
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import PartitionChange, Process
@@ -36,6 +38,8 @@ class _History:
     """The number of records that it had at that time. Nobody knows which of them were acknowledged."""
     leaders: set[int] = field(default_factory=set)
     cuts: list[Cut] = field(default_factory=list)
+    log_starts: dict[int, int] = field(default_factory=dict)
+    """The leader's latest log start offset, by leader epoch."""
     reported: dict[tuple[int | None, int], range] = field(default_factory=dict)
     """The offsets that were reported as lost, by the broker and the number of its entry."""
 
@@ -64,6 +68,12 @@ class LostAcks:
                 self._on_log_truncated(event)
             case "records_given_up" if "elected" not in event:
                 self._report([lost for given_up in event["records"] for lost in self._after_damage(given_up)])
+
+    def note_log_starts(self, log_starts: Mapping[str, tuple[int, int]]) -> None:
+        """Note the leader epoch and the log start offset that a leader has reported for some partitions."""
+        for name, (leader_epoch, offset) in log_starts.items():
+            if (history := self._histories.get(TopicPartition.parse(name))) is not None:
+                history.log_starts[leader_epoch] = offset
 
     def check_stale_leaders(self) -> None:
         """Report what replaced leaders have acknowledged since the last check.
@@ -130,15 +140,41 @@ class LostAcks:
             # A later cut extends a loss downwards, and a stale leader extends it upwards.
             known = history.reported.get((broker, number), range(lost.stop, lost.stop))
             history.reported[broker, number] = lost
-            for offsets in filter(None, [range(lost.start, known.start), range(known.stop, lost.stop)]):
-                ends = {"1": acked.end_with_acks_1, "all": acked.end_with_acks_all}
-                yield {
-                    "partition": str(key),
-                    "first": offsets[0],
-                    "last": offsets[-1],
-                    "is_exact": offsets.start >= acked.contiguous_from and not self._may_lose_responses(broker),
-                    "acks": [] if broker is None else [acks for acks, end in ends.items() if end > offsets.start],
-                }
+            starts = (offset for epoch, offset in history.log_starts.items() if epoch >= acked.leader_epoch)
+            for offsets in filter(None, [range(max([lost.start, *starts]), known.start), range(known.stop, lost.stop)]):
+                # Compaction may have removed some of the records before.
+                is_compacted = "compact" in str(self._state.setting("cleanup.policy", key.topic))
+                is_certain = not is_compacted and not self._may_lose_responses(broker)
+                for one in self._acknowledged_among(offsets, key, broker, number, acked):
+                    yield {**one, "is_exact": one["is_exact"] and is_certain}
+
+    def _acknowledged_among(
+        self, offsets: range, key: TopicPartition, broker: int | None, number: int, acked: AckedOffsets
+    ) -> Iterator[Lost]:
+        """Yield the parts of some lost offsets that one entry has acknowledged.
+
+        Example: a leader that is cut off appends the records of two producers in turn, and acknowledges only those of
+        the one with acks=1.
+        """
+
+        def lost(part: range, acks: list[str], *, is_exact: bool) -> Lost:
+            return Lost(partition=str(key), first=part[0], last=part[-1], is_exact=is_exact, acks=acks)
+
+        if broker is None:
+            yield lost(offsets, [], is_exact=False)
+            return
+        ends = {"1": acked.end_with_acks_1, "all": acked.end_with_acks_all}
+        settings = [acks for acks, end in ends.items() if end > offsets.start]
+        if offsets.start >= acked.contiguous_from:
+            yield lost(offsets, settings, is_exact=True)
+            return
+        if forgotten := range(offsets.start, min(acked.runs_from, offsets.stop)):
+            yield lost(forgotten, settings, is_exact=False)
+        next_offset = max(offsets.start, acked.runs_from)
+        for run in self._tables[broker].runs(key, number):
+            if part := range(max(run.first, next_offset), min(run.end, offsets.stop)):
+                yield lost(part, ["all" if run.acks == ACKS_ALL else "1"], is_exact=True)
+                next_offset = part.stop
 
     def _acknowledged(self, key: TopicPartition) -> Iterator[tuple[tuple[int | None, int], AckedOffsets]]:
         """Yield the entries of a partition, without those of a deleted topic of the same name."""

@@ -8,7 +8,7 @@ from typing import Any, Literal, NotRequired, TypedDict
 from brokerdemo.observe.broker_stops import BrokerStop
 from brokerdemo.observe.event_types import Ack, Controller, Event, FaultDetails, GivenUp
 from brokerdemo.observe.event_types import PartitionStatus as PartitionStatus
-from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.fault_report import FaultReport, StopReport
 from brokerdemo.observe.model.entities import BrokerState
 from brokerdemo.observe.samples import DemoClient, Sample
 
@@ -274,6 +274,8 @@ class RestartedBroker(TypedDict):
     broker: int
     pid: NotRequired[int]
     """Absent in an external cluster."""
+    port: NotRequired[int]
+    """With `--new-port`: the port on which it listens now."""
     stopped_ns: NotRequired[int]
     """When it was asked to stop, on the clock of the events. Absent if it was not running."""
     registered_ms: float | None
@@ -298,6 +300,10 @@ class RestartReply(TypedDict):
     """With `--clean`: the deleted records that no other replica has."""
     stops: NotRequired[list[BrokerStop]]
     """A row for each broker that was running."""
+    report: NotRequired[StopReport]
+    """What the restart has meant for users. Absent if no broker was running, and in an external cluster."""
+    warnings: NotRequired[list[str]]
+    """The partitions that were bound to take no writes while a broker was away."""
 
 
 class AddedBroker(TypedDict):

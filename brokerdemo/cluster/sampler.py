@@ -2,11 +2,12 @@
 
 The dashboard requests samples while a page is open. For replays, the supervisor also emits `brokers_sampled` just
 before a fault, and at growing intervals after each change of the cluster that follows. It takes no sample while a
-failover is under way, and none at all in a cluster without faults.
+failover is under way, and none at all in a cluster without faults or restarts.
 """
 
 import time
 from collections.abc import Collection
+from math import inf
 from typing import Final
 
 import trio
@@ -18,9 +19,22 @@ from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.observe.event_types import BrokersSampled, Event
 from brokerdemo.observe.events import some
 from brokerdemo.observe.model.cluster_model import Update
+from brokerdemo.observe.model.disruptions import Disruptions
 from brokerdemo.observe.model.entities import BrokerChange
+from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.producers import Producers
-from brokerdemo.observe.samples import BrokerLogs, BrokerSample, GroupSample, Sample, Writes, is_final
+from brokerdemo.observe.model.stop import Stop
+from brokerdemo.observe.samples import (
+    BrokerLogs,
+    BrokerSample,
+    Delays,
+    GroupSample,
+    ProducerSample,
+    Sample,
+    Unanswered,
+    Writes,
+    is_final,
+)
 from brokerdemo.topic_partition import TopicPartition
 
 ANSWER_WITHIN_S: Final = 0.25
@@ -37,7 +51,7 @@ RECORDED_PARTITIONS_MAX: Final = 50
 RECORDED_GROUP_ENTRIES_MAX: Final = 500
 """The number of members and committed offsets in the groups of a recorded sample."""
 
-_WITHOUT_CHANGES: Final = {"fault_injected", "fault_healed", "log_truncated", "group_stood_still"}
+_WITHOUT_CHANGES: Final = {"fault_injected", "fault_healed", "log_truncated", "group_stood_still", "stop_began"}
 """The events that call for new samples, although they may not change the model's state."""
 
 
@@ -57,9 +71,12 @@ class Sampler:
         self._writes: list[Writes] = []
         self._connected: dict[int, list[str]] = {}
         """The producers that have a connection, by broker."""
+        self._departed: set[str] = set()
+        """The producers whose connection to a broker has closed while that broker was serving."""
+        self._unanswered: dict[int, list[Unanswered]] = {}
         self._client_ids: dict[int, list[str]] = {}
         self._confirmed_ids: set[str] = set()
-        self._producers = Producers(self._model.outages)
+        self._producers = Producers()
         self._lost_acks = LostAcks(self._log, brokers.forks.ack_tables.by_broker)
         self._has_ongoing_gap = False
         self._recorded_ns = self._fault_ns = 0
@@ -67,14 +84,14 @@ class Sampler:
         self._changed = trio.Event()
         self._taking = trio.Lock()
         brokers.receive_sample = self._receive
+        brokers.receive_writes = self._writes.extend
 
     async def take(self, logs_max: int | None = None) -> Sample:
         """Return a sample with up to `logs_max` logs of each broker."""
         async with self._taking:
             await self._ask(logs_max)
         now_ns = time.monotonic_ns()
-        self._producers.add(self._writes)
-        self._writes = []
+        producers = self._sample_producers(now_ns)
         self._groups = {name: seen for name, seen in self._groups.items() if now_ns - seen[0] < VALID_NS}
         self._logs = {
             broker: logs
@@ -83,7 +100,21 @@ class Sampler:
             and (now_ns - logs["t_ns"] < VALID_NS or not self._model.state.broker(broker).is_running)
         }
         groups = {name: group for name, (_, group) in self._groups.items()}
-        return {"logs": list(self._logs.values()), "groups": groups, "producers": self._producers.sample(now_ns)}
+        return {"logs": list(self._logs.values()), "groups": groups, "producers": producers}
+
+    def _sample_producers(self, now_ns: int) -> dict[str, ProducerSample]:
+        model = self._model
+        subjects: list[Fault | Stop] = [*model.latest[:1], *model.open_stops]
+        subjects.sort(key=lambda one: one.t0_ns)
+        measured = [Disruptions(one, model.state, model.outages, now_ns) for one in subjects]
+        self._producers.add(self._writes, measured)
+        self._writes.clear()
+        running = (broker for broker in self._unanswered if model.state.broker(broker).is_running)
+        unanswered = [batch for broker in running for batch in self._unanswered[broker]]
+        departed = self._departed.difference(*self._connected.values())
+        producers = self._producers.sample(now_ns, measured, unanswered, departed)
+        self._departed.intersection_update(producers)
+        return producers
 
     async def explain_absence(self, client_ids: Collection[str]) -> str:
         """Return a warning if one of these clients has no connection, and had none when it was asked for before."""
@@ -114,9 +145,15 @@ class Sampler:
         if sample is None:
             return  # the broker is still starting
         self._logs[broker] = sample["logs"]
+        writers = {*self._connected.get(broker, ()), *(writes["client_id"] for writes in sample["writes"])}
+        if sample["groups"] is not None:
+            self._departed |= writers.difference(sample["connected"])
+        else:  # a fenced broker closes its clients' connections itself
+            self._departed -= writers
         self._connected[broker], self._client_ids[broker] = sample["connected"], sample["client_ids"]
-        if not self._model.state.are_cut(broker, "clients"):  # otherwise its responses do not arrive
-            self._writes += sample["writes"]
+        self._writes += sample["writes"]
+        self._unanswered[broker] = sample["unanswered"]
+        self._lost_acks.note_log_starts(sample["log_starts"])
         if (groups := sample["groups"]) is not None:
             self._groups = {name: seen for name, seen in self._groups.items() if seen[1]["coordinator"] != broker}
             self._groups |= {name: (sample["logs"]["t_ns"], group) for name, group in groups.items()}
@@ -130,19 +167,28 @@ class Sampler:
                 if was_running and event["t_ns"] - logs["t_ns"] > VALID_NS:
                     del self._logs[change.broker]  # if the broker has stopped, they are not its last offsets
         if event["event"] == "fault_injected" and self._model.latest and self._model.latest[-1].id == event["fault"]:
-            self._producers.measure_gaps_after(self._model.latest[0], self._connected_at(event["t_ns"]))
+            self._producers.begin(self._model.latest[0].period, self._connected_at(event["t_ns"]))
             self._fault_ns = event["t_ns"]
             if "damage" in event and isinstance(event["target"], int):
                 self._logs.pop(event["target"], None)
+        elif event["event"] == "stop_began" and update.stops:
+            self._producers.begin(self._model.stop(event["stop"]).period, self._connected_at(event["t_ns"]))
+            self._fault_ns = event["t_ns"]
+        elif event["event"] == "process_exited" and "broker" in event:
+            self._departed.difference_update(self._connected.pop(event["broker"], ()))
+            self._unanswered.pop(event["broker"], None)
         if not self._fault_ns or self._changed.is_set() or not (update.changes or event["event"] in _WITHOUT_CHANGES):
             return
-        if event["t_ns"] - self._fault_ns < AFTER_CHANGE_S * NS_PER_S or self._model.needs_checks:
+        if event["t_ns"] - self._fault_ns < AFTER_CHANGE_S * NS_PER_S or self._is_recovering():
             self._changed.set()
+
+    def _is_recovering(self) -> bool:
+        return self._model.needs_checks or any(stop.period.over_ns == inf for stop in self._model.open_stops)
 
     def _connected_at(self, t_ns: int) -> set[str]:
         """Return the producers that have a connection to some broker. Without a recent sample, none is known."""
         recent = (broker for broker, logs in self._logs.items() if t_ns - logs["t_ns"] < VALID_NS)
-        return {client_id for broker in recent for client_id in self._connected[broker]}
+        return {client_id for broker in recent for client_id in self._connected.get(broker, ())}
 
     # --- recorded samples
 
@@ -175,7 +221,7 @@ class Sampler:
             changed_s, pause_s = trio.current_time(), FIRST_PAUSE_S
             while not self._brokers.stopping:
                 await self._record()
-                lasts_s = AFTER_CHANGE_S if self._model.needs_checks or self._has_ongoing_gap else AFTER_RECOVERY_S
+                lasts_s = AFTER_CHANGE_S if self._is_recovering() or self._has_ongoing_gap else AFTER_RECOVERY_S
                 is_over, pause_s = trio.current_time() - changed_s > lasts_s, min(2 * pause_s, PAUSE_MAX_S)
                 if is_over or self._changed.is_set() or await self._changes_within(pause_s):
                     break
@@ -190,9 +236,9 @@ class Sampler:
         began_ns = self._recorded_ns = time.monotonic_ns()
         sample = _shortened(await self.take(RECORDED_PARTITIONS_MAX))
         self._lost_acks.check_stale_leaders()
-        gaps = [gap for producer in sample["producers"].values() if (gap := producer["longest_gap"])]
-        self._has_ongoing_gap = not all(map(is_final, gaps))
-        has_content = gaps or any(logs["partitions"] for logs in sample["logs"])
+        delays = [one for producer in sample["producers"].values() for one in producer.get("delays", {}).values()]
+        self._has_ongoing_gap = any(map(_may_change, delays))
+        has_content = delays or any(logs["partitions"] for logs in sample["logs"])
         content = [{**logs, "t_ns": 0} for logs in sample["logs"]], sample["groups"], sample["producers"]
         if has_content and (even_if_unchanged or content != self._recorded):
             self._recorded = content
@@ -205,6 +251,13 @@ class Sampler:
                     producers=sample["producers"],
                 )
             )
+
+
+def _may_change(delays: Delays) -> bool:
+    """Return True if a producer has yet to get an acknowledgement after an outage, and has not disconnected."""
+    if delays["silence"] is not None and delays["silence"]["state"] == "disconnected":
+        return False
+    return delays["wait"] is None or not is_final(delays["wait"])
 
 
 def _shortened(sample: Sample) -> Sample:

@@ -83,6 +83,7 @@ HANDLERS = dict([
     handle(verbs.events, event_log.events),
     handle(verbs.timeline, faults.timeline),
     handle(verbs.incident, traffic.incident),
+    handle(verbs.stop_report, traffic.stop_report),
     handle(verbs.await_, event_log.await_event),
     handle(verbs.emit, event_log.emit),
     handle(verbs.config_get, unless_coordination_hangs(settings.config_get)),

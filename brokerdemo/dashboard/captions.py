@@ -1,7 +1,7 @@
 """Selects the captions of a replay. The title is a statement, and the detail explains its term."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from itertools import zip_longest
+from itertools import islice, zip_longest
 from typing import Final, NamedTuple, TypeAlias
 
 from brokerdemo.durations import NS_PER_MS
@@ -16,7 +16,7 @@ from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.changes import BURST_NS, Observed, observed_in
 from brokerdemo.observe.statements.types import ProcessStep, ReplicaStep, WritesStep
-from brokerdemo.observe.statements.wording import explain, say, sentence
+from brokerdemo.observe.statements.wording import as_sentence, explain, say, sentence
 
 READING_S: Final = 1.6
 """How long the replay pauses at a caption."""
@@ -56,7 +56,7 @@ class Caption(NamedTuple):
 
 def title_of(statement: t.Statement, written: Collection[str] = ()) -> str:
     """Word a statement as a title, with as many names of partitions as fit. Those that are `written` to come first."""
-    titles = [sentence(say(statement, most, written)) for most in (3, 2, 1)]
+    titles = [as_sentence(statement, most, written) for most in (3, 2, 1)]
     return next((title for title in titles if len(title) <= TITLE_MAX), titles[-1])
 
 
@@ -111,7 +111,7 @@ def _losses(events: Sequence[Event]) -> Iterator[_Captioned]:
 
 
 def _final_answers(reports: Sequence[FaultReport], events: Sequence[Event]) -> Iterator[_Captioned]:
-    """Yield the longest outage, the longest gap and the losses, at the first sample at which all are final.
+    """Yield the longest outage, wait and silence, and the losses, at the first sample at which all are final.
 
     An answer "so far" has no caption, because it would be outdated by the time that the replay gets to it.
     """
@@ -131,6 +131,8 @@ def _final_answers(reports: Sequence[FaultReport], events: Sequence[Event]) -> I
     yield from ((event, one) for one in longest if not one.is_ongoing and not one.is_after_fault)
     if not gap.is_ongoing:
         yield event, gap
+    silences = (one for one in answers.answers(reports) if isinstance(one, t.ProducerSilent) and one.state == "ended")
+    yield from ((event, one) for one in islice(silences, 1))
     if lost is not None and lost is not t.NoLoss.SO_FAR:
         yield event, lost
 

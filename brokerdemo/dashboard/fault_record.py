@@ -14,12 +14,13 @@ The clients' checks of these faults are added in every state.
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from brokerdemo.dashboard.answer_line import answer_line
 from brokerdemo.dashboard.captions import opening, title_of
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.quiz import Clients, questions
 from brokerdemo.dashboard.replay import Frame, frames_of, steps
 from brokerdemo.dashboard.sample_values import SampleValues
-from brokerdemo.dashboard.traffic import has_writers, longest_gap
+from brokerdemo.dashboard.traffic import has_writers, update_delays
 from brokerdemo.durations import NS_PER_S, readable_ms
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.event_types import Event
@@ -35,7 +36,6 @@ from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.types import Verdict
 from brokerdemo.observe.statements.wording import say, sentence
-from brokerdemo.observe.timeline import role_of
 
 EVENTS_PER_FAULT_MAX: Final = 5_000
 NAMED_FAULTS_MAX: Final = 100
@@ -136,16 +136,19 @@ class FaultRecord:
     def summary(self, now_ns: int | None = None, producers: Mapping[str, ProducerSample] | None = None) -> Values:
         """Return the entry in the page's list of faults, as of the latest event, or of a live sample at `now_ns`."""
         reports = self._reports(now_ns)
+        for users in (report["users"] for report in reports if "users" in report):
+            update_delays(users, self.id, producers or {})
         first, incident = reports[0], self._faults[0].incident
         recovery = measurements.recovery(reports, [fault.id for fault in incident[-NAMED_FAULTS_MAX:]])
         outcome = _OUTCOMES.get(recovery.verdict) or readable_ms(recovery.ms or 0)
         stages = _stages(reports, recovery)
 
-        loss, outages = answers.loss(reports), answers.partitions_out(reports)
-        gap = self._longest_gap(reports, producers)
-        self.is_ongoing = any(one.is_ongoing for one in outages) or (gap is not None and gap.is_ongoing)
+        loss, gap = answers.loss(reports), next(iter(answers.gaps(reports)), None)
+        answered: list[t.Statement] = [*answers.answers(reports)]
+        self.is_ongoing = any(getattr(one, "is_ongoing", False) for one in answered)
         # The prober is the subject only while nobody else writes.
-        answered: list[t.Statement | None] = [loss, *outages, gap or answers.prober(reports, recovery.overlapping)]
+        if gap is None and (probed := answers.prober(reports, recovery.overlapping)):
+            answered.append(probed)
         clients = Clients(gap, loss) if has_writers(self._sampled.values) else None
         losses = self._losses(reports, loss)
 
@@ -165,7 +168,7 @@ class FaultRecord:
             "stages": stages,
             "total_ms": stages[-1]["to_ms"] if stages else 0.0,
             # What it has cost. `harm` is the text of the banner, and `lost` the first count in it.
-            "answers": [(sentence(say(one)), role_of(one)) for one in answered if one is not None],
+            "answers": answer_line(answered),
             "harm": "; ".join(map(say, losses)),
             "lost": next((count for count in map(_count_of, losses) if count), None),
             "is_loss_exact": not isinstance(loss, t.RecordsLost) or loss.is_exact,
@@ -174,15 +177,6 @@ class FaultRecord:
             "failover_ms": self._failover_ms(reports),
             "questions": questions(reports, self._before, clients),
         }
-
-    def _longest_gap(
-        self, reports: Sequence[FaultReport], producers: Mapping[str, ProducerSample] | None
-    ) -> t.ProducerGap | None:
-        """Return the longest gap of any producer. One that goes on is longer in the live sample of the `producers`."""
-        recorded = next(iter(answers.gaps(reports)), None)
-        if recorded is not None and recorded.is_ongoing and producers:
-            return longest_gap(producers, self.id) or recorded
-        return recorded
 
     def _failover_ms(self, reports: Sequence[FaultReport]) -> float | None:
         """Return how much of the replay the page plays by itself. It plays none while this is None or 0."""
@@ -197,6 +191,7 @@ class FaultRecord:
         of_users: list[t.Statement | None] = [measurements.given_up(reports), self._client]
         if isinstance(loss, t.RecordsLost):
             of_users = [loss]  # it includes what those two say about users' partitions
+        of_users += answers.later_losses([report["users"] for report in reports if "users" in report])
         statements = (one for one in (*of_users, measurements.records(reports)) if one is not None)
         return [one for one in statements if not isinstance(one, t.RecordsChecked) or _count_of(one)]
 

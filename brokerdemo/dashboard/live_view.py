@@ -79,7 +79,7 @@ class LiveView:
             match change:
                 case t.LeaderChanged() | t.ReplicaChanged() | t.Truncated() if not is_internal(change.subjects[0]):
                     yield t_ns, change
-                case t.FaultBegan() | t.FaultHealed() | t.ProcessChanged(step=t.ProcessStep.RESUMED):
+                case t.FaultBegan() | t.StopBegan() | t.FaultHealed() | t.ProcessChanged(step=t.ProcessStep.RESUMED):
                     yield t_ns, change
 
 

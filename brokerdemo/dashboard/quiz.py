@@ -40,7 +40,7 @@ def questions(reports: Sequence[FaultReport], before: State, clients: Clients | 
     quiz = [_who_leads(report, before) or _who_notices(report)]
     if clients:
         gap_ms = clients.gap.ms if clients.gap and not clients.gap.is_ongoing else None
-        quiz.append(_how_long("For how long does a producer get no acknowledgement, at most?", report, gap_ms))
+        quiz.append(_how_long("How long does a producer wait for an acknowledgement, at most?", report, gap_ms))
         quiz.append(_how_many_acknowledged(clients.loss))
     else:
         wait = measurements.longest_wait(reports)

@@ -7,17 +7,21 @@ import html
 import json
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from math import inf
 from pathlib import Path
 from typing import Any, Final, cast
 
+from brokerdemo.dashboard.answer_line import stop_summary
 from brokerdemo.dashboard.fault_record import FaultRecord
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.replay import Frame
 from brokerdemo.dashboard.sample_values import Letters, SampleValues
+from brokerdemo.dashboard.traffic import update_delays
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.observe.event_types import Event, FaultInjected
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
+from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.samples import ProducerSample
 from brokerdemo.observe.visible_text import visible_line
 
@@ -28,7 +32,8 @@ class Recording:
     """The dashboard's data for one cluster: its current state and the replays of its faults.
 
     `values` has the keys described in `page_state`, and a key `fault ID` with the summary of each fault. The faults of
-    one command share a replay and a summary, which have the id of the first.
+    one command share a replay and a summary, which have the id of the first. A key `stop ID` has the summary of a
+    restart, or of a pause by another program. These have no replay.
     """
 
     def __init__(self, events: Iterable[JSON] = (), letters: Letters | None = None) -> None:
@@ -41,6 +46,7 @@ class Recording:
             self._apply(cast("Event", event))
         self._page = PageState(self.model.state)
         self._summaries: Values = {f"fault {name}": record.summary() for name, record in self._records.items()}
+        self._show_stops(self.model.stops.values(), self.model.now_ns, {})
 
     @property
     def values(self) -> Values:
@@ -49,13 +55,24 @@ class Recording:
     def apply(self, event: JSON) -> Values:
         """Update the recording with an event, and return the changed values."""
         update, changed = self._apply(cast("Event", event))
-        changes = self._page.update(update.changes)
+        changes = self._page.update(update.changes) | self._show_stops(update.stops, self.model.now_ns, {})
         for name in changed:
             key = f"fault {name}"
             if name in self._records:
                 changes[key] = self._summaries[key] = self._records[name].summary()
             elif self._summaries.pop(key, None) is not None:
                 changes[key] = None
+        return changes
+
+    def _show_stops(self, stops: Iterable[Stop], now_ns: int, producers: Mapping[str, ProducerSample]) -> Values:
+        """Update the summaries of these stops, and return those that have changed."""
+        changes: Values = {}
+        for stop in stops:
+            report = self.model.stop_report(stop, now_ns)
+            if "users" in report:
+                update_delays(report["users"], stop.id, producers)
+            if (summary := stop_summary(report)) != self._summaries.get(key := f"stop {stop.id}"):
+                changes[key] = self._summaries[key] = summary
         return changes
 
     def _apply(self, event: Event) -> tuple[Update, set[str]]:
@@ -86,24 +103,29 @@ class Recording:
         return None if fault is None else self._records.get(_record_id(fault.injected))
 
     def advance(self, now_ns: int, producers: Mapping[str, ProducerSample]) -> Values:
-        """Update the latest fault's times "so far" once a second, because they grow without an event."""
-        record = self._latest
-        if record is None or not record.is_ongoing or now_ns - self._advanced_ns < NS_PER_S:
+        """Update the times "so far" of the latest fault and stops once a second, as they grow without an event."""
+        if now_ns - self._advanced_ns < NS_PER_S:
             return {}
-        self._advanced_ns = now_ns
-        key = f"fault {record.id}"
-        self._summaries[key] = record.summary(now_ns, producers)
-        return {key: self._summaries[key]}
+        changes = self._show_stops(
+            (one for one in self.model.open_stops if one.period.over_ns == inf), now_ns, producers
+        )
+        if (record := self._latest) is not None and record.is_ongoing:
+            key = f"fault {record.id}"
+            changes[key] = self._summaries[key] = record.summary(now_ns, producers)
+        if changes:
+            self._advanced_ns = now_ns
+        return changes
 
     def stopped(self) -> bool:
         """Mark the cluster as stopped, which may happen without an event. Return False if that changes nothing."""
         return self._page.stopped()
 
     def keep_only(self, *faults: str) -> None:
-        """Drop the replays of all faults except these. Call this only after the last event."""
+        """Drop all faults and stops except these. Call this only after the last event."""
         kept = {record.id for record in map(self._find, faults) if record is not None}
         self._records = {name: record for name, record in self._records.items() if name in kept}
-        self._summaries = {f"fault {name}": self._summaries[f"fault {name}"] for name in self._records}
+        keys = {f"fault {name}" for name in kept} | {f"stop {name}" for name in faults}
+        self._summaries = {key: summary for key, summary in self._summaries.items() if key in keys}
 
     def replay(self, fault: str) -> dict[str, Any] | None:
         """Return the replay of a fault as JSON for the page, or None if the fault is unknown."""

@@ -74,6 +74,7 @@ class SampleValues:
                 del other.values[key], other._exact_ns[key]
             elif key.startswith("producer "):
                 other.values[key] = {**value, "longest_gap": None}
+                other.values[key].pop("delays", None)
         return other
 
     def copy(self) -> Self:

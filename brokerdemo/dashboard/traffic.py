@@ -6,7 +6,8 @@ from typing import Any, Final
 
 from brokerdemo.dashboard.page_state import Values
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.observe.samples import ProducerSample, is_final
+from brokerdemo.observe.fault_report import UsersReport
+from brokerdemo.observe.samples import ProducerSample, delays_of
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.conditions import grouped
 
@@ -28,17 +29,18 @@ def named(values: Mapping[str, Any], kind: str) -> Values:
 def has_writers(values: Mapping[str, Any]) -> bool:
     """Return True if a user's producer is writing, or was until a fault that still holds it up."""
     producers = named(values, "producer").values()
-    return any(one["records_per_s"] != 0 or (one["longest_gap"] or {}).get("is_ongoing") for one in producers)
+    waits = any(one.get("ongoing_gaps") or (one["longest_gap"] or {}).get("is_ongoing") for one in producers)
+    return waits or any(one["records_per_s"] != 0 for one in producers)
 
 
-def longest_gap(producers: Mapping[str, ProducerSample], fault: str) -> t.ProducerGap | None:
-    """Return the longest gap that any producer of a sample has had after this fault, or None."""
-    gaps = (
-        t.ProducerGap(name, gap["partition"], gap["ms"], not is_final(gap), tuple(gap.get("others", ())))
-        for name, producer in producers.items()
-        if (gap := producer["longest_gap"]) and gap["fault"] == fault
-    )
-    return max(gaps, key=lambda gap: gap.ms, default=None)
+def update_delays(users: UsersReport, name: str, producers: Mapping[str, ProducerSample]) -> None:
+    """Replace the recorded waits and silences in the report of a fault or a stop with those of a live sample."""
+    for client_id, producer in producers.items():
+        delays = delays_of(producer, name)
+        if delays["wait"]:
+            users["gaps"][client_id] = delays["wait"]
+        if delays["silence"]:
+            users["silences"][client_id] = delays["silence"]
 
 
 class Traffic:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 
 from brokerdemo.durations import readable_ms
 from brokerdemo.observe.events import EVERY, JSON, describe_given_up, partition_of, some
-from brokerdemo.observe.fault_kinds import kind_of, lasting_fault, process_name
+from brokerdemo.observe.fault_kinds import kind_of, lasting_fault, process_name, processes_name
 from brokerdemo.observe.moments import REPLICATED, SERVING
 from brokerdemo.observe.visible_text import visible_line
 from brokerdemo.plurals import plural
@@ -259,6 +259,12 @@ def _about_partitions(e: "Event") -> str | None:
         case "records_given_up":
             # `records` is empty if the leader of an unclean election has turned out to lack nothing.
             return "; ".join(describe_given_up(e["records"])) or f"the new leader of {e['elected']} has all its records"
+        case "stop_began":
+            return f"{e['stop']}: {e['action']} of {processes_name(e['brokers'])}"
+        case "broker_continued":
+            return f"broker {e['broker']} runs again"
+        case "broker_in_sync":
+            return f"broker {e['broker']} is in sync again"
         case "records_lost":
             ranges = (f"{one['partition']} offsets {one['first']} to {one['last']}" for one in e["records"])
             return f"acknowledged records are lost: {some(ranges)}"

@@ -367,6 +367,35 @@ class FaultInjected(Stamped, TargetRoles, FaultCause):
     """For a deleted znode: the events between `t_ns` and the moment at which the supervisor learned of the fault."""
 
 
+class StopBegan(Attributable):
+    """`restart` begins to stop running brokers, or another program has paused a broker with a signal.
+
+    Neither is a fault. A rolling restart has one such event for each broker, all with the same id.
+    """
+
+    event: Literal["stop_began"]
+    stop: str
+    """The id of the stop, such as `s1`."""
+    action: Literal["restart", "pause"]
+    brokers: list[int]
+    counts_acks: bool
+    """The same as in `fault_injected`."""
+
+
+class BrokerContinued(Attributable):
+    """A broker that another program had paused runs again."""
+
+    event: Literal["broker_continued"]
+    broker: int
+
+
+class BrokerInSync(Attributable):
+    """After a `stop_began`, a broker is in the ISR of all its partitions again."""
+
+    event: Literal["broker_in_sync"]
+    broker: int
+
+
 class RequestFaultArmed(Attributable):
     """`brokerdemo on` has armed a request fault."""
 
@@ -1097,7 +1126,7 @@ SupervisorEvent: TypeAlias = (
     | CoordinationStarted | CoordinationSuspended | CoordinationResumed | CoordinationTakenOver
     | FaultInjected | RequestFaultArmed | RequestFaultDisarmed | FaultHealed | FaultUnnoticed | FaultRecovered
     | PartitionsChecked | ZnodesRead | RecordsGivenUp | RegistrationEnded | SessionClosed | ConfigWritten | TopicCreated
-    | BrokersSampled | RecordsLost
+    | BrokersSampled | RecordsLost | StopBegan | BrokerContinued | BrokerInSync
 )  # fmt: skip
 ElectionEvent: TypeAlias = (
     CoordinationLooking | CoordinationVoted | CoordinationLeading | CoordinationFollowing | CoordinationObserving

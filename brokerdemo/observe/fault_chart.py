@@ -17,7 +17,7 @@ from brokerdemo.plurals import plural
 
 _DETECTED: Final = {
     "certificate": "by a death certificate",
-    "goodbye": "it closed its session",
+    "goodbye": "by its controlled shutdown",
     "bounced": "by its new registration",
     "deletion": "by a watch on the znode",
 }
@@ -169,9 +169,6 @@ def _how_detected(fault: FaultReport) -> str:
     by, timeout_ms = fault.get("detected_by"), fault.get("session_timeout_ms")
     if by == "session_timeout":
         return "by the session timeout" + (f" ({timeout_ms:.0f} ms)" if timeout_ms else "")
-    # `goodbye` is a controlled shutdown. If that moved no leader, the text says only that the session was closed.
-    if by == "goodbye" and fault.get("moved"):
-        return "by its controlled shutdown"
     # After a real power cut, no kernel is left to confirm the exit, and the session would have to expire.
     simulated = " (simulated)" if by == "certificate" and fault.get("damage") == POWER_CUT else ""
     # The default is for `unknown`: the registration has ended, and no event shows why.

@@ -3,8 +3,9 @@
 Unless a field says otherwise, a time in milliseconds counts from just before the fault's signal was sent.
 """
 
-from typing import Final, NotRequired, TypedDict
+from typing import Final, Literal, NotRequired, TypedDict
 
+from brokerdemo.observe.broker_stops import BrokerStop
 from brokerdemo.observe.event_types import (
     Conditions,
     Controller,
@@ -15,7 +16,7 @@ from brokerdemo.observe.event_types import (
     Lost,
     Outage,
 )
-from brokerdemo.observe.samples import Gap
+from brokerdemo.observe.samples import Gap, Silence
 
 STAGES: Final = ("detected", "controller", "reassigned", "serving", "first_ack")
 LABELS: Final = {"reassigned": "elected"}
@@ -123,6 +124,16 @@ class PartitionOutage(TypedDict):
     is_ongoing: bool
 
 
+class GroupOutage(TypedDict):
+    """An outage of the partition of `__consumer_offsets` that stores a consumer group."""
+
+    ms: float
+    """For how long the group could commit no offsets."""
+    no_coordinator_ms: float
+    """The longest time for which no coordinator served the group."""
+    is_ongoing: bool
+
+
 class UsersReport(TypedDict):
     """What has happened to users' partitions and producers, up to the next fault or until this one was over."""
 
@@ -132,12 +143,18 @@ class UsersReport(TypedDict):
     """False if `lost` may be incomplete, because a broker runs on another host or the recording is older."""
     lost: list[Lost]
     """The acknowledged records that are lost."""
+    lost_after: NotRequired[list[Lost]]
+    """Those that were lost after the fault was over, as in a reassignment or a restart. They are not in `lost`."""
     outages: dict[str, PartitionOutage]
     """For each partition that was out: its ongoing outage, or else its longest. Slow writes are no such outage."""
     outages_after: dict[str, PartitionOutage]
     """The same for the outages that began after the fault was over, such as those of a rolling restart."""
     gaps: dict[str, Gap]
-    """The longest gap of each producer that was writing, by client id."""
+    """The longest wait of each producer that was writing, by client id."""
+    silences: NotRequired[dict[str, Silence]]
+    """The ongoing or the longest silence of each producer that had one of more than a second, by client id."""
+    groups: NotRequired[dict[str, GroupOutage]]
+    """The ongoing or the longest outage of each consumer group that had one."""
     written: NotRequired[list[str]]
     """The partitions to which producers were writing, up to 50 for each producer."""
 
@@ -159,6 +176,26 @@ class Incident(TypedDict):
     changes: list[Row]
     is_complete: bool
     """False if the first changes are no longer in memory."""
+
+
+class StopReport(TypedDict):
+    """The result of a `restart` of running brokers, or of a pause by another program: `brokerdemo.stop/1`."""
+
+    schema: str
+    stop: str
+    """The id of the stop, such as `s1`."""
+    action: Literal["restart", "pause"]
+    t_ns: int
+    stops: list[BrokerStop]
+    """A row for each broker."""
+    is_over: bool
+    """Whether all these brokers are in sync again."""
+    users: NotRequired[UsersReport]
+    """Absent if the cluster has no topic of a user."""
+    changes: NotRequired[list[Row]]
+    """From `timeline` only: its list of changes."""
+    repair: NotRequired[list[str]]
+    """The commands that would now bring these brokers back."""
 
 
 class ClientReport(TypedDict):
@@ -243,6 +280,8 @@ class FaultReport(ClientReport, FaultDetails):
     """The brokers whose registrations ended during this fault, and before the next one."""
     next_fault: NotRequired[NextFault]
     """Present once another fault has begun. A stage after that has a value only if it is certain to be this fault's."""
+    last_stop: NotRequired[str]
+    """The id of the cluster's latest stop, if that began after this fault. `timeline` takes it, like a fault's id."""
     given_up: NotRequired[list[GivenUp]]
     """The records of any topic that the fault, or an unclean election after it, has given up."""
     awaited_broker: NotRequired[list[str]]

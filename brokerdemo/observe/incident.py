@@ -1,12 +1,15 @@
 """Selects what `timeline` lists: the faults that overlap, and the changes from the first of them to the next fault."""
 
+from collections.abc import Iterator
+from math import inf
 from typing import Final
 
 from brokerdemo import znodes
-from brokerdemo.observe.fault_report import Incident, Row
+from brokerdemo.observe.fault_report import Incident, Row, StopReport
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.history import Entry, time_of
+from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.changes import BURST_NS, Observed, dated_in, merged_in, observed_in
 from brokerdemo.observe.statements.summary import new_coordinators, summary_of
@@ -14,6 +17,11 @@ from brokerdemo.observe.statements.wording import say
 
 NEIGHBOURS_MAX: Final = 30
 """How many faults of an incident are listed before the selected one, and how many from that one on."""
+_ELECTIONS: Final = (t.LeaderChanged, t.CoordinatorChanged)
+_STEPS_OF_RESTART: Final = (
+    *_ELECTIONS, t.ProcessChanged, t.ZnodeChanged, t.ControllerElected, t.ReplicaChanged, t.WritesChanged, t.SlowWrites,
+    t.Truncated,
+)  # fmt: skip
 
 
 def incident_of(model: ClusterModel, fault: Fault, now_ns: int | None = None, *, verbose: bool = False) -> Incident:
@@ -27,7 +35,8 @@ def incident_of(model: ClusterModel, fault: Fault, now_ns: int | None = None, *,
         listed = all_changes(model, first.t0_ns, end_ns)
     else:
         listed = summarised_changes(model, first.t0_ns, end_ns)
-        if any(one.impact.gaps for one in faults):  # the gaps of users' producers replace the prober's waits
+        listed = [*_with_folded_restarts(listed, model, faults[-1].period.over_ns)]
+        if any(one.clients.gaps for one in faults):  # the gaps of users' producers replace the prober's waits
             listed = [one for one in listed if not isinstance(one.statement, t.SlowWrites)]
     changes = rows_of(model, listed, first)
     if first.absent:  # brokers that were down before the first fault get a row without a time
@@ -37,6 +46,33 @@ def incident_of(model: ClusterModel, fault: Fault, now_ns: int | None = None, *,
         "changes": changes,
         "is_complete": any(entry.evidence is first.injected for entry in model.history),
     }
+
+
+def stop_with_changes(
+    model: ClusterModel, stop: Stop, now_ns: int | None = None, *, verbose: bool = False
+) -> StopReport:
+    """Return a stop's report, with the changes up to the next fault or stop that its rows do not imply."""
+    end_ns = None if stop.next_ns == inf else int(stop.next_ns)
+    listed = (all_changes if verbose else summarised_changes)(model, stop.t0_ns, end_ns)
+    if not verbose and stop.began["action"] == "restart":
+        # After a restart, the preferred leaders take their partitions back.
+        others = _with_folded_restarts(listed, model, stop.t0_ns)
+        listed = [one for one in others if one.evidence is not stop.began and not isinstance(one.statement, _ELECTIONS)]
+    return {**model.stop_report(stop, now_ns), "changes": rows_of(model, listed)}
+
+
+def _with_folded_restarts(changes: list[Observed], model: ClusterModel, since_ns: float) -> Iterator[Observed]:
+    """Replace the routine steps of each restart from `since_ns` on by one row. It has a report of its own."""
+    restarts = [stop for stop in model.stops.values() if stop.began["action"] == "restart" and stop.t0_ns >= since_ns]
+    for one in changes:
+        if isinstance(began := one.statement, t.StopBegan) and began.stop in (stop.id for stop in restarts):
+            if one.evidence is (own := model.stop(began.stop)).began:
+                yield one._replace(statement=began._replace(subjects=tuple(each.broker for each in own.absences)))
+            continue
+        is_during = any(stop.t0_ns <= one.t_ns <= stop.period.over_ns + BURST_NS for stop in restarts)
+        is_unclean = t.variant_of(one.statement) is t.ReplicaStep.ELECTED_UNCLEANLY
+        if not is_during or is_unclean or not isinstance(one.statement, _STEPS_OF_RESTART):
+            yield one
 
 
 def summarised_changes(model: ClusterModel, begin_ns: int, end_ns: int | None = None) -> list[Observed]:
@@ -65,10 +101,11 @@ def _between(model: ClusterModel, begin_ns: int, end_ns: int | None) -> list[Ent
 def rows_of(model: ClusterModel, changes: list[Observed], charted: Fault | None = None) -> list[Row]:
     """Word these changes, and mark those that the chart of the fault `charted` shows too."""
     # A row that cannot name all its partitions prefers those that users' producers wrote to.
-    written = set[str]().union(*(fault.impact.written for fault in (charted.incident if charted else model.latest)))
+    written = set[str]().union(*(fault.clients.written for fault in (charted.incident if charted else model.latest)))
     rows = []
     for one in changes:
         name = one.statement.injected["fault"] if isinstance(one.statement, t.FaultBegan) else ""
+        name = one.statement.stop if isinstance(one.statement, t.StopBegan) else name
         # A deleted znode becomes a fault only after its first effects. The model has dated it back to before them.
         t_ns = model.faults[name].t0_ns if name in model.faults else one.t_ns
         row = Row(t_ns=t_ns, fault=name, text=say(one.statement, written=written))

@@ -53,24 +53,51 @@ class GroupSample(TypedDict):
 
 
 class Gap(TypedDict):
-    """A period in which a producer waited, and the brokers acknowledged none of its writes to a partition.
+    """The longest time for which a record of a producer waited, until its acknowledgement left the broker.
 
     It ends after `fault` began. If an overlapping fault came first, it may begin with that one.
     """
 
     fault: str
+    """The id of the fault, or of the stop."""
     partition: str
     ms: float
+    counts_from: NotRequired[Literal["creation", "arrival"]]
+    """`arrival` at the leader, if the record's timestamp is not the time of its creation. Absent in the data of
+    earlier releases, which estimated the gap from the producer's usual pace."""
     is_ongoing: NotRequired[bool]
+    """True if a broker has the record, and its response has not left yet."""
     may_grow: NotRequired[bool]
-    """True if this gap has ended, but the producer has yet to write again to a partition that was out."""
+    """True if this wait has ended, but the producer has yet to write again to a partition that was out."""
     others: NotRequired[list[str]]
-    """Up to 50 other partitions in which the producer has had a gap of more than a second during this fault."""
+    """Up to 50 other partitions in which a record has waited for more than a second during this fault."""
 
 
 def is_final(gap: Gap) -> bool:
-    """Return True if a producer's longest gap has ended, and no longer one is to be expected."""
+    """Return True if a producer's longest wait has ended, and no longer one is to be expected."""
     return not gap.get("is_ongoing") and not gap.get("may_grow")
+
+
+SilenceState: TypeAlias = Literal["ended", "ongoing", "cut_off", "disconnected"]
+
+
+class Silence(TypedDict):
+    """A period in which no write of a producer was acknowledged. The producer may have had nothing to write."""
+
+    ms: float
+    partitions: list[str]
+    """Up to 50 silent partitions, the longest silence first. Empty if the producer wrote to no other either."""
+    state: SilenceState
+    """Unless it has `ended`, it goes on. The producer is `cut_off` by a fault, or has `disconnected` by itself."""
+    has_tried: bool
+    """True if brokers have received writes of the producer that they have rejected, or not answered in time."""
+
+
+class Delays(TypedDict):
+    """What a fault or a stop has meant for one producer."""
+
+    wait: Gap | None
+    silence: Silence | None
 
 
 class ProducerSample(TypedDict):
@@ -81,13 +108,24 @@ class ProducerSample(TypedDict):
     errors: dict[str, int]
     """How many batches were rejected, by the name of Kafka's error code."""
     longest_gap: Gap | None
-    """Null if the producer was not writing at the time of the latest fault."""
+    """Null if no record of the producer was seen during the latest fault."""
+    delays: NotRequired[dict[str, Delays]]
+    """By the id of the latest fault and of the latest stop, the later one last."""
     acks: NotRequired[str]
     """`0`, `1` or `all`, as in its last request."""
     partitions: NotRequired[list[str]]
     """The first 50 partitions that have acknowledged its writes."""
     ongoing_gaps: NotRequired[dict[str, float]]
-    """The length in ms of each gap that has not ended, for up to 50 partitions. Absent if there is none."""
+    """The length in ms of each silence that has not ended, for up to 50 partitions. Absent if there is none."""
+
+
+def delays_of(producer: ProducerSample, name: str) -> Delays:
+    """Return a producer's delays in the fault or the stop with this id. Earlier releases have only `longest_gap`."""
+    gap = producer["longest_gap"]
+    return producer.get("delays", {}).get(name) or {
+        "wait": gap if gap and gap["fault"] == name else None,
+        "silence": None,
+    }
 
 
 class Sample(TypedDict):
@@ -98,8 +136,38 @@ class Sample(TypedDict):
     producers: dict[str, ProducerSample]
 
 
+class Wait(TypedDict):
+    """The times of one batch, on the monotonic clock."""
+
+    stamped_ns: int
+    """The timestamp of its first record, which the producer has set."""
+    arrived_ns: int
+    """When this broker first received it."""
+    until_ns: int
+    """When its acknowledgement left the broker, or else the time of the sample."""
+
+
+class Acked(TypedDict):
+    """The times of some acknowledgements, and the batches that have waited longest by either measure."""
+
+    first_ns: int
+    last_ns: int
+    least_age_ns: int
+    """The lowest age of a record on its arrival, by its timestamp."""
+    from_stamp: Wait
+    from_arrival: Wait
+
+
+class Unanswered(TypedDict):
+    """A batch whose producer awaits the response."""
+
+    client_id: str
+    partition: str
+    wait: Wait
+
+
 class Writes(TypedDict):
-    """A broker's responses to one producer for one partition, since the broker's previous sample."""
+    """A broker's responses to one producer for one partition, in a part of the time since the previous sample."""
 
     client_id: str
     partition: str
@@ -108,17 +176,8 @@ class Writes(TypedDict):
     """The time of the last response."""
     records: int
     """The number of acknowledged records."""
-    batches: int
-    """The number of acknowledgements."""
     errors: dict[str, int]
-    acks_ns: list[int]
-    """The times of the first and the last acknowledgement; empty if there was none."""
-    first_age_ns: int
-    """At the first acknowledgement: the age of its oldest record, by the timestamp that the producer has set."""
-    gap_ns: list[int]
-    """The two consecutive acknowledgements that were furthest apart; empty if there were fewer."""
-    gap_age_ns: int
-    """The same as `first_age_ns`, for the second of those two."""
+    acked: Acked | None
 
 
 class BrokerSample(TypedDict):
@@ -128,6 +187,9 @@ class BrokerSample(TypedDict):
     groups: dict[str, GroupSample] | None
     """Null while the broker is fenced."""
     writes: list[Writes]
+    unanswered: list[Unanswered]
+    log_starts: dict[str, tuple[int, int]]
+    """The leader epoch and the log start offset of the partitions that it leads, unless that offset is 0."""
     connected: list[str]
     """The client ids of the producers that have a connection to it."""
     client_ids: list[str]

@@ -4,10 +4,11 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS, readable_ms
+from brokerdemo.observe import broker_stops
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_chart import Stage, has_chart, headline, stages_of
-from brokerdemo.observe.fault_kinds import kind_of
-from brokerdemo.observe.fault_report import FaultReport, Incident, Row
+from brokerdemo.observe.fault_kinds import kind_of, processes_name
+from brokerdemo.observe.fault_report import FaultReport, Incident, Row, StopReport
 from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.types import Verdict
@@ -27,7 +28,8 @@ class Line(NamedTuple):
 
 
 class Timeline(NamedTuple):
-    fault: FaultReport
+    fault: FaultReport | None
+    """None for a stop."""
     t0_ns: int
     """The time from which all others count."""
     headline: str
@@ -38,6 +40,17 @@ class Timeline(NamedTuple):
     lines: Sequence[Line]
     results: Sequence[t.Statement]
     repair: Sequence[str]
+    table: Sequence[str] = ()
+    """For a stop: a heading, and a line for each broker."""
+
+
+def timeline_of_stop(report: StopReport) -> Timeline:
+    """Return what `restart` and `timeline` print about a stop."""
+    brokers = processes_name([row["broker"] for row in report["stops"]])
+    heading = f"restart -> {brokers}" if report["action"] == "restart" else f"SIGSTOP -> {brokers} (by another program)"
+    t0_ns, tag, repair = report["t_ns"], f"stop {report['stop']}", report.get("repair", ())
+    lines, table = lines_of(report.get("changes", ()), t0_ns), broker_stops.table(report["stops"])
+    return Timeline(None, t0_ns, heading, tag, [], lines, answers.of_stop(report), repair, table)
 
 
 def summary_of(command: Sequence[FaultReport], incident: Incident | None = None) -> Timeline:
@@ -129,7 +142,8 @@ def _with_results(timeline: Timeline, reports: Sequence[FaultReport], incident: 
     results: list[t.Statement | None] = [recovery, *answers.answers(reports)]
     if not timeline.lines:  # otherwise the list has these
         results += [measurements.given_up(reports), *answers.new_coordinators(reports)]
-        if "strike" in timeline.fault:  # the heading does not say which request has triggered a request fault
+        # The heading does not say which request has triggered a request fault.
+        if timeline.fault and "strike" in timeline.fault:
             results.insert(0, t.FaultBegan((timeline.fault["target"],), timeline.fault))
     # The prober is the subject only while nobody else writes.
     has_writers = bool(answers.gaps(reports))

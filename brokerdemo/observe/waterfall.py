@@ -38,6 +38,8 @@ def render(timeline: Timeline, *, width: int = 100, paint: Paint = _plain, unico
     # On a wide terminal, the tag ends at column 100 instead of at the far edge, unless the headline needs the room.
     gap = max(len(MARGIN), min(width, 100) - len(headline) - len(tag))
     lines = [paint(headline, "strong") + " " * gap + paint(tag, "dim"), ""]
+    if timeline.table:
+        lines += [paint(timeline.table[0], "dim"), *timeline.table[1:], ""]
     if timeline.stages:
         lines += [*_chart(timeline, width, paint, unicode), ""]
     if timeline.lines:
@@ -77,6 +79,7 @@ def _total_ms(stages: Iterable[Stage]) -> float:
 def _chart(timeline: Timeline, width: int, paint: Paint, unicode: bool) -> Iterator[str]:
     """Yield the lines of the chart: the fault, and then each stage with its time, label, bar and detail."""
     fault, stages = timeline.fault, timeline.stages
+    assert fault is not None, "a stop has no stages"
     before_bar = STAMP_W + len(MARGIN) + LABEL_W
     # The bars get the room that the longest detail leaves, but at most half of the line. Details are cut to fit.
     beside_details = width - before_bar - len(MARGIN) - max(len(stage.detail) for stage in stages)
@@ -170,7 +173,9 @@ _STYLE = """
 def draw(timeline: Timeline) -> str:
     """Render a timeline's chart, or else its list, as SVG without scripts, fonts or links, for a README."""
     stages, lines, total_ms = timeline.stages, () if timeline.stages else timeline.lines, _total_ms(timeline.stages)
-    tag, (result, *notes) = timeline.tag, map(_said, timeline.results)
+    lines = [*(Line("", "", row.replace(" ", _NO_BREAK)) for row in timeline.table), *lines]
+    # A stop has no results if the cluster has no topic of a user.
+    tag, (result, *notes) = timeline.tag, [*map(_said, timeline.results)] or [""]
     # Make the drawing wide enough for its longest text, because SVG text does not wrap.
     # The bare numbers in this function are paddings in pixels, except for the 2 characters after the title.
     widths = [
@@ -189,7 +194,7 @@ def draw(timeline: Timeline) -> str:
         *(_axis(total_ms, bottom) if stages else ()),
         *(part for number, stage in enumerate(stages) for part in _row(stage, total_ms, TOP + ROW * number)),
         *(part for number, line in enumerate(lines) for part in _line(line, TOP + LINE * number)),
-        _text(20, result_y, result, role_of(timeline.results[0])),
+        _text(20, result_y, result, role_of(timeline.results[0]) if result else ""),
         *(_text(20, result_y + 22 + LINE * number, note, "dim") for number, note in enumerate(notes)),
     ]
     seen = [f"{s.label} not seen" if s.end_ms is None else f"{s.label} {readable_ms(s.end_ms)}" for s in stages]

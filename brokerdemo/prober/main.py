@@ -12,6 +12,8 @@ The supervisor sends each request as one JSON line:
         out, a second event follows when it is complete.
     {"do": "grow", "partitions": ...}
         Add partitions to the topic, because brokers were added.
+    {"do": "learn", "broker": ..., "address": [host, port]}
+        Use this address for a broker from now on.
     {"do": "acks", "since_ns": ..., "number": ...}
         Reply with `{"number": ..., "acks": [...]}`; see `ScheduledProducer.acks`.
     {"do": "probe", "number": ...}
@@ -192,6 +194,8 @@ class Prober:
             self._sending.recheck()
         elif request["do"] == "grow":
             self._nursery.start_soon(self._grow, request["partitions"])
+        elif request["do"] == "learn":
+            self._connections.learn_address(request["broker"], tuple(request["address"]))
         elif request["do"] == "acks":
             acks = self._producer.acks(request["since_ns"], time.monotonic_ns())
             self._reply({"number": request["number"], "acks": acks})

@@ -69,9 +69,18 @@ class ScenarioCluster(Cluster):
         await super().heal(within=within)
 
     async def restart(
-        self, target: int | str, *, rolling: bool = False, clean: bool = False, within: str = "20s"
+        self,
+        target: int | str,
+        *,
+        rolling: bool = False,
+        clean: bool = False,
+        within: str = "20s",
+        down_for: str | None = None,
+        new_port: bool = False,
     ) -> tuple[Restarted, ...]:
-        restarted = await super().restart(target, rolling=rolling, clean=clean, within=within)
+        restarted = await super().restart(
+            target, rolling=rolling, clean=clean, within=within, down_for=down_for, new_port=new_port
+        )
         self._restarts += restarted
         return restarted
 

@@ -153,6 +153,13 @@ class TcpSocket(socket.socket):
     def send(self, data: Any, flags: int = 0) -> int:
         return _send(self, data, flags) if self.held is None else self.held.send(data)
 
+    def before_next_send(self, callback: Callable[[], None]) -> None:
+        """Call `callback` when the data of the next `send` is no longer held back: now, or later in another thread."""
+        if (held := self.held) is None:
+            callback()
+        else:
+            held.before_next_send(callback)
+
     def send_file(self, fd: int, position: int, length: int) -> int:
         """Send a part of a file, like `os.sendfile`."""
         if self.held is None:
@@ -185,8 +192,10 @@ class HeldOutput:
         self._connection: socket.socket = connection
         self._network = network
         self.peer = connection.peer
-        self._queue: deque[tuple[float, float, bytes | None]] = deque()
-        """The held output, as (send time, jitter factor, data). None as the data marks the end of the stream."""
+        self._queue: deque[tuple[float, float, bytes | Callable[[], None] | None]] = deque()
+        """The held output, as (send time, jitter factor, data or a callback). None marks the end of the stream."""
+        self._jitter = random.uniform(-1, 1)
+        """The jitter factor of the next data, which the callbacks before it share."""
         self._closing = False
         self._finished = False
 
@@ -198,10 +207,22 @@ class HeldOutput:
                     return _send(self._connection, data)
                 socket.socket.shutdown(self._connection, socket.SHUT_WR)
                 return 0
-            self._queue.append((time.monotonic(), random.uniform(-1, 1), None if data is None else bytes(data)))
-            if len(self._queue) == 1:
-                self._network.changed.notify_all()
+            self._append(None if data is None else bytes(data))
+            self._jitter = random.uniform(-1, 1)
         return 0 if data is None else len(data)
+
+    def before_next_send(self, callback: Callable[[], None]) -> None:
+        """Queue a callback, which is delayed for as long as the next data."""
+        with self._network.changed:
+            if self._finished:
+                callback()
+            else:
+                self._append(callback)
+
+    def _append(self, item: bytes | Callable[[], None] | None) -> None:
+        self._queue.append((time.monotonic(), self._jitter, item))
+        if len(self._queue) == 1:
+            self._network.changed.notify_all()
 
     def close_later(self) -> None:
         """Close the socket after all queued output has been sent."""
@@ -230,6 +251,8 @@ class HeldOutput:
             try:
                 if data is None:
                     socket.socket.shutdown(self._connection, socket.SHUT_WR)
+                elif callable(data):
+                    data()
                 elif (count := _send(self._connection, data)) < len(data):
                     self._queue[0] = (sent_s, jitter, data[count:])
                     continue

@@ -15,7 +15,7 @@ import traceback
 from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
-from time import monotonic
+from time import monotonic, monotonic_ns
 from typing import Any, Protocol, TypeVar
 
 import trio
@@ -52,11 +52,12 @@ _CLOSED_BY_CLIENT = getattr(select, "POLLRDHUP", select.POLLHUP)
 class PendingResponse:
     """A slot in a connection's response queue. The request's handler fills it, immediately or later."""
 
-    __slots__ = ("connection", "end_wait", "frame", "intercept", "on_answer", "request")
+    __slots__ = ("arrived_ns", "connection", "end_wait", "frame", "intercept", "on_answer", "on_sent", "request")
 
     def __init__(self, connection: "Connection", request: Request | None) -> None:
         self.connection = connection
         self.request = request
+        self.arrived_ns = monotonic_ns()
         self.frame: list[Chunk] | None = None
         self.end_wait: Callable[[], None] | None = None
         """If set, called when a later request arrives on the connection, to end this request's wait early."""
@@ -67,6 +68,8 @@ class PendingResponse:
 
         It is not called if the connection has closed meanwhile, because the client then gets no response.
         """
+        self.on_sent: Callable[[], None] | None = None
+        """If set, called when the response leaves the broker. Another thread calls it if a link fault delays that."""
 
     @property
     def client_host(self) -> str:
@@ -227,10 +230,10 @@ class Connection:
     @property
     def is_client_gone(self) -> bool:
         """True if either side has closed the connection. It polls the socket, because `is_open` learns of it later."""
-        if not self.is_open:
+        if not self.is_open or (fd := self._socket.fileno()) < 0:
             return True
         poll = select.poll()
-        poll.register(self._socket, _CLOSED_BY_CLIENT)
+        poll.register(fd, _CLOSED_BY_CLIENT)
         return bool(poll.poll(0))
 
     @property
@@ -374,7 +377,10 @@ class Connection:
         """Send the completed responses at the head of the queue."""
         replies = self._pending_responses
         while replies and replies[0].frame is not None:
-            self._unsent.extend(replies.popleft().frame or ())
+            pending = replies.popleft()
+            if pending.on_sent is not None:
+                self._socket.before_next_send(pending.on_sent)
+            self._unsent.extend(pending.frame or ())
         if len(replies) <= UNANSWERED_MAX:
             self._room.set()
         if not self._blocked:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeAlias, TypeVar
 if TYPE_CHECKING:
     from brokerdemo.cluster import replies
     from brokerdemo.observe.event_types import RecordsChecked
-    from brokerdemo.observe.fault_report import FaultReport, Incident
+    from brokerdemo.observe.fault_report import FaultReport, Incident, StopReport
 
 _Arguments = ParamSpec("_Arguments")
 Reply = TypeVar("Reply")
@@ -113,6 +113,8 @@ def events(*, follow: bool = False, since: Since = None) -> replies.EventsReply:
 def timeline(*, fault: str = "last") -> FaultReport: ...
 @Verb
 def incident(*, fault: str = "last", verbose: bool = False) -> Incident: ...
+@Verb
+def stop_report(*, stop: str = "last", verbose: bool = False) -> StopReport: ...
 @Verb
 def await_(*, event: Mapping[str, Any], since: Since = None, within_ms: Ms = None) -> replies.AwaitReply: ...
 @Verb

@@ -8,6 +8,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
+from itertools import takewhile
 from math import inf
 from typing import NamedTuple, TypeVar
 
@@ -18,6 +19,7 @@ from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import GRACE_S, ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.fault_injection import FOR_MS_MAX
 from brokerdemo.cluster.lost_records import reporting_losses
 from brokerdemo.cluster.operations.conditions import (
     not_recovered,
@@ -27,6 +29,7 @@ from brokerdemo.cluster.operations.conditions import (
     wait_registered,
 )
 from brokerdemo.cluster.operations.drain import clean_up, drained
+from brokerdemo.cluster.partition_checks import TAKE_OVER_WITHIN_S
 from brokerdemo.cluster.processes import host
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer
@@ -45,6 +48,9 @@ from brokerdemo.cluster.waiting import Obstacle, Timeout, wait_until
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import GivenUp
 from brokerdemo.observe.events import in_display_order, some
+from brokerdemo.observe.model.stop import Stop
+from brokerdemo.observe.statements.conditions import would_block
+from brokerdemo.observe.statements.wording import say
 
 SHARE_SCHEDULED_WITHIN_MS = 500
 # How long `restart` keeps its locks while it waits for the brokers to get in sync. Restarts normally run one after the
@@ -63,7 +69,8 @@ T = TypeVar("T")
 async def restart(context: ClusterContext, request: Request) -> RestartReply:
     """Restart the target processes, and wait until the brokers are in sync. `clean` deletes the brokers' data.
 
-    The brokers restart concurrently, or one at a time with `rolling`.
+    The brokers restart concurrently, or one at a time with `rolling`. Each stays down for `down_for_ms`, and returns
+    on other ports with `new_port`.
     """
     try:
         targets, _state = await context.find_targets(request.targets())
@@ -75,14 +82,30 @@ async def restart(context: ClusterContext, request: Request) -> RestartReply:
             "the brokers' logs would belong to topics that no longer exist; nothing was restarted",
             'zookeeper.restart("all", clean=True) in a test of the `zookeeper` fixture',
         )  # fmt: skip
-    restart = _Restart(context, request, request.ms("within_ms"))
+    ids, down_for_ms = brokers_among(targets), request.whole("down_for_ms", 0, most=FOR_MS_MAX)
+    if (request.flag("new_port") or down_for_ms) and len(ids) < len(targets):
+        raise ClusterError(
+            Code.USAGE, "--down-for and --new-port apply to brokers only",
+            "a coordination server restarts at once, on its own port; nothing was restarted",
+            "brokerdemo pause coordination --for 5s",
+        )  # fmt: skip
+    if any(broker.alive for broker in context.brokers.by_id.values() if broker.broker_id in ids):
+        await context.sampler.before_fault()
+    restart = _Restart(context, request, request.ms("within_ms"), down_for_ms)
     for server in context.coordination_servers:
         if server.name in targets:
             await restart.coordination(server)
-    ids = brokers_among(targets)
-    for group in [[broker_id] for broker_id in ids] if request.flag("rolling") else [ids] if ids else []:
-        await restart.brokers(group)
-        restart.asked_ns = time.monotonic_ns()  # in a rolling restart, each broker's times count from its own turn
+    try:
+        if request.flag("rolling") or len(ids) == 1:
+            await restart.one_by_one(ids)
+        elif ids:
+            await restart.brokers(ids)
+    finally:
+        if restart.stop is not None:
+            context.stops.follow(restart.stop)
+    if restart.stop is not None:
+        await _wait_for_leaders(context)
+        await context.sampler.before_report()
     if ids and not restart.done:
         raise ClusterError(Code.NOT_FOUND, f"broker {ids[0]} was removed by another command", "", "brokerdemo status")
     return restart.reply
@@ -95,13 +118,38 @@ class _Restart:
     context: ClusterContext
     request: Request
     within_ms: float
+    down_for_ms: int
     asked_ns: int = field(default_factory=time.monotonic_ns)
     done: list[RestartedBroker | RestartedServer] = field(default_factory=list)
     given_up: list[GivenUp] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    stop: Stop | None = None
+    """None until a running broker is stopped. The start of a dead one belongs to the fault that has killed it."""
 
     @property
     def reply(self) -> RestartReply:
-        return {"restarted": self.done, "given_up": self.given_up} if self.given_up else {"restarted": self.done}
+        reply: RestartReply = {"restarted": self.done}
+        if self.given_up:
+            reply["given_up"] = self.given_up
+        if self.warnings:
+            reply["warnings"] = self.warnings
+        if self.stop is not None:
+            reply["report"] = self.context.model.stop_report(self.stop, time.monotonic_ns())
+            reply["stops"] = reply["report"]["stops"]
+        return reply
+
+    async def one_by_one(self, ids: list[int]) -> None:
+        """Restart one broker at a time. Warn about each partition that this blocks, as soon as that is known."""
+        blocked: set[str] = set()
+        for number, broker_id in enumerate(ids):
+            # A dead broker that has its turn first refills the ISRs for the others.
+            ahead = list(takewhile(lambda one: self.context.model.state.broker(one).is_running, ids[number:]))
+            if warning := would_block(self.context.model.state, ahead, blocked):
+                blocked.update(warning.subjects)
+                self.warnings.append(say(warning))
+                self.request.step("warning", say(warning))
+            await self.brokers([broker_id])
+            self.asked_ns = time.monotonic_ns()  # each broker's times count from its own turn
 
     async def coordination(self, server: CoordinationServer) -> None:
         """Restart a coordination server: kill it and wait for the automatic restart, or start it if it is down."""
@@ -149,12 +197,18 @@ class _Restart:
 
         async with self.context.brokers.changing(ids, "restart", self.within_ms / 1000) as brokers:
             running = {broker.broker_id for broker in brokers if broker.alive}
-            # A client that disconnects now must not leave the brokers stopped.
+            if running:
+                self.stop = self.context.stops.begin("restart", sorted(running), self.asked_ns, self.stop)
+            # A client that disconnects now must not leave the brokers stopped. It only ends their downtime early.
             with trio.CancelScope(shield=True):
                 await _stop(self.context, brokers, self.request)
                 if self.request.flag("clean"):
                     self.given_up += await _remove_data(self.context, brokers, "restart --clean")
-                await _for_each(start, brokers)
+            try:
+                await trio.sleep(self.down_for_ms / 1000)  # the duration that the user asked for
+            finally:
+                with trio.CancelScope(shield=True):
+                    await _for_each(start, brokers)
             with trio.move_on_after(KEEP_LOCKS_S):
                 await _for_each(wait_in_sync, waiting)
         await _for_each(wait_in_sync, waiting)
@@ -167,9 +221,13 @@ class _Restart:
         options = self.context.options
         if options.like_kafka and not options.certificates and not self.request.flag("at_once"):
             await _wait_until_session_expired(self.context, broker.broker_id)
+        if self.request.flag("new_port"):
+            await self.context.give_new_ports(broker)
         child = await broker.start(self.context.nursery)
         self.context.write_cluster_json()
         entry = RestartedBroker(broker=broker.broker_id, pid=child.pid, registered_ms=None, in_sync_ms=None)
+        if self.request.flag("new_port"):
+            entry["port"] = broker.port
         self.done.append(entry)
         timeout = self.request.timeout()
         if unmet := await wait_registered(self.context, [broker], timeout):
@@ -205,7 +263,10 @@ class _Restart:
             raise unmet.error(f"{broker.name} is not in sync", "brokerdemo status --wide")
         if any(broker_id in stale for stale in context.coordination.last_known.stale_isr.values()):
             return  # some of its partitions stay offline, so the broker is not known to be in sync
-        started.entry["in_sync_ms"] = round((time.monotonic_ns() - self.asked_ns) / 1e6, 3)
+        in_sync_ns = time.monotonic_ns()
+        started.entry["in_sync_ms"] = round((in_sync_ns - self.asked_ns) / 1e6, 3)
+        if "stopped_ns" in started.entry:
+            context.log.emit({"event": "broker_in_sync", "broker": broker_id, "t_ns": in_sync_ns})
         partitions = context.coordination.last_known.partitions.values()
         if broker.alive and not any(broker_id in partition.replicas for partition in partitions):
             await _wait_until_share_is_due(context, broker_id)
@@ -248,6 +309,13 @@ async def _wait_until_session_expired(context: ClusterContext, broker: int) -> N
         return "its session to expire" if broker in state.workers and not context.brokers.stopping else ""
 
     await wait_for_state(context, check, Timeout(None, context.faults.session_timeout_ms + EXPIRY_MARGIN_MS))
+
+
+async def _wait_for_leaders(context: ClusterContext) -> None:
+    """Wait briefly until elected leaders serve. The only replica of a partition is in sync a moment before that."""
+    with trio.move_on_after(TAKE_OVER_WITHIN_S):
+        while context.model.outages.awaits_takeover:
+            await context.log.wait_change()
 
 
 async def _wait_until_share_is_due(context: ClusterContext, broker: int) -> None:

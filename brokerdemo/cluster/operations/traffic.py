@@ -1,7 +1,9 @@
-"""The requests that need samples: `incident`, and the dashboard's `sample`. `traffic` controls the demo clients."""
+"""The requests that need samples: `incident`, `stop_report` and `sample`. `traffic` controls the demo clients."""
+
+import time
 
 from brokerdemo.client.demo_clients import TOPIC
-from brokerdemo.cluster import event_log
+from brokerdemo.cluster import event_log, obstacles
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.operations.topics import no_topic
@@ -9,13 +11,23 @@ from brokerdemo.cluster.processes.demo_clients import ACKS, SIGNALS
 from brokerdemo.cluster.replies import SampleReply, TrafficReply
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.observe.fault_report import Incident
+from brokerdemo.observe.fault_report import Incident, StopReport
+from brokerdemo.observe.incident import stop_with_changes
 
 
 async def incident(context: ClusterContext, request: Request) -> Incident:
     context.model.fault(request.text("fault", "last"))  # take no sample for an unknown fault
     await context.sampler.before_report()
     return await event_log.incident(context, request)
+
+
+async def stop_report(context: ClusterContext, request: Request) -> StopReport:
+    stop = context.model.stop(request.text("stop", "last"))
+    await context.coordination.read_or_last_known()  # this corrects the model
+    await context.sampler.before_report()
+    report = stop_with_changes(context.model, stop, time.monotonic_ns(), verbose=request.flag("verbose"))
+    report["repair"] = obstacles.repairs(context, [one.broker for one in stop.absences if one.in_sync_ns is None])
+    return report
 
 
 async def sample(context: ClusterContext, _request: Request) -> SampleReply:

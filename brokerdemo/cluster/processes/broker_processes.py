@@ -34,7 +34,7 @@ from brokerdemo.cluster.processes.host import log_tail
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import Event, FaultInjected, LostBy, ProcessExited
 from brokerdemo.observe.fault_kinds import LOSE_DISK, kind_of, lasting_fault
-from brokerdemo.observe.samples import BrokerSample
+from brokerdemo.observe.samples import BrokerSample, Writes
 from brokerdemo.settings.startup import StartSettings
 from coordination.client.close_session import extend_session
 
@@ -145,6 +145,7 @@ class LocalBroker(Process):
         )
         self._previous = self._run if self._run is not None and not self._run.loss_reported else None
         run = self._run = _Run(child, channel)
+        child.on_outside_signal = lambda t_ns: self._brokers.note_outside_signal(self, t_ns)
         self.child = child
         self.registered_ns = None
         self._brokers.log.emit(
@@ -298,6 +299,9 @@ class LocalBroker(Process):
             if "sample" in message:
                 self._brokers.receive_sample(self.broker_id, message["sample"])
                 return
+            if "last_writes" in message:
+                self._brokers.receive_writes(message["last_writes"])
+                return
             if not (isinstance(message["event"], str) and isinstance(message["t_ns"], int)):
                 raise TypeError
         except (ValueError, KeyError, TypeError):
@@ -342,6 +346,10 @@ class LocalBrokers:
         """
         self.receive_sample: Callable[[int, BrokerSample | None], None]
         """A callback set by `Sampler`, which gets a broker's id and its sample."""
+        self.receive_writes: Callable[[list[Writes]], None]
+        """Another one, which gets the last counts of a broker that shuts down."""
+        self.note_outside_signal: Callable[[LocalBroker, int], None]
+        """A callback set by `Stops`, which gets a broker that another program has paused or resumed, and the time."""
         self.service_up = trio.Event()
 
     @property

@@ -45,6 +45,10 @@ class Child:
         """True once a terminating signal was sent, even if the process has not exited yet."""
         self.expected_end = False
         """True if the supervisor itself is stopping the process, so that its exit is not a fault."""
+        self.on_outside_signal: Callable[[int], None] | None = None
+        """If set, `stopped` also follows the signals of other programs, and this is called with the time of each."""
+        self._signalled_ns = 0
+        self._is_stop_confirmed = False
         self._pidfd = pidfd
 
     @property
@@ -62,6 +66,8 @@ class Child:
                 os.kill(self.pid, signum)
         except ProcessLookupError:
             return False
+        self._signalled_ns = time.monotonic_ns()
+        self._is_stop_confirmed &= self.stopped
         if signum == signal.SIGSTOP:
             self.stopped = True
         elif signum in (signal.SIGCONT, signal.SIGKILL):
@@ -90,6 +96,18 @@ class Child:
         killed = self.send(signal.SIGKILL)
         await self.ended.wait()
         return killed
+
+    def note_job_control(self, is_stopped: bool, t_ns: int) -> None:
+        """Apply the zygote's report that the process was stopped, or had continued, just after `t_ns`.
+
+        The supervisor's own signals cause such reports too. They agree with `stopped`, unless another signal has
+        followed: then the report is older than that signal, or the SIGSTOP has yet to take effect.
+        """
+        was_stopped, self._is_stop_confirmed = self._is_stop_confirmed, is_stopped
+        is_news = is_stopped != self.stopped and t_ns > self._signalled_ns and (is_stopped or was_stopped)
+        if is_news and self.alive and self.on_outside_signal is not None:
+            self.stopped = is_stopped
+            self.on_outside_signal(t_ns)
 
     def note_end(self) -> None:
         if self.ended_ns is None:
@@ -238,6 +256,8 @@ class ZygoteClient:
                 child = Child(message["forked"], fds[0] if fds else None)
                 self._children[child.pid] = child
                 self._forked.send_nowait(child)
+            elif "signalled" in message:
+                self._children[message["signalled"]].note_job_control(message["is_stopped"], message["t_ns"])
             else:
                 ended = self._children.pop(message["exited"])
                 ended.code = message["code"]

@@ -13,7 +13,7 @@ from typing import Any
 import trio
 
 from brokerdemo.cluster.background import Background
-from brokerdemo.cluster.processes.broker_processes import LocalBrokers
+from brokerdemo.cluster.processes.broker_processes import LocalBroker, LocalBrokers
 from brokerdemo.cluster.processes.child import Child, Process, read_lines
 from brokerdemo.cluster.processes.host import log_tail
 from brokerdemo.errors import ClusterError, Code
@@ -97,6 +97,10 @@ class ProberProcess(Process):
             held = [key.partition for key, one in states if key.topic == self.topic and killed_broker in one.replicas]
             crash = Crash(killed_broker, held)
         self._ask({"do": "watch", "fault": fault, "since_ns": since_ns, "crash": crash})
+
+    def learn_address(self, broker: LocalBroker) -> None:
+        """Tell the prober a broker's new address. If all brokers move at once, it has nobody left to ask."""
+        self._ask({"do": "learn", "broker": broker.broker_id, "address": broker.start_settings.advertised()[PLAINTEXT]})
 
     def serve_brokers(self, brokers: int) -> None:
         """Grow the prober's own topic to one partition per broker, so that every broker can lead one."""

@@ -33,6 +33,8 @@ from coordination.faults import disk
 from coordination.faults.sockets import network
 
 _PR_SET_PDEATHSIG = 1
+CONTINUED_POLL_MS = 50
+"""How often a stopped child is checked. Not every system sends SIGCHLD when it continues."""
 
 
 def _load() -> dict[str, int]:
@@ -136,6 +138,7 @@ class _Zygote:
 
         self._pid = os.getpid()
         self._children: set[int] = set()
+        self._stopped: set[int] = set()
         ours, theirs = socket.socketpair()
         self._requests = MessageSocket(ours)
         self._wake_read, self._wake_write = socket.socketpair()
@@ -154,9 +157,10 @@ class _Zygote:
         poll.register(self._requests.sock, select.POLLIN)
         poll.register(self._wake_read, select.POLLIN)
         while True:
-            ready = {fd for fd, _ in poll.poll()}
+            ready = {fd for fd, _ in poll.poll(CONTINUED_POLL_MS if self._stopped else None)}
             if self._wake_read.fileno() in ready:
                 self._wake_read.recv(4096)
+            if self._wake_read.fileno() in ready or not ready:
                 self._reap()
             if self._requests.sock.fileno() in ready:
                 if not self._requests.receive():
@@ -214,17 +218,26 @@ class _Zygote:
                 os._exit(code)
 
     def _reap(self) -> None:
+        """Report the children that have exited, and those that a signal has stopped or continued."""
         while True:
+            t_ns = time.monotonic_ns()
             try:
-                pid, status = os.waitpid(-1, os.WNOHANG)
+                pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED | os.WCONTINUED)
             except ChildProcessError:
                 return
             if pid == 0:
                 return
-            self._children.discard(pid)
+            self._stopped.discard(pid)
+            if os.WIFSTOPPED(status):
+                self._stopped.add(pid)
+            if os.WIFSTOPPED(status) or os.WIFCONTINUED(status):
+                message = {"signalled": pid, "is_stopped": os.WIFSTOPPED(status), "t_ns": t_ns}
+            else:
+                self._children.discard(pid)
+                message = {"exited": pid, "code": os.waitstatus_to_exitcode(status)}
             if pid != self._supervisor:
                 try:
-                    self._requests.send({"exited": pid, "code": os.waitstatus_to_exitcode(status)}, [])
+                    self._requests.send(message, [])
                 except OSError:
                     return  # the supervisor has exited, which `run` notices next
 

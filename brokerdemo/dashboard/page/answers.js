@@ -1,4 +1,4 @@
-// Shows what the latest fault has meant for the user's clients, below the grid, and a banner if records are lost.
+// Shows what the latest fault or restart has meant for the user's clients, and a banner if records are lost.
 "use strict";
 
 const CLOSED_MAX = 200; // the number of closed banners that the browser remembers
@@ -37,6 +37,20 @@ class Answers {
     this.line.replaceChildren(content);
     fit(this.line);
   }
+}
+
+/** Draw a row for each broker of a restart or of a pause by another program, or hide the section without a `stop`. */
+function drawStop(section, stop) {
+  section.hidden = !stop;
+  if (!stop || section.drawn === stop) return;
+  section.drawn = stop;
+  // The heading names the action, so its column is left out.
+  const row = ([broker, , ...others], index) =>
+    element("tr", {}, ...[broker, ...others].map((text) => element(index ? "td" : "th", {}, text)));
+  section.replaceChildren(
+    element("h2", { id: "stop-title" }, nameWithId(stop)),
+    element("div", { tabindex: 0, role: "group", "aria-label": "Brokers" }, element("table", {}, stop.table.map(row))),
+  );
 }
 
 const nameWithId = (fault) => `${fault.name} (${fault.faults[0]})`;

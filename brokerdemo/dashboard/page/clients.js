@@ -98,16 +98,18 @@ class Clients {
     this.add.hidden = this.stop.hidden = !isRunning;
   }
 
-  /** Draw a producer's setting, rate, longest gap and errors. A demo producer may not have been sampled yet. */
+  /** Draw a producer's setting, rate, longest wait and errors. A demo producer may not have been sampled yet. */
   drawProducer(row, name, values, faultName) {
-    const { records_per_s: rate = null, errors = {}, longest_gap: gap } = values[`producer ${name}`] ?? {};
+    const { records_per_s: rate = null, errors = {}, longest_gap: ofFault, delays = {} } = values[`producer ${name}`] ?? {};
+    const { wait: gap } = Object.values(delays).at(-1) ?? { wait: ofFault }; // earlier releases have no `delays`
     const acks = values[`demo ${name}`]?.acks ?? values[`producer ${name}`].acks;
     const facts = [acks && `acks=${acks}`, rate !== null && `${Math.round(rate)} records/s`];
     this.drawClient(row, name, facts.filter(Boolean).join(", "), values);
     if (!row.gap)
       row.append((row.gap = element("p", { class: "gap" })), (row.errors = element("p", { class: "errors" })));
     const length = gap && `${duration(gap.ms)}${gap.is_ongoing || gap.may_grow ? " so far" : ""}`;
-    setText(row.gap, gap ? `longest gap after ${faultName(gap.fault)}: ${length} on ${gap.partition}` : "");
+    const noun = gap?.counts_from ? "wait" : "gap";
+    setText(row.gap, gap ? `longest ${noun} after ${faultName(gap.fault)}: ${length} on ${gap.partition}` : "");
     const counts = Object.entries(errors).map(([error, count]) => `${count} × ${error}`);
     setText(row.errors, counts.length ? `errors in total: ${counts.join(", ")}` : "");
   }
@@ -183,9 +185,10 @@ function writersByTopic(values) {
 }
 
 /** Return whether a producer gets acknowledgements, or waits for one. */
-const isWriting = (producer) => producer.records_per_s !== 0 || Boolean(producer.longest_gap?.is_ongoing);
+const isWriting = (producer) =>
+  producer.records_per_s !== 0 || Boolean(producer.ongoing_gaps ?? producer.longest_gap?.is_ongoing);
 
-/** Return the longest gap that has not ended, in ms, of each partition that has one. */
+/** Return the longest silence that has not ended, in ms, of each partition that has one. */
 function ongoingGaps(producers) {
   const gaps = new Map();
   for (const { longest_gap: longest, ongoing_gaps: all } of producers) {

@@ -48,7 +48,8 @@ function drawCluster(values, atMs, { moves, onlySampled } = {}) {
   brokers.draw(values, atMs, { groupOf, selected, lostSinceMs, moves, onlySampled });
   controls?.draw([...brokers.heads.keys()], present.values);
   partition.draw(selected, values, selected && values[`group ${groupOf(topicOf(selected))}`]);
-  clients.draw(values, present.values, (id) => faultOf(player.open ? player.replay.fault : id)?.name ?? id);
+  const nameOf = (id) => (present.values[`stop ${id}`] ?? faultOf(player.open ? player.replay.fault : id))?.name ?? id;
+  clients.draw(values, present.values, nameOf);
   const isWriting = (name) => values[`producer ${name}`].records_per_s !== 0;
   document.body.classList.toggle("with-clients", values.has_writers ?? keysOf(values, "producer ").some(isWriting));
 }
@@ -126,7 +127,9 @@ function drawPresent(causes) {
   at("unsafe").hidden = !unsafe;
   setText(at("unsafe"), unsafe ?? "");
   // The banner would give away the end of a replay that is about to begin, and the line what a class is to predict.
-  const faults = faultsInOrder().map(faultOf);
+  const stops = keysOf(values, "stop ").map((id) => values[`stop ${id}`]);
+  const faults = [...faultsInOrder().map(faultOf), ...stops].sort((a, b) => a.t_ms - b.t_ms);
+  drawStop(at("stop"), stops.includes(faults.at(-1)) ? faults.at(-1) : undefined);
   answers.drawBanner(scheduler.isReplayDue ? [] : faults);
   answers.drawLine(scheduler.isReplayDue && predict.isOn ? undefined : faults.at(-1));
   drawCluster(values, nowMs());
@@ -235,6 +238,7 @@ function drawReplayed(causes) {
   // Nothing tells how the fault ends before the replay does.
   const isAtEnd = index >= replay.steps.indexOf(player.captioned.at(-1));
   answers.drawBanner([]);
+  drawStop(at("stop"), undefined);
   answers.drawLine(isAtEnd ? faultOf(replay.fault) : undefined);
   drawCluster(values, replay.t0_ms + player.msAt(index), { moves: moved });
   znodes.draw(values, present.values, causes);

@@ -275,7 +275,14 @@ class Cluster(ClusterObserver):
             show_warning(healed["warning"], stacklevel=2)
 
     async def restart(
-        self, target: int | str, *, rolling: bool = False, clean: bool = False, within: str = "20s"
+        self,
+        target: int | str,
+        *,
+        rolling: bool = False,
+        clean: bool = False,
+        within: str = "20s",
+        down_for: str | None = None,
+        new_port: bool = False,
     ) -> tuple[Restarted, ...]:
         """Restart running brokers or start dead ones, and wait until they are registered and in sync.
 
@@ -283,17 +290,24 @@ class Cluster(ClusterObserver):
             target: The brokers or coordination servers to restart, such as `2`, `"1-3"` or `"all"`.
             rolling: Restart one broker at a time, and wait until it is in sync before restarting the next.
             clean: Delete each broker's data before starting it.
-            within: The timeout.
+            within: The timeout for each broker, from its start.
+            down_for: Leave each broker down for this long, such as `"5s"`.
+            new_port: Start each broker on another port, with the same id and data. `bootstrap` then has that port.
 
         Returns:
             One result for each restarted process.
         """
         found = await self._do(
             verbs.restart(
-                targets=[await self._choose(target)], rolling=rolling, clean=clean, within_ms=self._timeout_ms(within)
+                targets=[await self._choose(target)],
+                rolling=rolling,
+                clean=clean,
+                within_ms=self._timeout_ms(within),
+                down_for_ms=None if down_for is None else parse_ms(down_for),
+                new_port=new_port or None,
             )
         )
-        done = tuple(Restarted.of(raw) for raw in found.get("restarted", ()))
+        done = tuple(Restarted.of(raw, found) for raw in found.get("restarted", ()))
         for one in done:
             for metric, ms in (("rejoin_ms", one.registered_ms), ("in_sync_ms", one.in_sync_ms)):
                 if ms is not None:

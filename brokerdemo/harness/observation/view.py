@@ -15,9 +15,10 @@ from brokerdemo.cluster import health
 from brokerdemo.cluster.replies import ControllerStatus, PartitionStatus, RejectedSetting, Status
 from brokerdemo.harness.observation.unentered import warn_unless_entered
 from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.observe.broker_stops import BrokerStop
 from brokerdemo.observe.event_types import RecordsChecked
 from brokerdemo.observe.events import some
-from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.fault_report import FaultReport, UsersReport
 from brokerdemo.observe.metrics import of_fault, of_moments
 
 JSON = Mapping[str, Any]
@@ -190,12 +191,31 @@ class Restarted:
     """Milliseconds from the restart request until the broker's partitions had full ISRs, or None if not measured."""
     raw: JSON = field(repr=False)
     """The supervisor's JSON result for this process."""
+    stop: BrokerStop | None = None
+    """The broker's row: when it was down, back and in sync, and the outages meanwhile. None if it was not running."""
+    users: UsersReport | None = field(default=None, repr=False)
+    """The losses, outages and waits of the whole restart. None if no broker was running, if you have no topic, and in
+    an external cluster."""
+    warnings: tuple[str, ...] = ()
+    """The warnings of the whole restart, about partitions that were bound to take no writes."""
+
+    @property
+    def lost(self) -> int | None:
+        """The number of acknowledged records that your topics lost in the whole restart; None if it is not known."""
+        if self.users is None or not self.users["counts_acks"]:
+            return None
+        return sum(one["last"] - one["first"] + 1 for one in self.users["lost"])
 
     @classmethod
-    def of(cls, raw: JSON) -> "Restarted":
-        """Create a `Restarted` from the supervisor's JSON result."""
+    def of(cls, raw: JSON, reply: JSON | None = None) -> "Restarted":
+        """Create a `Restarted` from the supervisor's JSON result for one process, and its whole `reply`."""
         process = raw.get("process", "coordination") if raw.get("broker") is None else raw["broker"]
-        return cls(process, int(raw.get("pid") or 0), raw.get("registered_ms"), raw.get("in_sync_ms"), raw)
+        reply = reply or {}
+        return cls(
+            process, int(raw.get("pid") or 0), raw.get("registered_ms"), raw.get("in_sync_ms"), raw,
+            stop=next((row for row in reply.get("stops", ()) if row["broker"] == process), None),
+            users=reply.get("report", {}).get("users"), warnings=tuple(reply.get("warnings", ())),
+        )  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,8 +10,10 @@
     failover.py            collects a fault's milestones, with `target_partitions.py`
     stages.py              derives the stages from the milestones
     recovery.py            dates the moment at which clients could write again
+    stop.py                a restart, or a pause by another program; `period.py` has what it shares with a fault
     reports.py             the JSON objects for a fault and for outages
-    producers.py           the rates, errors and gaps of users' producers, from the brokers' samples
+    producers.py           the rates, errors, waits and silences of users' producers, from the brokers' samples
+    disruptions.py         the times from which a producer's silence counts
 
 Terms, besides those that `observe/__init__.py` defines:
 

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import takewhile
+from math import inf
 from typing import Final, cast
 
 from brokerdemo.durations import NS_PER_MS
@@ -18,17 +19,19 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.event_types import BrokersSampled, Event, FaultInjected, Outage, PartitionsChecked, TargetRoles
 from brokerdemo.observe.events import JSON
-from brokerdemo.observe.fault_report import FaultReport
+from brokerdemo.observe.fault_report import FaultReport, StopReport
 from brokerdemo.observe.model import recovery
 from brokerdemo.observe.model.entities import Change, PartitionChange
 from brokerdemo.observe.model.failover import Phase
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.history import Entry, entries_of, time_of
 from brokerdemo.observe.model.outages import Outages
-from brokerdemo.observe.model.reports import outages_json, report_of
+from brokerdemo.observe.model.reports import outages_json, report_of, stop_report_of
 from brokerdemo.observe.model.state import PARTITION_EVENTS, State, is_evidence
+from brokerdemo.observe.model.stop import Stop
 
 FAULTS_MAX: Final = 1_000
+STOPS_MAX: Final = 100
 HISTORY_MAX: Final = 40_000
 TOUCHED_MAX: Final = 10
 """Lost records or a producer's gap mark the reports of only this many of an incident's latest faults as changed."""
@@ -46,6 +49,8 @@ class Update:
     to_check: list[Fault] = field(default_factory=list)
     """The faults that have just settled, recovered or been healed, so that the prober should read its records back."""
     recovered: list[Fault] = field(default_factory=list)
+    stops: Sequence[Stop] = ()
+    """The stops whose reports may have changed."""
 
     def advance(self, fault: Fault) -> None:
         """Record that the event has completed a stage of this fault. Pass the oldest fault first."""
@@ -74,6 +79,10 @@ class ClusterModel:
         self.faults: dict[str, Fault] = {}
         """The latest faults by id, oldest first."""
         self.fault_count = 0
+        self.stops: dict[str, Stop] = {}
+        """The latest stops by id, oldest first."""
+        self.open_stops: list[Stop] = []
+        """The stops that no later fault or stop has followed since they were over."""
         self.now_ns = 0
         """The time of the latest event."""
         self.latest: list[Fault] = []
@@ -108,6 +117,7 @@ class ClusterModel:
             self._end_command(event, update)  # before its own outages begin
         self.history.extend(entries_of(event, update.changes, self.outages.apply(event, update.changes)))
         self._feed_faults(event, update)
+        self._feed_stops(event, update)
         if event["event"] == "fault_injected":
             self._add_fault(event, update)
         elif event["event"] == "partitions_checked":
@@ -132,6 +142,22 @@ class ClusterModel:
             if fault.failover.phase is not Phase.DONE and fault.failover.partitions.is_affected_by(change):
                 return True
         return False
+
+    def _feed_stops(self, event: Event, update: Update) -> None:
+        update.stops = [stop for stop in self.open_stops if stop.feed(event, self.state)]
+        self.open_stops = [stop for stop in self.open_stops if stop.next_ns == inf]
+        if event["event"] != "stop_began":
+            return
+        stop = self.stops.setdefault(event["stop"], Stop(event, self.state))
+        stop.add(event, self.state)
+        update.stops = [*update.stops, stop]
+        if stop not in self.open_stops:
+            self.open_stops.append(stop)
+        if len(self.stops) > STOPS_MAX:
+            del self.stops[next(iter(self.stops))]
+        for fault in self.latest:
+            if fault.period.over_ns < event["t_ns"]:
+                fault.next_stop_ns = min(fault.next_stop_ns, event["t_ns"])
 
     def _feed_faults(self, event: Event, update: Update) -> None:
         """Pass an event to the faults that it can still change."""
@@ -179,15 +205,10 @@ class ClusterModel:
                     recovery.note_group(fault, event, self.state)
 
     def _note_producers(self, sample: BrokersSampled, update: Update) -> None:
-        gaps = {name: gap for name, producer in sample["producers"].items() if (gap := producer["longest_gap"])}
         for fault in self.latest:
-            # Gaps are measured once for a command such as `kill 1 2`, under the id of its first fault.
-            own = {name: gap for name, gap in gaps.items() if gap["fault"] == self.latest[0].id}
-            # A producer that is waiting has a rate of 0, but its gap shows that it is not idle.
-            active = (one for name, one in sample["producers"].items() if name in own or one["records_per_s"])
-            written = fault.impact.written.union(*(one.get("partitions", ()) for one in active))
-            if (own, written) != (fault.impact.gaps, fault.impact.written):
-                fault.impact.gaps, fault.impact.written = own, written
+            # Waits are measured once for a command such as `kill 1 2`, under the id of its first fault.
+            if (clients := fault.clients.after(sample, self.latest[0].period)) != fault.clients:
+                fault.clients = clients
                 update.touch_incident(fault)
 
     def _end_command(self, injected: FaultInjected, update: Update) -> None:
@@ -329,6 +350,22 @@ class ClusterModel:
             raise ClusterError(Code.NOT_FOUND, f"no fault {name!r}", known, "brokerdemo kill random")
         return fault
 
+    @property
+    def last_stop(self) -> Stop | None:
+        return next(reversed(self.stops.values()), None)
+
+    def stop(self, name: str) -> Stop:
+        """Return the stop with this id, or the latest for `last`. Raise ClusterError (NOT_FOUND) if there is none."""
+        stop = self.last_stop if name == "last" else self.stops.get(name)
+        if stop is None:
+            known = f"stops of this cluster: {', '.join(list(self.stops)[-8:]) or 'none so far'}"
+            raise ClusterError(Code.NOT_FOUND, f"no stop {name!r}", known, "brokerdemo restart all --rolling")
+        return stop
+
+    def stop_report(self, stop: Stop, now_ns: int | None = None) -> StopReport:
+        """Return a stop's report, as `report` does for a fault."""
+        return stop_report_of(stop, self.state, self.outages, self.now_ns if now_ns is None else now_ns)
+
     def new_fault_ids(self, count: int) -> list[str]:
         """Return the ids for the faults of the next command."""
         return [f"f{self.fault_count + number}" for number in range(1, count + 1)]
@@ -336,7 +373,10 @@ class ClusterModel:
     def report(self, fault: Fault, now_ns: int | None = None) -> FaultReport:
         """Return a fault's report. Ongoing waits are measured up to `now_ns`, by default the latest event's time."""
         now_ns = self.now_ns if now_ns is None else now_ns
-        return report_of(fault, self.state, self.outages, partial(self.ongoing_outages, now_ns), now_ns)
+        report = report_of(fault, self.state, self.outages, partial(self.ongoing_outages, now_ns), now_ns)
+        if (stop := self.last_stop) is not None and stop.t0_ns > fault.t0_ns:
+            report["last_stop"] = stop.id
+        return report
 
     def history_since(self, t_ns: int) -> list[Entry]:
         """Return what happened at or after `t_ns`, in the order in which the evidence arrived."""
@@ -361,7 +401,8 @@ class ClusterModel:
         # A fault with `znode` is a client's deletion of /master or /workers/<id>, which delays no heartbeat.
         faults = [fault for fault in self._recovering.values() if not fault.settled and "znode" not in fault.injected]
         is_hit = any(fault.target == broker or isinstance(fault.target, str) for fault in faults)
-        return is_hit or bool(self.state.faults_of(broker)) or self.state.broker(broker).is_fenced
+        known = self.state.broker(broker)
+        return is_hit or bool(self.state.faults_of(broker)) or known.is_fenced or known.state == "paused"
 
 
 def _apply_to_named_fault(fault: Fault, event: Event, update: Update) -> None:

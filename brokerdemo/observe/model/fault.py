@@ -6,6 +6,7 @@ that word only once clients can write again.
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from math import inf
 from typing import TypeVar
 
 from brokerdemo import znodes
@@ -14,11 +15,13 @@ from brokerdemo.observe.event_types import Event, FaultHealed, FaultInjected, Fa
 from brokerdemo.observe.events import JSON
 from brokerdemo.observe.fault_report import GroupImpact
 from brokerdemo.observe.model import stages
-from brokerdemo.observe.model.entities import BrokerChange, Change, Process
+from brokerdemo.observe.model.entities import BrokerChange, Change
 from brokerdemo.observe.model.failover import Failover, Phase
+from brokerdemo.observe.model.outages import LATE_NS
+from brokerdemo.observe.model.period import Clients, Period
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.target_partitions import ReplicaMoves
-from brokerdemo.observe.samples import Gap
+from brokerdemo.observe.moments import STALL_NS
 
 _E = TypeVar("_E", bound=JSON)
 
@@ -43,10 +46,6 @@ class Impact:
     lost_brokers: set[int] = field(default_factory=set)
     given_up: list[GivenUp] = field(default_factory=list)
     groups: dict[str, GroupImpact] = field(default_factory=dict)
-    gaps: dict[str, Gap] = field(default_factory=dict)
-    """The longest gap of each producer, by client id, as of the latest sample."""
-    written: set[str] = field(default_factory=set)
-    """The partitions of the producers that some sample has shown writing or waiting."""
     check: RecordsChecked | None = None
     """The prober's check of this fault. Once it is complete, a check that covers a later fault does not replace it."""
     latest_check: RecordsChecked | None = None
@@ -61,9 +60,7 @@ class Fault:
         self.target = injected["target"]
         self.has_moments = bool(injected.get("checks_partitions"))
         """False if the partitions are not checked after this fault, as after a request fault."""
-        # Only the brokers of this host count their acknowledgements for the supervisor.
-        has_remote_broker = any(broker.process is Process.REMOTE for broker in state.brokers.values())
-        self.counts_acks = state.counts_acks and not has_remote_broker
+        self.counts_acks = state.counts_all_acks
         """True if every loss of an acknowledged record causes an event."""
         self.incident = incident
         """The faults that overlap with this one or with each other, oldest first. They all share this list."""
@@ -78,6 +75,9 @@ class Fault:
         self.failover = Failover(injected, state)
         self.moments = Moments()
         self.impact = Impact()
+        self.clients = Clients(state.groups)
+        self.next_stop_ns: float = inf
+        """When the first stop began after this fault was over."""
         self.replica_moves = ReplicaMoves(self.target)
         self._state = state
         # A fault can be settled from the start: a pause of a broker whose session has already ended.
@@ -107,6 +107,22 @@ class Fault:
     @property
     def t0_ns(self) -> int:
         return self.failover.t0_ns
+
+    @property
+    def period(self) -> Period:
+        writable_ns = self.moments.writable_ns or inf
+        # Nothing measures when the effect of a request fault ends. It gets as long as a write may wait without a stall.
+        over_ns = writable_ns if self.has_moments else self.t0_ns + STALL_NS
+        # A fault such as a kill is never healed.
+        over_ns = max([over_ns, *(inf if one.is_lasting else one.failover.seen.healed or 0 for one in self.incident)])
+        until_ns: float = inf
+        if self.next_faults and not self.is_lasting:
+            ends_ns = writable_ns if self.has_moments else 0, self.failover.seen.healed or 0
+            until_ns = max(self.next_faults[0].t0_ns, *ends_ns)
+        # A loss can come to light for as long as a replica has yet to return, and to truncate its log.
+        replicated_ns = (self.moments.replicated_ns or inf) if self.has_moments else 0
+        harmless_ns = min(max(over_ns, replicated_ns) + LATE_NS, self.next_stop_ns)
+        return Period(self.id, self.t0_ns, self.incident[0].t0_ns, writable_ns, over_ns, harmless_ns, until_ns)
 
     @property
     def recovered(self) -> bool:

@@ -10,11 +10,12 @@ Only the prober can show the effect of a slow link or a slow disk.
 
 from collections import deque
 from collections.abc import Hashable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
+from itertools import takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from brokerdemo.durations import NS_PER_MS
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.observe.model.entities import (
     NO_LEADER,
     BrokerChange,
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
 
 SPANS_MAX: Final = 1_000
 INTERVALS_MAX: Final = 20_000
+LATE_NS: Final = NS_PER_S
+"""How much later than other events an event may arrive."""
 BRIEF_NS: Final = 100 * NS_PER_MS
 """A shorter outage is mentioned only if it begins with a fault. Most handovers and elections cause one."""
 
@@ -130,6 +133,32 @@ class Interval:
     ended_ns: int
     cause: Cause
     """Its latest cause."""
+    ns_by_cause: dict[Cause, int] = field(default_factory=dict)
+    """For how long it has had each cause, up to `ended_ns`."""
+
+    def extend(self, t_ns: int) -> None:
+        """Continue the outage up to `t_ns`. Events come from several processes, so that may be in the past."""
+        self.ns_by_cause[self.cause] = self.ns_by_cause.get(self.cause, 0) + max(0, t_ns - self.ended_ns)
+        self.ended_ns = max(self.ended_ns, t_ns)
+
+
+class ShownOutage(NamedTuple):
+    """An outage that the state has shown. One that is ongoing is measured up to the time of the query."""
+
+    key: TopicPartition
+    began_ns: int
+    ended_ns: int
+    ns_by_cause: dict[Cause, int]
+    is_ongoing: bool
+
+    @property
+    def ms(self) -> float:
+        return round((self.ended_ns - self.began_ns) / NS_PER_MS, 3)
+
+    @property
+    def effect(self) -> "OutageEffect":
+        """What clients experienced for most of the time."""
+        return max(self.ns_by_cause, key=self.ns_by_cause.__getitem__).effect
 
 
 @dataclass(slots=True)
@@ -214,11 +243,20 @@ class Outages:
         """Return the outages that are not over. A partition is listed twice if both witnesses report one."""
         return [*self._shown.items(), *self._stalled.items()]
 
-    def latest_of(self, key: TopicPartition, now_ns: int) -> Interval | None:
-        """Return the last outage of a partition that the state has shown. An ongoing one ends at `now_ns`."""
-        if (ongoing := self._shown.get(key)) is not None:
-            return Interval(ongoing.began_ns, now_ns, ongoing.cause)
-        return self._last_shown.get(key)
+    def shown_since(self, t_ns: int, now_ns: int) -> list[ShownOutage]:
+        """Return the outages that had not ended by `t_ns`, without the prober's stalls: writes may succeed then."""
+        # `ended` is in the order in which events arrived, so the search goes on for `LATE_NS` beyond that time.
+        recent = takewhile(lambda item: item[1].ended_ns > t_ns - LATE_NS, reversed(self.ended))
+        shown = [
+            ShownOutage(key, one.began_ns, one.ended_ns, one.ns_by_cause, is_ongoing=False)
+            for key, one in recent
+            if one.ended_ns > t_ns and one.cause is not Cause.STALLED
+        ]
+        for key, ongoing in self._shown.items():
+            one = Interval(ongoing.began_ns, ongoing.ended_ns, ongoing.cause, dict(ongoing.ns_by_cause))
+            one.extend(now_ns)
+            shown.append(ShownOutage(key, one.began_ns, one.ended_ns, one.ns_by_cause, is_ongoing=True))
+        return shown
 
     def causes(self) -> dict[TopicPartition, Cause]:
         """Return the cause of each ongoing outage."""
@@ -337,7 +375,8 @@ class Outages:
                 # Events can arrive late, but no span may end before the previous one: `since` relies on that order.
                 self.spans.append(Span(t_ns, self.spans[-1].ended_ns if self.spans else t_ns))
             interval = ongoing[key] = Interval(t_ns, t_ns, cause)
-        interval.ended_ns, interval.cause = max(interval.ended_ns, t_ns), cause
+        interval.extend(t_ns)
+        interval.cause = cause
         span = self.spans[-1]
         # This outage may have begun before the span did: the prober reports a stall only after a second.
         span.began_ns = min(span.began_ns, t_ns)
@@ -348,8 +387,8 @@ class Outages:
     ) -> None:
         """End an outage. Pass `longest_ns` if writes were acknowledged in between."""
         if (interval := ongoing.pop(key, None)) is not None:
-            # The event that arrives last need not be the latest, because events come from several processes.
-            span, interval.ended_ns = self.spans[-1], max(interval.ended_ns, t_ns)
+            interval.extend(t_ns)
+            span = self.spans[-1]
             # `was_only_slow` is about the outage that ends last. `_end_stall` sets it again after this call.
             span.ended_ns, span.was_only_slow = max(span.ended_ns, interval.ended_ns), False
             span.longest_ns = max(span.longest_ns, longest_ns or interval.ended_ns - interval.began_ns)

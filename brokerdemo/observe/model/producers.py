@@ -1,85 +1,73 @@
-"""Adds up what the brokers report about users' producers: their rates, their errors, and the gaps in their writes.
+"""Adds up what the brokers report about users' producers: their rates, their errors, their waits and their silences.
 
-A gap is measured for each partition, because a producer goes on writing to the other partitions during a failover. It
-runs from one acknowledgement to the next, whichever brokers sent them, without the time in which the producer had
-nothing to write. A gap that an earlier fault has begun counts whole.
+A wait is that of one record, which a broker has seen. A silence is a time without an acknowledgement, from the start of
+an outage or a cut. No broker can tell whether a silent producer has anything to write, so a silence is never a wait.
 """
 
 from collections import Counter, deque
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.observe.model.fault import Fault
-from brokerdemo.observe.model.injections import slows_records
-from brokerdemo.observe.model.outages import Interval, Outages
+from brokerdemo.observe.model.disruptions import Disruptions
+from brokerdemo.observe.model.period import Period
 from brokerdemo.observe.moments import STALL_NS
+from brokerdemo.observe.samples import (
+    Acked,
+    Delays,
+    Gap,
+    ProducerSample,
+    Silence,
+    SilenceState,
+    Unanswered,
+    Wait,
+    Writes,
+)
 from brokerdemo.topic_partition import TopicPartition
-
-if TYPE_CHECKING:
-    from brokerdemo.observe.samples import Gap, ProducerSample, Writes
 
 RATE_WINDOW_NS: Final = (NS_PER_S, 10 * NS_PER_S)
 """The shortest and the longest period over which a rate is averaged."""
-RETRIES_WITHIN_NS: Final = 250 * NS_PER_MS
-"""A record that is created this soon after an outage may be another attempt at a write that failed during it."""
-OVERDUE_INTERVALS: Final = 3
-"""An acknowledgement is overdue after this many of the producer's usual intervals."""
+SENT_WITHIN_NS: Final = 500 * NS_PER_MS
+"""How far a timestamp may be from the time at which a producer sends its record, and still be that of its creation."""
 RETURNS_WITHIN_NS: Final = 60 * NS_PER_S
-"""A producer that has not written for this long after the recovery may have exited, so it has no ongoing gap."""
+"""For how long after the recovery a silence keeps the longest wait from being final."""
 FORGET_AFTER_NS: Final = 300 * NS_PER_S
 PRODUCERS_MAX: Final = 100
 NAMED_PARTITIONS_MAX: Final = 50
 
 
 @dataclass(slots=True)
-class _Pace:
-    """When a producer's last write to a partition was acknowledged, and the usual time between two."""
+class _Longest:
+    """The longest times of a producer during one fault or stop, in nanoseconds by partition."""
 
-    acked_ns: int
-    """0 until the first acknowledgement."""
-    interval_ns: int | None = None
-
-    def is_overdue(self, now_ns: int) -> bool:
-        # There is no usual interval until the second acknowledgement.
-        return self.interval_ns is not None and now_ns - self.acked_ns > OVERDUE_INTERVALS * self.interval_ns
-
-    @property
-    def due_ns(self) -> int:
-        """When the next write is expected."""
-        return self.acked_ns + (self.interval_ns or 0)
-
-    def add(self, first_ns: int, last_ns: int, batches: int) -> None:
-        """Add a report of this many acknowledgements, with the times of the first and the last one."""
-        # A single batch is measured from the previous report, if there is one. After a change of leader, the old
-        # leader's report can come after the new one's, so `last_ns` can be before `acked_ns`.
-        if batches > 1:
-            self._add_interval((last_ns - first_ns) // (batches - 1))
-        elif self.acked_ns:
-            self._add_interval(max(0, last_ns - self.acked_ns))
-        self.acked_ns = max(last_ns, self.acked_ns)
-
-    def _add_interval(self, interval_ns: int) -> None:
-        # A single report says little: after an outage, the batches come late and in a burst.
-        self.interval_ns = interval_ns if self.interval_ns is None else (interval_ns + self.interval_ns) // 2
+    from_stamp: Counter[str] = field(default_factory=Counter)
+    from_arrival: Counter[str] = field(default_factory=Counter)
+    silences: Counter[str] = field(default_factory=Counter)
+    sets_timestamps: bool = False
+    has_tried: bool = False
 
 
 @dataclass(slots=True)
 class _Producer:
+    name: str
     answered_ns: int = 0
     acks: str = ""
     records: int = 0
     errors: Counter[str] = field(default_factory=Counter)
-    paces: dict[str, _Pace] = field(default_factory=dict)
-    """By partition."""
+    acked_ns: dict[str, int] = field(default_factory=dict)
+    """The time of the last acknowledgement, by partition."""
+    fresh_ns: int = 0
+    """When a record last had the time of its arrival as its timestamp, or else the first acknowledgement."""
     totals: deque[tuple[int, int]] = field(default_factory=deque)
     """The time of each recent sample, and `records` at that time."""
-    longest_gap: "Gap | None" = None
-    stalled: set[str] = field(default_factory=set)
-    """The partitions in which a gap of more than a second has ended since the latest fault."""
-    may_have_exited: bool = False
-    """True if it had no connection when the present incident began, and has not written since."""
+    longest: dict[str, _Longest] = field(default_factory=dict)
+    """By the id of each fault and stop in which the producer has taken part."""
+
+    def join(self, period: Period) -> _Longest:
+        # Example: a replay of events that are 5 s old has sent no fresh record, although nothing has held it up.
+        is_stale = min(max(self.acked_ns.values(), default=0), period.incident_ns) - self.fresh_ns > 2 * STALL_NS
+        return self.longest.setdefault(period.id, _Longest(sets_timestamps=is_stale))
 
     def rate_per_s(self, now_ns: int) -> float | None:
         """Record a sample, and return the rate since the latest one within `RATE_WINDOW_NS`, or None without one."""
@@ -97,154 +85,149 @@ class _Producer:
 
 
 class Producers:
-    """The producers of a cluster, by client id."""
+    """The producers of a cluster, by client id. `measured` always has the faults and stops to measure, oldest first."""
 
-    def __init__(self, outages: Outages) -> None:
-        self._outages = outages
+    def __init__(self) -> None:
         self._producers: dict[str, _Producer] = {}
-        self._fault: Fault | None = None
 
-    def measure_gaps_after(self, fault: Fault, connected: Collection[str]) -> None:
-        """Reset each producer's longest gap, and measure it for `fault`. `connected` has the producers' client ids."""
-        self._fault = fault
+    def begin(self, period: Period, connected: Collection[str]) -> None:
+        """Note which producers were running when a fault or a stop began. Others take part once they write."""
         for name, producer in self._producers.items():
-            producer.longest_gap, producer.stalled = None, set()
-            if fault is fault.incident[0]:  # later on, a fault may be why it has no connection
-                producer.may_have_exited = name not in connected
+            # An overlapping fault may be why a producer has no connection.
+            if name in connected or (period.incident_ns < period.t0_ns and producer.longest):
+                producer.join(period)
 
-    def add(self, reports: Iterable["Writes"]) -> None:
+    def add(self, reports: Iterable[Writes], measured: Sequence[Disruptions]) -> None:
         """Add the brokers' latest reports."""
-        # The old and the new leader may both report a partition, and a gap runs from the earlier report to the later.
-        # `acks_ns` is empty in a report that has only errors.
-        for writes in sorted(reports, key=lambda writes: writes["acks_ns"]):
-            producer = self._producers.setdefault(writes["client_id"], _Producer())
+        for writes in sorted(reports, key=lambda writes: writes["answered_ns"]):
+            name, partition = writes["client_id"], writes["partition"]
+            producer = self._producers.setdefault(name, _Producer(name))
             producer.answered_ns, producer.acks = max(producer.answered_ns, writes["answered_ns"]), writes["acks"]
             producer.records += writes["records"]
             producer.errors.update(writes["errors"])
-            # The first report after the fault may hold only responses from before it, which show no return.
-            if producer.may_have_exited and self._fault is not None and writes["answered_ns"] > self._fault.t0_ns:
-                producer.may_have_exited = False
-                producer.paces.clear()  # they were those of an earlier process
-            if writes["acks_ns"]:
-                self._add_acks(producer, writes)
+            acked = writes["acked"]
+            for during in (one for one in measured if writes["answered_ns"] > one.period.t0_ns):
+                if acked is not None:
+                    _measure(producer, partition, acked, during)
+                if writes["errors"] and writes["answered_ns"] < during.period.over_ns:
+                    producer.join(during.period).has_tried = True
+            if acked is not None:
+                producer.acked_ns[partition] = max(acked["last_ns"], producer.acked_ns.get(partition, 0))
+                is_fresh = acked["least_age_ns"] < SENT_WITHIN_NS
+                producer.fresh_ns = acked["last_ns"] if is_fresh else producer.fresh_ns or acked["first_ns"]
 
-    def _add_acks(self, producer: _Producer, writes: "Writes") -> None:
-        """Measure the gap before a report's first acknowledgement, and the longest gap within the report."""
-        partition, (first_ns, last_ns) = writes["partition"], writes["acks_ns"]
-        pace = producer.paces.setdefault(partition, _Pace(0))
-        gaps = [self._ended_gap(partition, pace, first_ns, writes["first_age_ns"])]
-        if writes["gap_ns"]:
-            from_ns, to_ns = writes["gap_ns"]
-            gaps.append(self._ended_gap(partition, _Pace(from_ns, pace.interval_ns), to_ns, writes["gap_age_ns"]))
-        producer.longest_gap = _longest([producer.longest_gap, *gaps])
-        producer.stalled |= _stalled(gaps)
-        pace.add(first_ns, last_ns, writes["batches"])
-
-    def _ended_gap(self, partition: str, before: _Pace, acked_ns: int, age_ns: int) -> "Gap | None":
-        """Return the gap between two acknowledgements. `age_ns` is the age of the record that got the second.
-
-        The producer has waited since it created that record. Example: it writes to a partition every 6 s, and a
-        failover of 100 ms falls in between. That is no gap of 6 s.
-        """
-        if self._fault is None or acked_ns <= self._fault.t0_ns:
-            return None
-        waiting_ns, outage = acked_ns - age_ns, self._outage_between(partition, before.acked_ns, acked_ns)
-        if outage is not None and before.is_overdue(waiting_ns) and waiting_ns < outage.ended_ns + RETRIES_WITHIN_NS:
-            # It has given up on earlier records. Example: it writes every 20 ms, but after an outage of 9 s its first
-            # record is only 1 s old.
-            waiting_ns = min(waiting_ns, max(before.due_ns, outage.began_ns))
-        # A record may have been created before the previous acknowledgement, but the gap begins only with that.
-        from_ns = max(before.acked_ns, waiting_ns)
-        # A producer that wrote here before the outage is affected by it, however late its next write comes.
-        is_first_since_outage = outage is not None and before.acked_ns != 0
-        if _is_over(self._fault, from_ns) and not is_first_since_outage:
-            return None  # the wait has nothing to do with the fault, such as that of a producer that was started later
-        return _gap(self._fault, partition, from_ns, acked_ns)
-
-    def _outage_between(self, partition: str, from_ns: int, to_ns: int) -> Interval | None:
-        """Return the partition's latest outage, if it overlaps both this period and the present incident."""
-        assert self._fault is not None
-        outage = self._outages.latest_of(TopicPartition.parse(partition), to_ns)
-        from_ns = max(from_ns, self._fault.incident[0].t0_ns)
-        return outage if outage is not None and outage.began_ns < to_ns and outage.ended_ns > from_ns else None
-
-    def _active_paces(self, producer: _Producer, now_ns: int) -> dict[str, _Pace]:
-        """Return the partitions to which a producer was writing regularly before the fault, unless it has exited."""
-        fault = self._fault
-        if fault is None or producer.may_have_exited or _is_over(fault, now_ns - RETURNS_WITHIN_NS):
-            return {}
-        regular = {name: pace for name, pace in producer.paces.items() if pace.interval_ns is not None}
-        # If a write was already overdue a second before the incident, the producer had stopped writing on its own.
-        return {name: pace for name, pace in regular.items() if not pace.is_overdue(fault.incident[0].t0_ns - STALL_NS)}
-
-    def _has_yet_to_return(self, producer: _Producer, now_ns: int) -> bool:
-        """Return True if a partition has been out since the producer's last write to it, so a longer gap may follow."""
-        paces = self._active_paces(producer, now_ns)
-        return any(self._outage_between(partition, pace.acked_ns, now_ns) for partition, pace in paces.items())
-
-    def _ongoing_gaps(self, producer: _Producer, now_ns: int) -> Iterator["Gap"]:
-        """Yield the gaps that no acknowledgement has ended yet, where the producer would have written by now."""
-        if (fault := self._fault) is None:
-            return
-        is_slowed = any(one.is_lasting and slows_records(one.injected) for one in fault.incident)
-        for partition, pace in self._active_paces(producer, now_ns).items():
-            if not pace.is_overdue(now_ns):
-                continue
-            # In an outage, the producer has waited since its first write was due in it. The state shows no outage for
-            # a slow link or disk, so that wait is counted from the last acknowledgement. With neither, the producer is
-            # taken to have nothing to write.
-            if (outage := self._outage_between(partition, pace.acked_ns, now_ns)) is not None:
-                yield {**_gap(fault, partition, max(pace.due_ns, outage.began_ns), now_ns), "is_ongoing": True}
-            elif is_slowed and now_ns - pace.acked_ns > STALL_NS:
-                yield {**_gap(fault, partition, pace.acked_ns, now_ns), "is_ongoing": True}
-
-    def _sample_of(self, producer: _Producer, now_ns: int) -> "ProducerSample":
-        ongoing = {gap["partition"]: gap for gap in self._ongoing_gaps(producer, now_ns)}
-        gaps = [gap for gap in (producer.longest_gap, *ongoing.values()) if gap]
-        longest = longest_with_others(gaps, producer.stalled) if gaps else None
-        if longest and not longest.get("is_ongoing") and self._has_yet_to_return(producer, now_ns):
-            longest = {**longest, "may_grow": True}
-        sample: ProducerSample = {
-            "records_per_s": producer.rate_per_s(now_ns),
-            "errors": dict(producer.errors),
-            "longest_gap": longest,
-            "acks": producer.acks,
-            "partitions": _first(producer.paces),
-        }
-        if ongoing:
-            sample["ongoing_gaps"] = {name: ongoing[name]["ms"] for name in _first(ongoing)}
-        return sample
-
-    def sample(self, now_ns: int) -> dict[str, "ProducerSample"]:
-        """Return the producers that were active most recently, and forget the others."""
+    def sample(
+        self, now_ns: int, measured: Sequence[Disruptions], unanswered: Sequence[Unanswered], departed: Collection[str]
+    ) -> dict[str, ProducerSample]:
+        """Return the most recent producers, and forget the others. The `departed` have closed their connections."""
+        for batch in unanswered:
+            self._producers.setdefault(batch["client_id"], _Producer(batch["client_id"], now_ns))
         latest = sorted(self._producers.items(), key=lambda item: item[1].answered_ns)[-PRODUCERS_MAX:]
-        self._producers = {name: one for name, one in latest if now_ns - one.answered_ns < FORGET_AFTER_NS}
-        return {name: self._sample_of(one, now_ns) for name, one in self._producers.items()}
+        is_lasting = any(during.period.over_ns > now_ns for during in measured)
+        self._producers = {
+            name: one for name, one in latest if is_lasting or now_ns - one.answered_ns < FORGET_AFTER_NS
+        }
+        samples: dict[str, ProducerSample] = {}
+        for name, producer in self._producers.items():
+            sample = samples[name] = ProducerSample(
+                records_per_s=producer.rate_per_s(now_ns), errors=dict(producer.errors), longest_gap=None,
+                acks=producer.acks, partitions=_first(producer.acked_ns),
+            )  # fmt: skip
+            waits = {one["partition"]: one["wait"] for one in unanswered if one["client_id"] == name}
+            for during in measured:
+                _add_delays(sample, producer, during, waits, has_left=name in departed)
+            producer.longest = {key: producer.longest[key] for key in sample.get("delays", ())}
+        return samples
 
 
-def longest_with_others(gaps: Sequence["Gap"], stalled: Iterable[str] = ()) -> "Gap":
-    """Return the longest of a producer's gaps. It names every other partition that had one of more than a second."""
+def _measure(producer: _Producer, partition: str, acked: Acked, during: Disruptions) -> None:
+    """Note the longest waits among some acknowledgements, and the silence that the first of them has ended."""
+    period, previous_ns = during.period, producer.acked_ns.get(partition, 0)
+    by_stamp, by_arrival = acked["from_stamp"], acked["from_arrival"]
+    is_own_stamp = _is_own_stamp(by_stamp, previous_ns, period) or acked["least_age_ns"] < -SENT_WITHIN_NS
+    has_joined = period.id in producer.longest
+    silence_ns = during.silence_ns(producer.name, partition, previous_ns, acked["first_ns"]) if has_joined else 0
+    # The first write after an outage counts however late it comes, because the producer may look for the old leader.
+    began_ns = by_arrival["arrived_ns"] if is_own_stamp else min(by_stamp["stamped_ns"], by_arrival["arrived_ns"])
+    if began_ns > period.over_ns and not silence_ns:
+        return
+    longest = producer.join(period)
+    if by_stamp["until_ns"] > period.t0_ns:
+        longest.sets_timestamps |= is_own_stamp
+        longest.from_stamp[partition] = max(longest.from_stamp[partition], _waited_ns(by_stamp, period))
+    waited_ns = _waited_ns(by_arrival, period, from_arrival=True)
+    longest.from_arrival[partition] = max(longest.from_arrival[partition], waited_ns)
+    if silence_ns and during.was_long(producer.name, partition, previous_ns, acked["first_ns"]):
+        longest.silences[partition] = max(longest.silences[partition], silence_ns)
+
+
+def _is_own_stamp(wait: Wait, previous_ack_ns: int, period: Period) -> bool:
+    """Return True if a record is stamped so early that it would have been sent, and acknowledged, before the fault."""
+    return wait["stamped_ns"] < min(previous_ack_ns or period.incident_ns, period.incident_ns) - SENT_WITHIN_NS
+
+
+def _waited_ns(wait: Wait, period: Period, from_arrival: bool = False) -> int:
+    """Return the length of a wait, without the part before the incident."""
+    began_ns = wait["arrived_ns"] if from_arrival else min(wait["stamped_ns"], wait["arrived_ns"])
+    return wait["until_ns"] - max(began_ns, period.incident_ns)
+
+
+def _add_delays(
+    sample: ProducerSample, producer: _Producer, during: Disruptions, waits: dict[str, Wait], *, has_left: bool
+) -> None:
+    """Add a producer's longest wait and its silence to its sample. `waits` has its unanswered batches."""
+    period = during.period
+    waits = {partition: wait for partition, wait in waits.items() if wait["arrived_ns"] < period.over_ns}
+    if period.id not in producer.longest and not waits:
+        return
+    longest = producer.join(period)
+    longest.has_tried |= bool(waits)
+    longest.sets_timestamps |= any(_is_own_stamp(waits[one], producer.acked_ns.get(one, 0), period) for one in waits)
+    silent = during.ongoing_silences(producer.name, producer.acked_ns)
+    delays = Delays(wait=_longest_wait(longest, waits, period), silence=_silence(longest.silences, "ended", longest))
+    quiet_ns = during.now_ns - max([period.incident_ns, *producer.acked_ns.values()])
+    total = Silence(ms=_ms(quiet_ns), partitions=[], state="ongoing", has_tried=longest.has_tried)
+    if quiet_ns > STALL_NS and during.is_cut_off(producer.name):
+        delays["silence"] = {**total, "state": "cut_off"}
+    elif has_left and during.now_ns - producer.answered_ns > STALL_NS:
+        if silent or (producer.answered_ns < period.over_ns and not delays["silence"]):
+            delays["silence"] = {**total, "state": "disconnected"}
+        silent.clear()
+    elif ongoing := _silence(silent, "ongoing", longest):
+        delays["silence"] = total if max(silent.values()) - quiet_ns < SENT_WITHIN_NS else ongoing
+    if during.now_ns > period.over_ns + RETURNS_WITHIN_NS:
+        silent.clear()
+    if delays["wait"] and (silent or waits) and not delays["wait"].get("is_ongoing"):
+        delays["wait"]["may_grow"] = True
+    sample.setdefault("delays", {})[period.id] = delays
+    if during.is_fault:
+        sample["longest_gap"] = delays["wait"]
+    if stalled := _first(partition for partition, ns in silent.items() if ns > STALL_NS):
+        sample["ongoing_gaps"] = {partition: _ms(silent[partition]) for partition in stalled}
+
+
+def _longest_wait(longest: _Longest, unanswered: dict[str, Wait], period: Period) -> Gap | None:
+    is_own = longest.sets_timestamps
+    ended = longest.from_arrival if is_own else longest.from_stamp | longest.from_arrival
+    gaps = [Gap(fault=period.id, partition=name, ms=_ms(ns)) for name, ns in ended.items() if ns > 0]
+    for name, wait in unanswered.items():
+        gaps.append(Gap(fault=period.id, partition=name, ms=_ms(_waited_ns(wait, period, is_own)), is_ongoing=True))
+    return {**longest_with_others(gaps), "counts_from": "arrival" if is_own else "creation"} if gaps else None
+
+
+def _silence(lengths_ns: Counter[str], state: SilenceState, longest: _Longest) -> Silence | None:
+    if not (names := [name for name, ns in lengths_ns.most_common(NAMED_PARTITIONS_MAX) if ns > STALL_NS]):
+        return None
+    return Silence(ms=_ms(lengths_ns[names[0]]), partitions=names, state=state, has_tried=longest.has_tried)
+
+
+def longest_with_others(gaps: Sequence[Gap]) -> Gap:
+    """Return the longest of a producer's waits. It names every other partition that had one of more than a second."""
     longest = max(gaps, key=lambda gap: gap["ms"])
+    stalled = {gap["partition"] for gap in gaps if gap["ms"] * NS_PER_MS > STALL_NS}
     # A gap has `others` if it is itself a result of this function, as when the gaps of several faults are merged.
-    others = _stalled(gaps).union(stalled, *(gap.get("others", ()) for gap in gaps)) - {longest["partition"]}
+    others = stalled.union(*(gap.get("others", ()) for gap in gaps)) - {longest["partition"]}
     return {**longest, "others": _first(others)} if others else longest
-
-
-def _is_over(fault: Fault, t_ns: int) -> bool:
-    """Return True if by this time the fault had ended, and clients could write again."""
-    if not fault.has_moments:  # a request fault, such as one dropped response
-        # Nothing measures when its effect ends, so it is taken to last as long as a write may wait without an outage.
-        return t_ns > fault.t0_ns + STALL_NS
-    if fault.moments.writable_ns is None or any(one.is_lasting for one in fault.incident):
-        return False
-    # A slow link can be healed long after clients could write again. A fault such as a kill has no `healed`.
-    return t_ns > max(fault.moments.writable_ns, fault.failover.seen.healed or 0)
-
-
-def _gap(fault: Fault, partition: str, from_ns: int, to_ns: int) -> "Gap":
-    """Return the gap between two times, without the part before the fault's incident."""
-    from_ns = max(from_ns, fault.incident[0].t0_ns)
-    return {"fault": fault.id, "partition": partition, "ms": round(max(0, to_ns - from_ns) / NS_PER_MS, 1)}
 
 
 def _first(partitions: Iterable[str]) -> list[str]:
@@ -252,10 +235,5 @@ def _first(partitions: Iterable[str]) -> list[str]:
     return sorted(partitions, key=TopicPartition.parse)[:NAMED_PARTITIONS_MAX]
 
 
-def _stalled(gaps: Iterable["Gap | None"]) -> set[str]:
-    """Return the partitions of the gaps that have lasted for more than a second."""
-    return {gap["partition"] for gap in gaps if gap and gap["ms"] * NS_PER_MS > STALL_NS}
-
-
-def _longest(gaps: Iterable["Gap | None"]) -> "Gap | None":
-    return max((gap for gap in gaps if gap), key=lambda gap: gap["ms"], default=None)
+def _ms(ns: int) -> float:
+    return round(ns / NS_PER_MS, 1)

@@ -13,6 +13,7 @@ from brokerdemo.observe.fault_report import (
     MovedLeader,
     ProberCheck,
     ReplicaMovesReport,
+    StopReport,
 )
 from brokerdemo.observe.model import remedies
 from brokerdemo.observe.model.failover import Failover
@@ -22,7 +23,8 @@ from brokerdemo.observe.model.outages import Cause, Outages
 from brokerdemo.observe.model.recovery import later_outages
 from brokerdemo.observe.model.stages import has_handed_over
 from brokerdemo.observe.model.state import State
-from brokerdemo.observe.model.users import moved_coordinators, users_report
+from brokerdemo.observe.model.stop import Stop
+from brokerdemo.observe.model.users import moved_coordinators, users_of_fault, users_report
 from brokerdemo.observe.statements import wording
 from brokerdemo.observe.statements.measurements import notes_of
 from brokerdemo.topic_partition import TopicPartition
@@ -117,7 +119,7 @@ def report_of(
     if has_failover and (coordinators := moved_coordinators(fault)):
         report["coordinators"] = coordinators
     if state.has_user_topics:
-        report["users"] = users_report(fault, state, outages, now_ns)
+        report["users"] = users_of_fault(fault, state, outages, now_ns)
     if fault.has_moments:
         report["moments"] = _moments(fault, outages, ongoing, now_ns)
     if fault.next_faults:
@@ -132,6 +134,22 @@ def report_of(
     # The notes are derived from the other fields, so they come last.
     problems = fault.impact.check.get("problems", ()) if fault.impact.check else ()
     report["notes"] = [*map(wording.say, notes_of(report)), *problems]
+    return report
+
+
+def stop_report_of(stop: Stop, state: State, outages: Outages, now_ns: int) -> StopReport:
+    """Return a stop's report as of `now_ns`."""
+    shown = outages.shown_since(stop.t0_ns, now_ns)
+    report: StopReport = {
+        "schema": "brokerdemo.stop/1",
+        "stop": stop.id,
+        "action": stop.began["action"],
+        "t_ns": stop.t0_ns,
+        "stops": [absence.row(shown) for absence in stop.absences],
+        "is_over": all(absence.in_sync_ns is not None for absence in stop.absences),
+    }
+    if state.has_user_topics:
+        report["users"] = users_report(stop, state, shown)
     return report
 
 

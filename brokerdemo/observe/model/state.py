@@ -144,6 +144,11 @@ class State:
     def has_user_topics(self) -> bool:
         return any(key.topic not in OWN_TOPICS for key in self.partitions)
 
+    @property
+    def counts_all_acks(self) -> bool:
+        """True if every loss of an acknowledged record causes an event. Brokers of other hosts count none."""
+        return self.counts_acks and all(broker.process is not Process.REMOTE for broker in self.brokers.values())
+
     def lost_among(self, partition: str, from_offset: int, to_offset: int) -> int:
         """Count the offsets from `from_offset` up to `to_offset` that were reported as acknowledged and lost."""
         ranges = (one for _, one in self.losses if one["partition"] == partition)
@@ -169,12 +174,12 @@ class State:
         )
         return effective_min_isr(int(configured), partition.original or partition.replicas, partition.target)
 
-    def groups_by_partition(self) -> dict[TopicPartition, list[str]]:
-        """Return the known consumer groups, by their partition of `__consumer_offsets`."""
+    def groups_by_partition(self, names: Iterable[str] | None = None) -> dict[TopicPartition, list[str]]:
+        """Return these or all known consumer groups, by their partition of `__consumer_offsets`."""
         # The first missing number is the partition count. It is 0 until `__consumer_offsets` has been created.
         partitions = next(number for number in count() if TopicPartition(OFFSETS_TOPIC, number) not in self.partitions)
         groups: dict[TopicPartition, list[str]] = {}
-        for group in sorted(self.groups) if partitions else ():
+        for group in sorted(self.groups if names is None else names) if partitions else ():
             groups.setdefault(TopicPartition(OFFSETS_TOPIC, partition_of(group, partitions)), []).append(group)
         return groups
 
@@ -571,6 +576,19 @@ class State:
                 self._on_fault_injected(event)
             case "fault_healed":
                 self._on_fault_healed(event)
+            case "stop_began":
+                self.counts_acks = event["counts_acks"]
+                for broker in event["brokers"] if event["action"] == "pause" else ():
+                    self._on_broker_signalled(broker, Process.PAUSED)
+                    if (known := self.broker(broker)).is_registered and (timeout_ms := known.session_timeout_ms):
+                        silence = Silence(event["t_ns"] + timeout_ms * NS_PER_MS, timeout_ms)
+                        self._update(broker, silence=known.silence or silence)
+                return
+            case "broker_continued":
+                self._on_resumed(event["broker"])
+                if not self.is_isolated(event["broker"]):
+                    self._update(event["broker"], silence=None)
+                return
             case "config_written":
                 self.written[event["znode"]] = _merged(self.written.get(event["znode"], {}), event["settings"])
             # `changed` is an optional field of this event.

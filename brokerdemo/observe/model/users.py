@@ -1,38 +1,59 @@
-"""What a fault has meant for users' partitions and producers. It is derived when a report is built, not per event."""
+"""What a fault or a stop has meant for users' partitions and clients. It is derived for a report, not per event."""
 
-from itertools import takewhile
+from collections.abc import Sequence
 from math import inf
 from typing import Final
 
-from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.durations import NS_PER_MS
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.event_types import Lost
 from brokerdemo.observe.events import in_display_order, is_internal
-from brokerdemo.observe.fault_report import MovedCoordinator, PartitionOutage, UsersReport
+from brokerdemo.observe.fault_report import GroupOutage, MovedCoordinator, PartitionOutage, UsersReport
 from brokerdemo.observe.model.fault import Fault
-from brokerdemo.observe.model.outages import BRIEF_NS, Cause, Outages
+from brokerdemo.observe.model.outages import BRIEF_NS, LATE_NS, Cause, Outages, ShownOutage
+from brokerdemo.observe.model.period import Period
 from brokerdemo.observe.model.producers import longest_with_others
 from brokerdemo.observe.model.state import State
-from brokerdemo.observe.samples import Gap
+from brokerdemo.observe.model.stop import Stop
+from brokerdemo.observe.samples import Gap, Silence, is_final
 
-LATE_NS: Final = NS_PER_S
-"""How much later than other events an event may arrive."""
+_WITH_LEADER: Final = (Cause.TOO_FEW_IN_SYNC, Cause.FOLLOWER_CUT, Cause.FOLLOWER_SILENT)
+"""The causes of an outage in which the leader serves its clients. As a coordinator, it only cannot store anything."""
 
 
-def users_report(fault: Fault, state: State, outages: Outages, now_ns: int) -> UsersReport:
-    """Return the field `users` of a fault's report."""
-    until_ns = _end_of_period(fault)
-    lost = [one for t_ns, one in state.losses if fault.t0_ns <= t_ns < until_ns]
-    during, after = _longest_outages(fault, outages, until_ns, now_ns)
+def users_report(subject: Fault | Stop, state: State, shown: Sequence[ShownOutage]) -> UsersReport:
+    """Return the field `users` of a report, given the outages since the fault or the stop began."""
+    period, clients = subject.period, subject.clients
+    losses = [(t_ns, one) for t_ns, one in state.losses if period.t0_ns <= t_ns < period.until_ns]
+    during, after = _split(period, shown)
+    silences = clients.silences
+    if period.until_ns < inf:  # the samples are about its successor now
+        silences = {name: _as_ended(one) for name, one in silences.items()}
     return {
         "partitions": sum(key.topic not in OWN_TOPICS for key in state.partitions),
-        "counts_acks": fault.counts_acks,
-        "lost": lost if fault.counts_acks else lost + _given_up(fault, lost),
-        "outages": during,
-        "outages_after": after,
-        "gaps": {producer: _whole_gap(fault, producer) for producer in sorted(fault.impact.gaps)},
-        "written": in_display_order(fault.impact.written),
+        "counts_acks": subject.counts_acks,
+        "lost": [one for t_ns, one in losses if t_ns < period.harmless_ns],
+        "lost_after": [one for t_ns, one in losses if t_ns >= period.harmless_ns],
+        "outages": _of_users(during, period),
+        "outages_after": _of_users(after, period),
+        "gaps": dict(sorted(clients.gaps.items())),
+        "silences": dict(sorted(silences.items())),
+        "groups": _of_groups(during, state, clients.groups),
+        "written": in_display_order(clients.written),
     }
+
+
+def users_of_fault(fault: Fault, state: State, outages: Outages, now_ns: int) -> UsersReport:
+    """Return the field `users` of a fault's report."""
+    users = users_report(fault, state, outages.shown_since(fault.t0_ns, now_ns))
+    users["gaps"] = {producer: _whole_gap(fault, producer) for producer in users["gaps"]}
+    if not fault.counts_acks:
+        users["lost"] += _given_up(fault, users["lost"])
+    return users
+
+
+def _as_ended(silence: Silence) -> Silence:
+    return silence if silence["state"] == "disconnected" else {**silence, "state": "ended"}
 
 
 def moved_coordinators(fault: Fault) -> list[MovedCoordinator]:
@@ -45,16 +66,6 @@ def moved_coordinators(fault: Fault) -> list[MovedCoordinator]:
         if key in takeovers and takeovers[key].leader != fault.target
         for group in groups
     ]
-
-
-def _end_of_period(fault: Fault) -> float:
-    """Return when the next fault began, or when this one was over if that was later."""
-    # A request fault never gets a `writable_ns`, so its period ends with the next fault.
-    is_recovering = fault.has_moments and fault.moments.writable_ns is None
-    if not fault.next_faults or fault.is_lasting or is_recovering:
-        return inf
-    # `healed` is None for a fault that is never healed, such as a kill.
-    return max(fault.next_faults[0].t0_ns, fault.moments.writable_ns or 0, fault.failover.seen.healed or 0)
 
 
 def _given_up(fault: Fault, counted: list[Lost]) -> list[Lost]:
@@ -70,41 +81,49 @@ def _given_up(fault: Fault, counted: list[Lost]) -> list[Lost]:
     ]
 
 
-def _longest_outages(
-    fault: Fault, outages: Outages, until_ns: float, now_ns: int
-) -> tuple[dict[str, PartitionOutage], dict[str, PartitionOutage]]:
-    """Return the longest or the ongoing outage of each user partition: during the fault, and after it was over.
+def _split(period: Period, shown: Sequence[ShownOutage]) -> tuple[list[ShownOutage], list[ShownOutage]]:
+    """Return the outages during the period, and those after it was over. The longest and the ongoing ones come last.
 
-    One that began before the fault counts whole. One after it has another cause, such as a rolling restart.
+    One that began before it counts whole. One after it has another cause, such as a rolling restart.
     """
-    # `ended` is in the order in which events arrived, so the search goes on for `LATE_NS` beyond the fault's time.
-    recent = takewhile(lambda item: item[1].ended_ns > fault.t0_ns - LATE_NS, reversed(outages.ended))
-    intervals = [(key, one, one.ended_ns, False) for key, one in recent if one.ended_ns > fault.t0_ns]
-    intervals += [(key, one, max(now_ns, one.ended_ns), True) for key, one in outages.ongoing()]
-    over_ns = _over_ns(fault)
-    during: dict[str, PartitionOutage] = {}
-    after: dict[str, PartitionOutage] = {}
-    for key, interval, ended_ns, is_ongoing in intervals:
-        # A stall of the prober is a period of slow writes, in which some may have been acknowledged.
-        if key.topic in OWN_TOPICS or interval.cause is Cause.STALLED or interval.began_ns >= until_ns:
-            continue
+    during: list[ShownOutage] = []
+    after: list[ShownOutage] = []
+    for outage in sorted(shown, key=lambda one: (one.is_ongoing, one.ms)):
         # Example: a preferred election, a minute after the recovery. The list of changes omits it too.
-        is_later_handover = interval.began_ns > (fault.moments.writable_ns or inf)
-        if is_later_handover and ended_ns - interval.began_ns < BRIEF_NS:
+        is_later_handover = outage.began_ns > period.writable_ns and outage.ended_ns - outage.began_ns < BRIEF_NS
+        if is_later_handover or outage.began_ns >= period.until_ns:
             continue
-        ms = round((ended_ns - interval.began_ns) / NS_PER_MS, 3)
         # An outage that begins within `LATE_NS` of the end is too close to it to be attributed to another cause.
-        longest = after if interval.began_ns > over_ns + LATE_NS else during
-        if is_ongoing or str(key) not in longest or ms > longest[str(key)]["ms"]:
-            longest[str(key)] = {"began_ms": fault.ms(interval.began_ns), "ms": ms, "is_ongoing": is_ongoing}
-    return dict(sorted(during.items())), dict(sorted(after.items()))
+        is_after = outage.began_ns > min(period.over_ns + LATE_NS, period.harmless_ns)
+        (after if is_after else during).append(outage)
+    return during, after
 
 
-def _over_ns(fault: Fault) -> float:
-    """Return when the fault had ended and clients could write again, or infinity if that is not so yet."""
-    if fault.moments.writable_ns is None or any(one.is_lasting for one in fault.incident):
-        return inf
-    return max(fault.moments.writable_ns, *(one.failover.seen.healed or 0 for one in fault.incident))
+def _of_users(outages: Sequence[ShownOutage], period: Period) -> dict[str, PartitionOutage]:
+    """Return the last of these outages for each partition of a user."""
+    return {
+        str(one.key): {"began_ms": _ms(one.began_ns - period.t0_ns), "ms": one.ms, "is_ongoing": one.is_ongoing}
+        for one in sorted(outages, key=lambda one: str(one.key))
+        if one.key.topic not in OWN_TOPICS
+    }
+
+
+def _of_groups(outages: Sequence[ShownOutage], state: State, names: frozenset[str]) -> dict[str, GroupOutage]:
+    """Return the last of these outages for each group, with its longest time without a coordinator in any."""
+    worst: dict[str, GroupOutage] = {}
+    groups = state.groups_by_partition(names)
+    for one in outages:
+        for group in groups.get(one.key, ()):
+            causes = one.ns_by_cause.keys() - _WITH_LEADER
+            # A takeover alone is that of the same leader, whose epoch has risen because a follower has left the ISR.
+            leaderless_ns = 0 if causes == {Cause.TAKING_OVER} else sum(one.ns_by_cause[cause] for cause in causes)
+            ms = max(_ms(leaderless_ns), worst[group]["no_coordinator_ms"] if group in worst else 0)
+            worst[group] = {"ms": one.ms, "no_coordinator_ms": ms, "is_ongoing": one.is_ongoing}
+    return worst
+
+
+def _ms(ns: int) -> float:
+    return round(ns / NS_PER_MS, 3)
 
 
 def _whole_gap(fault: Fault, producer: str) -> Gap:
@@ -112,9 +131,9 @@ def _whole_gap(fault: Fault, producer: str) -> Gap:
 
     Example: the coordination service is paused, and a broker is killed 10 s later. Both have the same gap of 15 s.
     """
-    gap = fault.impact.gaps[producer]
-    while gap.get("is_ongoing") and fault.next_faults:
+    gap = fault.clients.gaps[producer]
+    while not is_final(gap) and fault.next_faults and fault.next_faults[0].incident is fault.incident:
         fault = fault.next_faults[0]
         # The next fault has no gap for this producer until a sample has shown one.
-        gap = longest_with_others([gap, fault.impact.gaps.get(producer, gap)])
+        gap = longest_with_others([gap, fault.clients.gaps.get(producer, gap)])
     return gap

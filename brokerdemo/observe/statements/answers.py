@@ -1,4 +1,4 @@
-"""Answers a user's two questions about the faults of one command, or of an incident.
+"""Answers a user's two questions about the faults of one command or of an incident, or about a stop.
 
 * Did I lose anything? `loss`
 * Which of my partitions were out, and for how long? `partitions_out`, and `gaps` for what the producers experienced
@@ -6,14 +6,14 @@
 The prober is only mentioned after these. A report of an earlier release has no field `users`, and gives no answer.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from brokerdemo.observe.event_types import Lost
 from brokerdemo.observe.events import in_display_order
-from brokerdemo.observe.fault_report import PartitionOutage
+from brokerdemo.observe.fault_report import GroupOutage, PartitionOutage, StopReport, UsersReport
 from brokerdemo.observe.model.producers import longest_with_others
-from brokerdemo.observe.samples import is_final
+from brokerdemo.observe.samples import Gap, Silence, is_final
 from brokerdemo.observe.statements import measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.conditions import grouped
@@ -24,19 +24,42 @@ SIMILAR_MS: Final = 500
 """Outages share a statement if they differ by less than this, or by less than half of the longest."""
 STATEMENTS_MAX: Final = 3
 """The number of statements about outages, and about producers."""
+NOTABLE_MS: Final = 1_000
+"""A second figure about the same client is mentioned only if it exceeds the first by this much."""
+HEARTBEAT_MS: Final = 5_000
+"""Stock consumers contact their coordinator at least this often."""
 
 
 def answers(reports: Reports) -> list[t.Measurement]:
     """Return both answers."""
-    lost = loss(reports)
-    return [*([lost] if lost else []), *partitions_out(reports), *gaps(reports)[:STATEMENTS_MAX]]
+    users, lost = _users(reports), loss(reports)
+    resumed_ms = {one["group"]: one["resumed_ms"] for one in reports[0].get("groups", ())}
+    losses: list[t.Measurement] = [*([lost] if lost else []), *later_losses(users)]
+    return [*losses, *partitions_out(reports), *_groups_out(users, resumed_ms), *_of_producers(users)]
+
+
+def of_stop(report: StopReport) -> list[t.Measurement]:
+    """Return both answers about a stop."""
+    if "users" not in report:
+        return []
+    users = [report["users"]]
+    during = _statements_of(report["users"]["outages"], users) or [t.PartitionsOut((), 0.0, is_ongoing=False)]
+    losses: list[t.Measurement] = [_loss(users, is_final=report["is_over"]), *later_losses(users)]
+    # Nobody has asked a broker that another program has paused which producers were writing to it.
+    producers = _of_producers(users, may_grow=not report["is_over"])
+    return [*losses, *during, *_later_outages(users), *_groups_out(users, {}), *producers]
+
+
+def _users(reports: Reports) -> list[UsersReport]:
+    return [report["users"] for report in reports if "users" in report]
 
 
 def worst_of(runs: Mapping[int, Reports]) -> list[tuple[int | None, t.Measurement]]:
     """Return the worst answers among the runs of a scenario, each with its run, or None if it holds for all."""
     worst: list[tuple[int | None, t.Measurement]] = []
     losses = {number: loss(reports) for number, reports in runs.items()}
-    if lost := [(number, one) for number, one in losses.items() if isinstance(one, t.RecordsLost)]:
+    later = [(number, one) for number in runs for one in later_losses(_users(runs[number]))]
+    if lost := [(number, one) for number, one in losses.items() if isinstance(one, t.RecordsLost)] + later:
         worst.append(max(lost, key=lambda pair: pair[1].records))
     elif no_losses := [one for one in (NoLoss.NOT_JUDGED, NoLoss.SO_FAR, NoLoss.FINAL) if one in losses.values()]:
         worst.append((None, no_losses[0]))  # the least certain
@@ -45,22 +68,41 @@ def worst_of(runs: Mapping[int, Reports]) -> list[tuple[int | None, t.Measuremen
         worst.append((number if longest.subjects else None, longest))  # without subjects, no run had an outage
     if waits := [(number, one) for number in runs for one in gaps(runs[number])]:
         worst.append(max(waits, key=lambda pair: pair[1].ms))
+    if silent := [(number, one) for number in runs for one in _silences(_users(runs[number]))]:
+        worst.append(max(silent, key=lambda pair: (pair[1].state != "disconnected", pair[1].ms)))
     return worst
 
 
 def loss(reports: Reports) -> t.RecordsLost | NoLoss | None:
     """Return how many acknowledged records of users' partitions are lost."""
-    users = [report["users"] for report in reports if "users" in report]
-    if not users:
+    if not (users := _users(reports)):
         return None
-    # Overlapping faults report the same range, which must count once.
-    if lost := {(one["partition"], one["first"], one["last"]): one for of_fault in users for one in of_fault["lost"]}:
+    # A loss can still come to light, for example when a replica is truncated after its return.
+    is_recovered = measurements.recovery(reports).verdict not in (Verdict.NOT_RECOVERED, Verdict.NOT_CHECKED)
+    return _loss(users, is_final=is_recovered and not any(map(measurements.is_lasting, reports)))
+
+
+def _loss(users: Sequence[UsersReport], *, is_final: bool) -> t.RecordsLost | NoLoss:
+    if lost := _distinct(one for of_fault in users for one in of_fault["lost"]):
         return total_of(lost.values())
     if not all(one["counts_acks"] for one in users):
         return NoLoss.NOT_JUDGED
-    # A loss can still come to light, for example when a replica is truncated after its return.
-    is_recovered = measurements.recovery(reports).verdict not in (Verdict.NOT_RECOVERED, Verdict.NOT_CHECKED)
-    return NoLoss.FINAL if is_recovered and not any(map(measurements.is_lasting, reports)) else NoLoss.SO_FAR
+    if later_losses(users):
+        return NoLoss.ONLY_LATER
+    return NoLoss.FINAL if is_final else NoLoss.SO_FAR
+
+
+def later_losses(users: Sequence[UsersReport]) -> list[t.RecordsLost]:
+    """Return a statement if records were lost after all these faults were over."""
+    during = _distinct(one for of_fault in users for one in of_fault["lost"])
+    after = _distinct(one for of_fault in users for one in of_fault.get("lost_after", ()))
+    lost = [one for key, one in after.items() if key not in during]
+    return [total_of(lost)._replace(is_after_fault=True)] if lost else []
+
+
+def _distinct(lost: Iterable[Lost]) -> dict[object, Lost]:
+    """Return each range once, because overlapping faults report the same ones."""
+    return {(one["partition"], one["first"], one["last"]): one for one in lost}
 
 
 def total_of(lost: Iterable[Lost]) -> t.RecordsLost:
@@ -79,25 +121,27 @@ def partitions_out(reports: Reports) -> list[t.PartitionsOut]:
 
     The outages that began after the faults were over come last. A statement without partitions says that none was out.
     """
-    users = [report["users"] for report in reports if "users" in report]
-    during = _statements_of(_worst_of_each(one["outages"] for one in users), reports)
+    users, led = _users(reports), frozenset(name for report in reports for name in report.get("led", ()))
+    during = _statements_of(_worst_of_each(one["outages"] for one in users), users, led)
+    during = [one._replace(omits_slow_writes=_has_slow_fault(reports)) for one in during]
     if not during and _has_spared_users(reports):
         during = [t.PartitionsOut((), 0.0, is_ongoing=False)]
-    after = _statements_of(_worst_of_each(one["outages_after"] for one in users), reports)
-    # A slow link or disk was healed before the later outages began, so they need no caveat about slow writes.
-    return [*during, *(one._replace(omits_slow_writes=False, is_after_fault=True) for one in after)]
+    return [*during, *_later_outages(users, led)]
 
 
-def _statements_of(outages: Mapping[str, PartitionOutage], reports: Reports) -> list[t.PartitionsOut]:
+def _later_outages(users: Sequence[UsersReport], led: frozenset[str] = frozenset()) -> list[t.PartitionsOut]:
+    after = _statements_of(_worst_of_each(one["outages_after"] for one in users), users, led)
+    return [one._replace(is_after_fault=True) for one in after]
+
+
+def _statements_of(
+    outages: Mapping[str, PartitionOutage], users: Sequence[UsersReport], led: frozenset[str] = frozenset()
+) -> list[t.PartitionsOut]:
     """Return one statement for each group of partitions whose outages have a similar length."""
-    is_slowed = _has_slow_fault(reports)
-    total = max((report["users"]["partitions"] for report in reports if "users" in report), default=0)
-    led = {name for report in reports for name in report.get("led", ())}
-    written = written_partitions(reports)
+    total = max((one["partitions"] for one in users), default=0)
+    written = {name for one in users for name in one.get("written", ())}
     return [
-        t.PartitionsOut(
-            _important_first(names, led, written), one["ms"], one["is_ongoing"], len(names) == total, is_slowed
-        )
+        t.PartitionsOut(_important_first(names, led, written), one["ms"], one["is_ongoing"], len(names) == total)
         for one, names in _similar_outages(outages)
     ]
 
@@ -131,7 +175,7 @@ def written_partitions(reports: Reports) -> set[str]:
     return {name for report in reports if "users" in report for name in report["users"].get("written", ())}
 
 
-def _important_first(longest_first: list[str], led: set[str], written: set[str]) -> t.Names:
+def _important_first(longest_first: list[str], led: frozenset[str], written: set[str]) -> t.Names:
     """Order partitions by their importance to the user, because a report names only the first few.
 
     Partitions that a client has `written` to come before idle ones. Apart from that, the list begins with one that the
@@ -145,7 +189,7 @@ def _important_first(longest_first: list[str], led: set[str], written: set[str])
     return tuple(sorted(dict.fromkeys([*first, *of_target, *names]), key=lambda name: name not in written))
 
 
-def _severity(outage: PartitionOutage) -> tuple[bool, float]:
+def _severity(outage: PartitionOutage | GroupOutage) -> tuple[bool, float]:
     """Return a key by which an ongoing outage is worse than any that has ended, and else the longer one is."""
     return outage["is_ongoing"], outage["ms"]
 
@@ -171,19 +215,77 @@ def _has_slow_fault(reports: Reports) -> bool:
 
 
 def gaps(reports: Reports) -> list[t.ProducerGap]:
-    """Return the longest gap of each of the users' producers, the longest first. There is none if none was writing."""
-    # While a partition is out, no gap is final: the producer's next write to it may not be due yet.
-    may_grow = any(out.is_ongoing for out in partitions_out(reports))
-    latest_first = [report["users"]["gaps"] for report in reversed(reports) if "users" in report]
+    """Return the longest wait of each of the users' producers, the longest first. There is none if none was writing."""
+    return _gaps(_users(reports))
+
+
+def _gaps(users: Sequence[UsersReport], *, may_grow: bool = False) -> list[t.ProducerGap]:
+    # While a partition is out, no wait is final: the producer may have a record for it that no broker has seen.
+    may_grow |= any(outage["is_ongoing"] for one in users for outage in one["outages"].values())
+    latest_first = [one["gaps"] for one in reversed(users)]
     longest = []
     for producer in set[str]().union(*latest_first):
         of_faults = [of_fault[producer] for of_fault in latest_first if producer in of_fault]
         gap = longest_with_others(of_faults)
         # Samples update only the latest fault's gaps, so the field `may_grow` of an earlier fault's gap is out of date.
         is_ongoing = may_grow or gap.get("is_ongoing", False) or not is_final(of_faults[0])
-        others = tuple(gap.get("others", ()))
-        longest.append(t.ProducerGap(producer, gap["partition"], gap["ms"], is_ongoing, others))
+        longest.append(gap_of(producer, gap)._replace(is_ongoing=is_ongoing))
     return sorted(longest, key=lambda gap: (-gap.ms, gap.producer))
+
+
+def gap_of(producer: str, gap: Gap) -> t.ProducerGap:
+    """Return the statement for a producer's longest wait."""
+    others = tuple(gap.get("others", ()))
+    return t.ProducerGap(producer, gap["partition"], gap["ms"], not is_final(gap), others, gap.get("counts_from"))
+
+
+def silence_of(producer: str, silence: Silence) -> t.ProducerSilent:
+    """Return the statement for a producer's silence."""
+    return t.ProducerSilent(
+        producer, tuple(silence["partitions"]), silence["ms"], silence["state"], silence["has_tried"]
+    )
+
+
+def _silences(users: Sequence[UsersReport]) -> Iterator[t.ProducerSilent]:
+    """Yield the present or else the longest silence of each producer, unless its longest wait says the same."""
+    waits_ms = {gap.producer: gap.ms for gap in _gaps(users)}
+    of_faults = [one.get("silences", {}) for one in users]
+    for name in sorted(set[str]().union(*of_faults)):
+        silences = (of_fault[name] for of_fault in of_faults if name in of_fault)
+        longest = max(silences, key=lambda one: (one["state"] != "disconnected", one["ms"]))
+        # Samples update only the latest fault, so only its report knows the present.
+        latest = of_faults[-1].get(name)
+        if latest is not None and latest["state"] != "ended":
+            longest = latest
+        elif longest["state"] != "disconnected":
+            longest = {**longest, "state": "ended"}
+        if longest["state"] in ("cut_off", "disconnected") or longest["ms"] > waits_ms.get(name, 0) + NOTABLE_MS:
+            yield silence_of(name, longest)
+
+
+def _of_producers(users: Sequence[UsersReport], *, may_grow: bool = False) -> list[t.Measurement]:
+    """Return the longest waits, and then the longest silences."""
+    silences = sorted(_silences(users), key=lambda one: (one.state == "disconnected", -one.ms, one.producer))
+    return [*_gaps(users, may_grow=may_grow)[:STATEMENTS_MAX], *silences[:STATEMENTS_MAX]]
+
+
+def _groups_out(users: Sequence[UsersReport], resumed_ms: Mapping[str, float | None]) -> list[t.GroupsOut]:
+    """Return the longest outage of each consumer group, the longest first. Similar ones share a statement."""
+    outages = [item for one in users for item in sorted(one.get("groups", {}).items())]
+    statements: dict[object, t.GroupsOut] = {}
+    named: set[str] = set()
+    for group, outage in sorted(outages, key=lambda item: _severity(item[1]), reverse=True):
+        ms, without_ms, resumed = outage["ms"], outage["no_coordinator_ms"], resumed_ms.get(group)
+        # The failover of a follower holds a commit up for a moment, which is no news.
+        no_commits_ms = ms if ms > without_ms + NOTABLE_MS else None
+        if group in named or not (without_ms or no_commits_ms):
+            continue
+        named.add(group)
+        late_ms = resumed if without_ms and resumed is not None and resumed > ms + HEARTBEAT_MS else None
+        key = ms // SIMILAR_MS, without_ms // SIMILAR_MS, bool(without_ms), outage["is_ongoing"], late_ms
+        similar = statements.get(key, t.GroupsOut((), without_ms or None, no_commits_ms, outage["is_ongoing"], late_ms))
+        statements[key] = similar._replace(subjects=(*similar.subjects, group))
+    return list(statements.values())[:STATEMENTS_MAX]
 
 
 def new_coordinators(reports: Reports) -> list[t.CoordinatorChanged]:

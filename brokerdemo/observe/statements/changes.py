@@ -169,12 +169,14 @@ def _of_partition(change: PartitionChange) -> Iterator[Listed]:
         yield t.ReplicaChanged(names, after.leader, ReplicaStep.LEADS)
     if not before.is_assigned:
         return  # its replicas were only inferred, so a difference need not be a change
+    # Until an event reports the ISR of a new partition, all replicas stand in for it, even those on dead brokers.
+    is_first_isr = before.isr_stamp.leader_epoch == entities.UNKNOWN_EPOCH and after.leader_epoch == before.leader_epoch
     unclean_leader = {after.leader} if after.isr == (after.leader,) else set()
     differences = {
         ReplicaStep.ADDED: set(after.replicas) - set(before.replicas),
         # A leader that was not in the ISR is elected uncleanly. It has not caught up with anybody.
         ReplicaStep.JOINED_ISR: set(after.isr) - set(before.isr) - unclean_leader,
-        ReplicaStep.LEFT_ISR: set(before.isr) - set(after.isr),
+        ReplicaStep.LEFT_ISR: set() if is_first_isr else set(before.isr) - set(after.isr),
         ReplicaStep.REMOVED: set(before.replicas) - set(after.replicas),
     }
     for step, brokers in differences.items():
@@ -196,6 +198,10 @@ def _of_event(event: Event, state: State) -> Listed | None:
     match event["event"]:
         case "fault_injected":
             return t.FaultBegan((event["target"],), event)
+        case "stop_began":
+            return t.StopBegan(tuple(event["brokers"]), event["stop"], event["action"])
+        case "broker_continued":
+            return t.ProcessChanged((event["broker"],), ProcessStep.RESUMED)
         case "fault_healed" if event.get("kind", "pause") == "pause":
             return t.ProcessChanged((event["target"],), ProcessStep.RESUMED)
         # A request fault is healed at the instant at which it is triggered, so its end gets no row.
@@ -410,7 +416,7 @@ def _merge_key(statement: Listed) -> object:
             return t.Truncated, broker, acknowledged is None  # counts are added up, so all or none must be known
         case t.WritesChanged(_, WritesStep.RESUMED | WritesStep.ALL_RESUMED):
             return WritesStep.RESUMED  # "all partitions take writes" replaces the resumptions just before it
-        case t.FaultBegan() | t.ControllerElected() | t.Rebalanced():
+        case t.FaultBegan() | t.StopBegan() | t.ControllerElected() | t.Rebalanced():
             return object()  # it equals no other key
     return type(statement), repr(statement[1:])  # `repr`, because the settings of a `ConfigChanged` are not hashable
 

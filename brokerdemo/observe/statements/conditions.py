@@ -1,6 +1,6 @@
 """Derives the present conditions of a cluster from the model's state."""
 
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Container, Hashable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
 from brokerdemo.internal_topics import OWN_TOPICS, PROBER_TOPIC
@@ -85,6 +85,20 @@ def unwritable(state: State) -> list[t.Unwritable]:
         if (cause := cause_of(state, key, one)) and not _awaited(state, one)
     )
     return [t.Unwritable(names, effect, reason) for (effect, reason), names in grouped(reasons)]
+
+
+def would_block(state: State, brokers: Sequence[int], known: Container[str] = ()) -> t.WouldBlock | None:
+    """Return the partitions of users and their groups that take writes now, but not without one of these brokers.
+
+    Leave out the partitions that are `known`. Return None if there is no other.
+    """
+    needed: dict[str, set[int]] = {}
+    for key, one in [*_users(state), *((key, state.partitions[key]) for key in state.groups_by_partition())]:
+        is_writable = cause_of(state, key, one) in (None, Cause.TAKING_OVER)
+        is_minimal = is_writable and len(one.isr) <= state.min_isr(key, one)
+        if is_minimal and str(key) not in known and (members := set(one.isr).intersection(brokers)):
+            needed[str(key)] = members
+    return t.WouldBlock(tuple(needed), tuple(sorted(set[int]().union(*needed.values())))) if needed else None
 
 
 def of_outages(outages: Iterable["Outage"]) -> list[t.Unwritable | t.PartitionsAre]:

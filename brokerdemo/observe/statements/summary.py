@@ -31,6 +31,8 @@ class _Move(NamedTuple):
     new: tuple[int, ...]
     began_ns: int
     ended: Event
+    elections: list[t.LeaderChanged]
+    """The changes of its leader that get no row of their own. `_without_steps_of` adds them."""
 
 
 def summary_of(history: Sequence[Entry], state: State) -> list[Observed]:
@@ -108,7 +110,7 @@ def _finished_moves(history: Sequence[Entry]) -> Iterator[_Move]:
             old, began_ns = began.pop(key, (before.original or before.replicas, event["t_ns"]))
             # The sets are equal after a cancellation, a mere reordering, or a change of only the leader or the ISR.
             if set(old) != set(after.replicas):
-                yield _Move(str(key), old, after.replicas, began_ns, event)
+                yield _Move(str(key), old, after.replicas, began_ns, event, [])
 
 
 def _without_steps_of(moves: Sequence[_Move], dated: Sequence[Observed]) -> Iterator[Observed]:
@@ -125,7 +127,8 @@ def _without_steps_of(moves: Sequence[_Move], dated: Sequence[Observed]) -> Iter
                 out.difference_update(names)
             case t.LeaderChanged((name,)) | t.ReplicaChanged((name,)):
                 during = (m for m in by_partition[name] if m.began_ns - BURST_NS <= one.t_ns <= _end_ns(m) + BURST_NS)
-                if any(_is_step_of(move, change, is_out=name in out) for move in during):
+                if own := next((move for move in during if _is_step_of(move, change, is_out=name in out)), None):
+                    own.elections.extend([change] if isinstance(change, t.LeaderChanged) else [])
                     continue
         yield one
 
@@ -163,7 +166,9 @@ def _reassignments(moves: Sequence[_Move]) -> Iterator[Observed]:
         rows = [plan] if is_one_way else [same for _, same in grouped(((one.old, one.new), one) for one in plan)]
         for row in rows:
             last = max(row, key=_end_ns)
-            statement = t.Reassigned(tuple(one.partition for one in row), tuple((one.old, one.new) for one in row))
+            leaders = tuple((one.partition, change.old, change.new) for one in row for change in one.elections)
+            replicas = tuple((one.old, one.new) for one in row)
+            statement = t.Reassigned(tuple(one.partition for one in row), replicas, leaders)
             yield Observed(_end_ns(last), statement, last.ended)
 
 

@@ -11,6 +11,7 @@ from brokerdemo.observe.model.entities import ServerRole
 
 if TYPE_CHECKING:
     from brokerdemo.observe.event_types import GivenUp, OutageEffect
+    from brokerdemo.observe.samples import SilenceState
 
 Names: TypeAlias = tuple[str, ...]
 Processes: TypeAlias = tuple[int | str, ...]
@@ -29,6 +30,14 @@ WritesStep = Enum("WritesStep", "STOPPED TOO_FEW_IN_SYNC RESUMED ALL_RESUMED")
 class FaultBegan(NamedTuple):
     subjects: Processes
     injected: JSON
+
+
+class StopBegan(NamedTuple):
+    """`restart` begins to stop brokers, or another program has paused one. `stop` is the id, such as `s1`."""
+
+    subjects: Processes
+    stop: str
+    action: Literal["restart", "pause"]
 
 
 class FaultHealed(NamedTuple):
@@ -102,6 +111,8 @@ class Reassigned(NamedTuple):
 
     subjects: Names
     replicas: tuple[tuple[tuple[int, ...], tuple[int, ...]], ...]
+    leaders: tuple[tuple[str, int, int], ...] = ()
+    """Each partition whose leader the reassignment has changed, with its old and its new leader."""
 
 
 class CoordinatorChanged(NamedTuple):
@@ -170,6 +181,8 @@ class RecordsLost(NamedTuple):
     records: int
     is_exact: bool
     acks: Names
+    is_after_fault: bool = False
+    """True if they were lost after the fault was over, so that the loss has another cause."""
 
 
 class NoLoss(Enum):
@@ -178,6 +191,8 @@ class NoLoss(Enum):
     FINAL = auto()
     SO_FAR = auto()
     """A fault lasts, or the cluster has not recovered."""
+    ONLY_LATER = auto()
+    """Another statement has the records that were lost after the fault was over."""
     NOT_JUDGED = auto()
 
 
@@ -199,7 +214,7 @@ class PartitionsOut(NamedTuple):
 
 
 class ProducerGap(NamedTuple):
-    """By the brokers: for how long a producer waited, and they acknowledged none of its writes to a partition."""
+    """By the brokers: the longest time for which a record of a producer waited for its acknowledgement."""
 
     producer: str
     partition: str
@@ -207,6 +222,37 @@ class ProducerGap(NamedTuple):
     is_ongoing: bool
     others: Names = ()
     """The other partitions for which this producer has waited more than a second."""
+    counts_from: Literal["creation", "arrival"] | None = None
+    """None for the estimate of an earlier release."""
+
+
+class ProducerSilent(NamedTuple):
+    """By the brokers: for how long they acknowledged no write of a producer, to these partitions or else to any."""
+
+    producer: str
+    partitions: Names
+    ms: float
+    state: "SilenceState"
+    has_tried: bool
+
+    @property
+    def is_ongoing(self) -> bool:
+        return self.state in ("ongoing", "cut_off")
+
+
+class GroupsOut(NamedTuple):
+    """By the supervisor: for how long groups had no coordinator, and could commit no offsets. Either may be omitted."""
+
+    subjects: Names
+    no_coordinator_ms: float | None
+    no_commits_ms: float | None
+    is_ongoing: bool
+    resumed_ms: float | None = None
+    """When a member first reached the new coordinator, if that was much later."""
+
+    @property
+    def longest_ms(self) -> float:
+        return max(filter(None, (self.no_coordinator_ms, self.no_commits_ms, self.resumed_ms)))
 
 
 class OutageLasted(NamedTuple):
@@ -410,6 +456,13 @@ class AckedOnlyOn(NamedTuple):
     records: int
 
 
+class WouldBlock(NamedTuple):
+    """These partitions have too few in-sync replicas to take writes with `acks=all` without one of the `brokers`."""
+
+    subjects: Names
+    brokers: Processes
+
+
 class AwaitingAck(NamedTuple):
     """Leaders have appended so many records with `acks=all`, and have not responded yet."""
 
@@ -429,15 +482,16 @@ class MemberSilent(NamedTuple):
 Change: TypeAlias = (
     FaultBegan | FaultHealed | ProcessChanged | ZnodeChanged | ControllerElected | ConfigChanged | TopicChanged
     | RoleChanged | Voted | LeaderChanged | ReplicaChanged | Truncated | RecordsGivenUp | WritesChanged | MemberExpired
-    | OwnerChanged | Reassigned | CoordinatorChanged
+    | OwnerChanged | Reassigned | CoordinatorChanged | StopBegan
 )  # fmt: skip
 Measurement: TypeAlias = (
     Rebalanced | SlowWrites | ProducerGap | OutageLasted | Recovery | Replicated | FirstAck | LongestWait
-    | RecordsChecked | MachineBusy | Method | RecordsLost | NoLoss | PartitionsOut | Probed
+    | RecordsChecked | MachineBusy | Method | RecordsLost | NoLoss | PartitionsOut | Probed | ProducerSilent | GroupsOut
 )  # fmt: skip
 Condition: TypeAlias = (
     FaultActive | ProcessesAre | Missing | Offline | Unwritable | PartitionsAre | TopicUnplaced | KeepsFencing
     | TwoLeaders | MovesDue | SettingRejected | Availability | Copying | MemberSilent | AckedOnlyOn | AwaitingAck
+    | WouldBlock
 )  # fmt: skip
 Statement: TypeAlias = Change | Measurement | Condition
 

@@ -59,6 +59,7 @@ _WORDS: Final[Mapping[object, str]] = {
     Verdict.NEEDS_LOAD: f"not judged: {NEEDS_LOAD}",
     NoLoss.FINAL: "your topics lost no acknowledged record",
     NoLoss.SO_FAR: "your topics have lost no acknowledged record so far",
+    NoLoss.ONLY_LATER: "your topics lost no acknowledged record until the recovery",
     NoLoss.NOT_JUDGED: "losses in your topics are not judged: acknowledgements were not counted",
     Method.CERTIFICATE: "a death certificate ends a session at once, because the kernel proves the death",
     Method.TIMEOUT: "a session expires one session timeout after its last heartbeat",
@@ -136,7 +137,8 @@ _TERMS: Final[Mapping[object, str]] = {
     t.MemberSilent: "A member of a group keeps its partitions for as long as its session lasts.",
     t.MemberExpired: "The coordinator removes a member that sends no heartbeat for session.timeout.ms.",
     t.OwnerChanged: "In a rebalance, partitions change hands. A new owner starts at the committed offset.",
-    t.ProducerGap: "A gap is the time in which a producer waited, and a partition acknowledged none of its writes.",
+    t.ProducerGap: "A record waits until its acknowledgement leaves the broker.",
+    t.ProducerSilent: "Brokers cannot tell whether a silent producer has anything to write.",
     t.TwoLeaders: "Without fencing, a broker that believes that it leads keeps taking writes.",
 }
 
@@ -165,6 +167,8 @@ def explain(statement: t.Statement) -> str:
             return "A paused server keeps its connections, and answers nobody."
         case t.FaultBegan(_, injected):
             return kind_of(injected).explanation
+        case t.ProducerGap(counts_from=None):
+            return "A gap is the time in which a producer waited, and a partition acknowledged none of its writes."
         case t.ZnodeChanged(exists=True):
             return "A broker registers by creating an ephemeral znode."
         case t.LeaderChanged(new=new) if new == NO_LEADER:
@@ -182,6 +186,13 @@ def explain(statement: t.Statement) -> str:
 def sentence(text: str) -> str:
     """Add a full stop and a capital. A leading name such as `demo/0` keeps its case."""
     return f"{text[0].upper() if re.match('[a-z]+:? ', text) else text[0]}{text[1:]}."
+
+
+def as_sentence(statement: t.Statement, most: int = 3, written: Collection[str] = ()) -> str:
+    """Word a statement as a `sentence`. A leading client id keeps its case."""
+    text = say(statement, most, written)
+    begins_with_id = isinstance(statement, t.ProducerSilent) and statement.state in ("cut_off", "disconnected")
+    return f"{text}." if begins_with_id else sentence(text)
 
 
 def why(cause: Cause, min_isr: int) -> str:
@@ -220,6 +231,9 @@ def _change(change: t.Change, most: int, written: Collection[str]) -> str:
     match change:
         case t.FaultBegan():
             return _fault(change)
+        case t.StopBegan(brokers, _, action):
+            happens = "[is|are] restarted" if action == "restart" else "[is|are] paused by another program"
+            return f"{processes_name(brokers)} {_inflect(happens, brokers)}"
         case t.FaultHealed(_, (first, *_) as reports):
             # The name of this kind is only "slow", which is no noun.
             broken = "slow link" if first["kind"] == "slow" else kind_of(first).name
@@ -254,7 +268,7 @@ def _change(change: t.Change, most: int, written: Collection[str]) -> str:
         case t.ReplicaChanged(names, broker, replica_step):
             return _WORDS[replica_step].format(broker=broker, partitions=partitions(names, most, written))
         case t.Reassigned():
-            return f"{partitions(change.subjects, most, written)}: {_moves(change)}"
+            return f"{partitions(change.subjects, most, written)}: {_moves(change)}{_new_leaders(change, most)}"
         case t.CoordinatorChanged(groups, old, new):
             return f"{noun_for(len(groups), 'group')} {some(groups, most)}: coordinator {_succession(old, new)}"
         case t.Truncated(names, broker, records, acknowledged):
@@ -289,6 +303,15 @@ def _moves(reassigned: t.Reassigned) -> str:
     return f"replicas are added on {joined}" if joined else f"replicas are removed from {left}"
 
 
+def _new_leaders(reassigned: t.Reassigned, most: int) -> str:
+    """Word the changes of leaders that belong to some moves, as an addition to their row."""
+    if not (leaders := reassigned.leaders):
+        return ""
+    if len(leaders) == len(reassigned.subjects) and len({one[1:] for one in leaders}) == 1:
+        return f", leader {_succession(*leaders[0][1:])}"
+    return "; " + some((f"{name}: leader {_succession(old, new)}" for name, old, new in sorted(leaders)), most)
+
+
 def _fault(began: t.FaultBegan) -> str:
     """Word the beginning of a fault, as in `broker 2 is killed`."""
     targets, injected = began
@@ -318,6 +341,8 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
             # A period that is hardly longer than its longest wait is that wait, and needs no second figure.
             period = f", during the next {readable_ms(lasted_ms)}" if lasted_ms > 1.5 * longest_ms else ""
             return f"the prober waits up to {readable_ms(longest_ms)} for an ack from {partitions(names, most)}{period}"
+        case t.RecordsLost(is_after_fault=True):
+            return f"after the recovery, {say(measurement._replace(is_after_fault=False), most)}"
         case t.RecordsLost(names, count, is_exact, settings):
             lost = f"{_records_of(plural(count, 'acknowledged record'), names, most)} {noun_for(count, 'is', 'are')}"
             written = f" (acks={' and '.join(settings)})" if settings else ""
@@ -326,9 +351,15 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
             return f"after the fault was over, {_partitions_out(measurement, most)}"
         case t.PartitionsOut():
             return _partitions_out(measurement, most)
-        case t.ProducerGap(producer, partition, ms, is_ongoing, others):
-            gap = f"longest gap of {producer}: {readable_ms(ms)}{' so far' if is_ongoing else ''}, on {partition}"
+        case t.ProducerGap(producer, partition, ms, is_ongoing, others, counts_from):
+            length = f"{readable_ms(ms)}{' so far' if is_ongoing else ''}"
+            gap = f"longest {'wait' if counts_from else 'gap'} of {producer}: {length}, on {partition}"
+            gap += ", from its arrival at the leader" if counts_from == "arrival" else ""
             return gap + (f"; over 1 s also on {partitions(others, most)}" if others else "")
+        case t.ProducerSilent():
+            return _silence(measurement, most)
+        case t.GroupsOut():
+            return _groups_out(measurement, most)
         case t.OutageLasted(names, began_ms, ms, is_slow):
             effect = "kept writes waiting over 1 s during" if is_slow else "took no writes for"
             length = f"{_inflect('[|up to ]', names)}{readable_ms(ms)}"
@@ -376,6 +407,27 @@ def _partitions_out(out: t.PartitionsOut, most: int) -> str:
     else:
         text = f"{named} took no writes with acks=all for {length}"
     return f"{text}, not counting slow writes" if out.omits_slow_writes else text
+
+
+def _silence(silent: t.ProducerSilent, most: int) -> str:
+    if silent.state == "disconnected":
+        return f"{silent.producer} has disconnected"
+    nothing = "no acknowledged write" if silent.has_tried else "no write"
+    length = f"{'up to ' if len(silent.partitions) > 1 else ''}{readable_ms(silent.ms)}"
+    length += " so far" if silent.is_ongoing else ""
+    if silent.state == "cut_off":
+        return f"{silent.producer} is cut off: {nothing} for {length}"
+    where = f" to {partitions(silent.partitions, most)}" if silent.partitions else ""
+    return f"{nothing} from {silent.producer}{where} for {length}"
+
+
+def _groups_out(out: t.GroupsOut, most: int) -> str:
+    times = {"had no coordinator": out.no_coordinator_ms, "could commit no offsets": out.no_commits_ms}
+    facts = ", and ".join(f"{fact} for [|up to ]{readable_ms(ms)}" for fact, ms in times.items() if ms is not None)
+    text = f"{noun_for(len(out.subjects), 'group')} {some(out.subjects, most)} {_inflect(facts, out.subjects)}"
+    if out.is_ongoing:
+        return f"{text} so far"
+    return text if out.resumed_ms is None else f"{text}; it reached the new one after {readable_ms(out.resumed_ms)}"
 
 
 def _checked(check: t.RecordsChecked) -> str:
@@ -439,6 +491,9 @@ def _condition(condition: t.Condition, most: int) -> str:
         case t.AckedOnlyOn(names, broker, records):
             acked = f"{_records_of(plural(records, 'record'), names, most)} {noun_for(records, 'is', 'are')}"
             return f"{acked} acknowledged, but only on broker {broker}"
+        case t.WouldBlock(names, brokers):
+            blocks = f"will block writes with acks=all to {partitions(names, most)}"
+            return f"restarting {processes_name(brokers)} {blocks}: too few other replicas are in sync"
         case t.AwaitingAck(names, records):
             wait = noun_for(records, "waits", "wait")
             return f"{_records_of(plural(records, 'record'), names, most)} {wait} for an acknowledgement"

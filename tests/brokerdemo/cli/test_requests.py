@@ -51,6 +51,7 @@ REQUESTS: dict[str, dict[str, Any]] = {
     "heal f7 r1": {"verb": "heal", "faults": ["f7", "r1"]},
     "restart 2": RESTART,
     "restart 2 --rolling --within 7s": RESTART | WITHIN | {"rolling": True},
+    "restart 2 --down-for 5s --new-port": RESTART | {"down_for_ms": 5000, "new_port": True},
     "restart 2 --clean": RESTART | {"clean": True},
     "add": {"verb": "add", "brokers": 1},
     "add 2 --within 7s": {"verb": "add", "brokers": 2} | WITHIN,

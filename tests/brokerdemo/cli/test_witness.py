@@ -27,7 +27,7 @@ from brokerdemo.dashboard.recording import Recording
 from brokerdemo.observe.fault_kinds import KINDS
 from brokerdemo.observe.statements import conditions
 from brokerdemo.observe.statements.types import PartitionsAre, PartitionState, Statement
-from brokerdemo.observe.timeline import summary_of, timeline_of
+from brokerdemo.observe.timeline import summary_of, timeline_of, timeline_of_stop
 from tests.brokerdemo.cli.conftest import Cli, stop_all_clusters
 from tests.brokerdemo.cli.witness import Witness
 from tests.brokerdemo.cli.witness_claims import LATE_S, Sequence, Snapshot, Step, false_fields
@@ -61,6 +61,7 @@ FAULTS = {
 }  # fmt: skip
 """The commands for each kind of fault. One that begins with `!` is done to the process from outside."""
 OPERATIONS = ["add", "remove {a}", "remove {a} --drain", "restart {a}", "!reassign {a}"]
+OPERATIONS += ["restart all --rolling", "restart {a} --down-for 2s --new-port", "!signal {a} STOP"]
 REPAIRS = ["heal", "resume all", "restart dead", "restart dead", "elect --unclean demo"]
 WAITING = ("kill", "pause", "resume", "restart", "add", "remove", "reassign", "elect")
 
@@ -119,6 +120,9 @@ class Lecture:
                 self._from_outside(verb, *arguments)
             self._log.append(f"$ {command}")
         else:
+            if "--rolling" in arguments and self.snapshots:
+                state = self._recording.model.state
+                self.snapshots[-1].conditions.extend(filter(None, [conditions.would_block(state, [*state.brokers])]))
             no_wait = " --no-wait" if verb in ("kill", "pause") and not pause_s else ""
             ran = self._cli(command + (" --within 6s" if verb in WAITING else "") + no_wait)
             assert ran.code in (0, 3, 4, 5, 6, 7) or verb == "zk", f"{command}: {ran.err}"
@@ -155,7 +159,9 @@ class Lecture:
             for name, report in reports.items()
             for select in (timeline_of, summary_of)
         ]
-        shot = Snapshot(began, time.monotonic(), status, shown, timelines, reports, headline(page, status), page)
+        stops = [self._client.call("stop_report", stop=name) for name in self._recording.model.stops]
+        timelines += map(timeline_of_stop, stops)
+        shot = Snapshot(began, time.monotonic(), status, shown, timelines, reports, headline(page, status), page, stops)
         self._log.append(f"--- snapshot {len(self.snapshots)} at {began:.2f}: {health.lines_of(shown)}")
         self.snapshots.append(shot)
 
@@ -253,6 +259,7 @@ def test_the_witness_has_a_check_for_every_type_of_statement() -> None:
     "commands",
     [
         ["cut 1 clients", "kill 1", "kill 2"],
+        pytest.param(["kill 3", "restart 1,2 --rolling --new-port", "!signal 1 STOP"], marks=pytest.mark.long),
         pytest.param(["zk delete /master", "pause all"], marks=pytest.mark.long),
         pytest.param(["cut 3 coordination", "pause all"], marks=pytest.mark.long),
         pytest.param(["kill 2 -s TERM", "kill 3 -s TERM"], marks=pytest.mark.long),

@@ -43,6 +43,8 @@ class Witness:
         self.partitions = [f"{topic}/{number}" for number in range(partitions)]
         self.writes: dict[str, dict[bytes, Write]] = {name: {} for name in self.partitions}
         """The acknowledged writes to each partition, by their values."""
+        self.attempts: dict[str, list[tuple[float, float]]] = defaultdict(list)
+        """When each write to a partition was sent, and when it was answered or given up."""
         self.reads: dict[str, list[float]] = defaultdict(list)
         self.servers = list(servers)
         self.znodes = Znodes(servers)
@@ -83,6 +85,7 @@ class Witness:
                 with suppress(asyncio.CancelledError, OSError, EOFError):
                     if (offset := await attempt) is not None:
                         self.writes[name][value] = Write(sent, time.monotonic(), offset, leader)
+                self.attempts[name].append((sent, time.monotonic()))
                 await asyncio.sleep(WRITE_EVERY_S)
 
         async def record_stalls() -> None:

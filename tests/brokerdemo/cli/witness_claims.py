@@ -37,6 +37,7 @@ class Snapshot:
     reports: dict[str, dict]
     headline: dict
     page: dict
+    stops: list[dict]
 
 
 @dataclass(frozen=True)
@@ -72,7 +73,7 @@ class Sequence:
 
 
 def false_fields(sequence: Sequence) -> list[str]:
-    checks = (_displays, _final_values, _moments, _unreported_outages, _stages, _counts)
+    checks = (_displays, _final_values, _moments, _unreported_outages, _stages, _stops, _counts)
     return [statement for check in checks for statement in check(sequence)]
 
 
@@ -158,11 +159,13 @@ def _has_internal_outage(sequence: Sequence, before: float) -> bool:
 
 
 def _unreported_outages(sequence: Sequence) -> Iterator[str]:
-    """Check that `writable_ms` of some fault covers each outage, unless a command that is no fault overlaps it."""
+    """Check that `writable_ms` of a fault, or a stop, covers each outage, unless another command overlaps it."""
     covered = []
     for report in sequence.reports:
         value = metrics.of_moments(report)["writable_ms"]
         covered.append((_at(report, 0), math.inf if isinstance(value, str) else _at(report, value)))
+    for stop in sequence.snapshots[-1].stops:
+        covered += [(_at(stop, 0), _at(stop, one["began_ms"] + one["ms"])) for one in stop["users"]["outages"].values()]
     operations = [step for step in sequence.steps if step.command.startswith(("restart", "remove", "reassign", "add"))]
     for name in sequence.witness.partitions:
         for began, ended in sequence.witness.gaps(name, OUTAGE_S):
@@ -196,6 +199,29 @@ def _stages(sequence: Sequence) -> Iterator[str]:
             states = sequence.around(state_path(f"{move['topic']}/{move['partition']}"), _at(report, move["ms"]))
             if move["to"] not in {state["leader"] for state in states}:
                 yield f"{fault} reports {move}, and the znode had {states}"
+
+
+def _stops(sequence: Sequence) -> Iterator[str]:
+    """Check the row of each stopped broker."""
+    began = [one for one in sequence.events if one["event"] == "stop_began"]
+    for report in sequence.snapshots[-1].stops:
+        for row in report["stops"]:
+            broker, witness = row["broker"], sequence.witness
+            asked = next(one for one in began if one["stop"] == report["stop"] and broker in one["brokers"])
+            if row["back_ms"] is not None and not any(
+                sequence.around(f"/workers/{broker}", _at(asked, row["back_ms"]))
+            ):
+                yield f"{report['stop']}: the broker was not registered: {row}"
+            for outage in (one for one in row["outages"] if one["topic"] == witness.topic):
+                gaps = (gap for number in outage["partitions"] for gap in witness.gaps(f"{witness.topic}/{number}", 0))
+                if outage["ms"] / 1000 > max(end - begin for begin, end in gaps if end > _at(asked, 0)) + LATE_S:
+                    yield f"{report['stop']}: no partition was out for so long: {row}"
+            for name in witness.partitions if row["in_sync_ms"] is not None else ():
+                at, number = _at(asked, row["in_sync_ms"]), name.rpartition("/")[2]
+                assigned = sequence.around(f"/topics/{witness.topic}", at)
+                is_replica = all(broker in one["partitions"][number]["replicas"] for one in assigned)
+                if is_replica and not any(broker in state["isr"] for state in sequence.around(state_path(name), at)):
+                    yield f"{report['stop']}: the broker was not in the ISR of {name}: {row}"
 
 
 def _counts(sequence: Sequence) -> Iterator[str]:

@@ -151,6 +151,9 @@ def unchecked_lines(events: list[dict], printed: dict[str, str]) -> Iterator[str
         changes = summarised_changes(model, first.t0_ns, min((one.t0_ns for one in last.next_faults), default=None))
         absent = t.ProcessesAre(first.absent, "unregistered")
         statements = [absent, *timeline.results, *(one.statement for one in changes)]
+        for stop in model.stops.values():  # a rolling restart is one row
+            brokers = tuple(one.broker for one in stop.absences)
+            statements.append(t.StopBegan(brokers, stop.id, stop.began["action"]))
         sentences = tuple(say(statement, most) for statement in statements for most in (3, 5))
         *_, rows, results = text.split("\n\n")
         lines = [*re.sub(r"\n {18,}", " ", rows).splitlines(), *results.replace("\n  ", " ").splitlines()]  # unwrapped
@@ -176,6 +179,11 @@ def _(began, seen):
     return seen.was_typed(COMMANDS.get(kind, kind), math.inf if is_delayed else LATE_S)
 
 
+@checks(t.StopBegan)
+def _(began, seen):
+    return seen.was_typed("restart" if began.action == "restart" else "signal.*STOP", LATE_S)
+
+
 @checks(t.FaultHealed)
 def _(healed, seen):
     return seen.was_typed("heal", LATE_S) or seen.was_typed("--for")
@@ -188,7 +196,7 @@ def _(change, seen):
 
 def _has_changed(process, step, seen):
     if step is ProcessStep.RESUMED:
-        return seen.was_typed("resume|restart", LATE_S) or seen.was_typed("pause.*--for")
+        return seen.was_typed("resume|restart|CONT", LATE_S) or seen.was_typed("pause.*--for")
     if isinstance(process, str):
         return seen.was_typed("coordination")
     path = f"/workers/{process}"
@@ -288,6 +296,11 @@ def _(change, seen):
         before = [set(replicas) for replicas in seen.replicas(name, before=math.inf)]
         return set(old) in before and list(new) in seen.replicas(name, before=5 * LATE_S)
 
+    def was_elected(name, old, new):
+        return (old, new) in pairwise(state["leader"] for state in seen.states(name, before=math.inf))
+
+    if not all(was_elected(*election) for election in change.leaders):
+        return False
     return all(has_moved(name, *move) for name, move in zip(change.subjects, change.replicas, strict=True))
 
 
@@ -484,7 +497,7 @@ def _(condition, seen):
         answers = any(one.leader in brokers and seen.ended < one.sent < one.acked < seen.ended + 0.1 for one in writes)
         return not answers and all(any(seen.values(f"/workers/{broker}")) for broker in brokers)
     if condition.state in ("paused", "draining"):
-        return seen.was_typed("pause" if condition.state == "paused" else "--drain")
+        return seen.was_typed("pause|STOP" if condition.state == "paused" else "--drain")
     led = [name for name in seen.sequence.witness.partitions if seen.states(name)[0]["leader"] in brokers]
     return not seen.succeeds(led)
 
@@ -662,6 +675,39 @@ def _(change, seen):
 
 @checks(t.ProducerGap)
 def _(gap, seen):
-    gaps = seen.sequence.witness.gaps(gap.partition, 0)
-    longest_s = max(ended - began for began, ended in gaps if ended > seen.t0 and began < seen.ended)
-    return gap.producer == "witness" and gap.ms / 1000 <= longest_s + LATE_S
+    # `test_waits.py` checks stock producers, and also that no wait is too short.
+    attempts = seen.sequence.witness.attempts[gap.partition]
+    longest_s = max(ended - sent for sent, ended in attempts if ended > seen.t0 - LATE_S and sent < seen.ended)
+    return gap.producer == "witness" and gap.ms / 1000 <= longest_s + 0.1
+
+
+@checks(t.ProducerSilent)
+def _(silent, seen):
+    witness = seen.sequence.witness
+
+    def longest_s(name):
+        return max(ended - began for began, ended in witness.gaps(name, 0) if ended > seen.t0 and began < seen.ended)
+
+    if silent.state == "cut_off" and not seen.was_typed("cut"):
+        return False
+    lengths_s = [longest_s(name) for name in silent.partitions or witness.partitions]
+    return silent.producer == "witness" and silent.ms / 1000 <= (max if silent.partitions else min)(lengths_s) + LATE_S
+
+
+@checks(t.GroupsOut)
+def _(out, seen):
+    count = len(seen.partitions("__consumer_offsets"))
+    names = [f"__consumer_offsets/{partition_of(group, count)}" for group in out.subjects]
+    since = Seen(seen.sequence, seen.t0, seen.ended, seen.t0)
+    leaders = {state["leader"] for name in names for state in since.states(name)}
+    has_lost_leader = -1 in leaders or any(map(since.may_be_down, leaders))
+    is_possible = out.longest_ms / 1000 <= seen.ended - seen.sequence.steps[0].began
+    return is_possible and (has_lost_leader if out.no_coordinator_ms else since.may_be_stalled(names))
+
+
+@checks(t.WouldBlock)
+def _(warning, seen):
+    def needs_one(state):
+        return len(state["isr"]) < 3 and not set(state["isr"]).isdisjoint(warning.brokers)
+
+    return all(any(map(needs_one, seen.states(name))) for name in warning.subjects)

@@ -95,13 +95,42 @@ def test_a_stale_leader_keeps_losing_records(start):
     assert cluster.lost() == [(90, 99, True, "1"), (100, 129, True, "1")]
 
 
-@pytest.mark.parametrize(("new_end", "is_exact"), [(5, False), (11, True)])
-def test_a_loss_that_spans_an_unacknowledged_offset_is_an_upper_bound(new_end, is_exact, start):
+def test_offsets_that_were_not_acknowledged_are_not_lost(start):
     cluster = start()
     cluster.ack(1, 0, 0, 10)
-    cluster.ack(1, 0, 11, 20)
-    cluster.lead(2, 1, new_end)
-    assert cluster.lost() == [(new_end, 19, is_exact, "1")]
+    cluster.ack(1, 0, 12, 15)
+    cluster.ack(1, 0, 10, 12, ALL)  # the previous write has overtaken it
+    cluster.ack(1, 0, 10, 12, ALL)  # an idempotent retry
+    cluster.ack(1, 0, 18, 20)
+    cluster.lead(2, 1, 5)
+    assert cluster.lost() == [(5, 9, True, "1"), (10, 11, True, "all"), (12, 14, True, "1"), (18, 19, True, "1")]
+
+
+def test_a_loss_is_an_upper_bound_where_the_runs_are_overwritten(start, monkeypatch):
+    cluster = start()
+    monkeypatch.setattr(ack_table, "RUNS_MAX", 2)
+    for first in (0, 10, 20, 30):
+        cluster.ack(1, 0, first, first + 5)
+    cluster.lead(2, 1, 3)
+    assert cluster.lost() == [(3, 14, False, "1"), (20, 24, True, "1"), (30, 34, True, "1")]
+
+
+def test_records_that_retention_has_deleted_are_not_lost(start):
+    cluster = start()
+    cluster.ack(1, 0, 0, 100)
+    cluster.lost_acks.note_log_starts({"t/0": (0, 80)})
+    cluster.lead(1, 1, 0)  # with an empty disk
+    cluster.ack(1, 1, 0, 10)
+    cluster.lead(1, 2, 0)
+    assert cluster.lost() == [(80, 99, True, "1"), (0, 9, True, "1")]
+
+
+def test_a_loss_in_a_compacted_topic_is_an_upper_bound(start):
+    cluster = start()
+    cluster.log.emit({"event": "config_applied", "znode": "/config/topics/t", "changed": {"cleanup.policy": "compact"}})
+    cluster.ack(1, 0, 0, 100)
+    cluster.lead(2, 1, 0)
+    assert cluster.lost() == [(0, 99, False, "1")]
 
 
 def test_a_loss_is_an_upper_bound_if_the_responses_may_not_have_arrived(start):

@@ -217,7 +217,7 @@ def test_cancel_names_the_dead_brokers_that_it_would_need(up):
 def test_reset_and_down_give_up_after_their_timeouts(up):
     cluster = up(brokers=2, topics=(TopicSpec(name="t", partitions=1, rf=2),), session_timeout_ms=LONG_TIMEOUT_MS)
     cluster.call("kill", targets=2)
-    os.kill(cluster.processes()["broker 1"][0], signal.SIGSTOP)  # unknown to the supervisor, so nothing resumes it
+    os.kill(cluster.processes()["coordination"][0], signal.SIGSTOP)  # unknown to the supervisor, so nothing resumes it
     stuck = brokerdemo("reset --heal-only --within 300ms")
     assert (stuck.returncode, "waited 300ms" in stuck.stderr) == (5, True), stuck.stderr
     assert 1 in json.loads(brokerdemo("down --within 500ms --json").stdout)["stopped"][0]["killed"]

@@ -201,3 +201,21 @@ def test_a_projector_shows_a_whole_replay_on_one_screen_and_nothing_jumps(page: 
     for name in moved:
         expect(page.get_by_role("rowheader", name=f"{name} epoch")).to_be_in_viewport(ratio=1)
     expect(page.locator("#predict .failed strong")).to_have_text("the operating system")  # the right answer stands out
+
+
+def test_a_restart_has_its_answers_and_a_row_for_each_broker(page: Any, tmp_path: Path) -> None:
+    log = Log()
+    recording, known = Recording(log.events), len(log.events)
+    log.add(0, "stop_began", stop="s1", action="restart", brokers=[1], counts_acks=True)
+    log.add(0, "broker_stopping", 1)
+    log.elect(20, 2, [2, 3])
+    log.add(40, "records_lost", records=[{"partition": "t/0", "first": 5, "last": 6, "is_exact": True, "acks": ["1"]}])
+    log.add(300, "process_exited", process="broker 1", broker=1, pid=log.model.state.broker(1).pid, certainty="proven")
+    log.start(399, 1)
+    for event in log.events[known:]:
+        recording.apply(event)
+    (tmp_path / "report.html").write_text(page_with("", [recording]))
+    page.goto((tmp_path / "report.html").as_uri())
+    assert page.locator("#stop td").all_inner_texts() == ["1", "300 ms", "400 ms", "not seen", "t offline for 30.0 ms"]
+    assert "After restart broker 1 (s1): 2 acknowledged records" in page.locator("#answers").inner_text()
+    assert page.locator("#harm").is_visible()

@@ -4,8 +4,9 @@ import pytest
 
 from brokerdemo.dashboard.live_view import LiveView
 from brokerdemo.dashboard.recording import Recording
-from brokerdemo.dashboard.traffic import longest_gap
+from brokerdemo.dashboard.traffic import update_delays
 from brokerdemo.durations import readable_ms
+from brokerdemo.observe.statements.answers import gap_of
 from brokerdemo.observe.statements.wording import say
 from tests.brokerdemo.dashboard.test_headline import status
 from tests.brokerdemo.dashboard.test_sample_values import truncation
@@ -151,7 +152,8 @@ def test_an_outage_that_lasts_keeps_growing_without_events():
 
 def test_a_gap_that_grows_names_the_other_stalled_partitions():
     gap = {"fault": "f1", "partition": "t/0", "ms": 2_000, "is_ongoing": True, "others": ["t/1"]}
-    assert "t/1" in say(longest_gap({"shop": {"longest_gap": gap}}, "f1"))
+    update_delays(users := {"gaps": {}}, "f1", {"shop": {"longest_gap": gap}})
+    assert "t/1" in say(gap_of("shop", users["gaps"]["shop"]))
 
 
 def test_a_replay_shows_the_high_watermark_that_waits_for_a_slow_follower():

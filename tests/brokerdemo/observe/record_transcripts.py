@@ -39,6 +39,8 @@ SEQUENCES = {
     "two_reassignments": (FIVE, "kill 2; 13; kill 4; 13; restart dead; 3"),
     "no_spare_broker": (FIVE, "kill 1; kill 2; kill 3; 14; restart 3; 3"),
     "rolling_restart": (THREE, "kill -s TERM master; restart dead; restart all --rolling; restart all"),
+    "upgrade": (FIVE, "restart all --rolling; kill 5; restart 1,2 --rolling --down-for 2s --new-port; restart dead"),
+    "paused_from_outside": (FIVE, "!signal 1 STOP; 4; !signal 1 CONT; 3; cut all clients; 4"),
     "deleted_topic": (THREE, "topics create solo -p 3 -r 1; kill leader:solo/0; 3; topics delete solo -y; 2"),
     "two_power_cuts": (THREE, "kill 1 --power-cut; 2; kill 2,3 --power-cut; restart 1; 3; restart dead"),
     "slow_and_kill": (FIVE, "slow 2 300ms; 2; kill 1; 3; heal; restart 1"),

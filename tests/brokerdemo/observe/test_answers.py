@@ -157,13 +157,55 @@ def test_a_group_is_named_with_its_new_coordinator():
     assert "__consumer_offsets/0: leader 1 -> 3" in log.text(verbose=True)
 
 
+def test_the_summary_says_for_how_long_a_group_had_no_coordinator():
+    log, offsets = Log(), {"topic": "__consumer_offsets", "partition": 0}
+    log.add(-900, "assignment_written", 4, controller_epoch=1, partitions=[], replicas=[["__consumer_offsets", 0, [1]]])
+    log.add(-900, "leader_started", 1, leader_epoch=0, isr=[1], **offsets)
+    sample(log, -5, groups=["billing"])
+    killed_leader(log).check(20_000)
+    assert "for 30.0 ms group billing had no coordinator for 20.0 s so far" in results(log, brief=True)
+    log.start(44_000, 1)
+    log.add(45_000, "leader_started", 1, leader_epoch=2, isr=[1], **offsets)
+    assert "group billing had no coordinator for 45.0 s all" in results(log)
+    log.add(70_000, "group_resumed", 1, group="billing", protocol="classic", members=1)
+    assert "45.0 s; it reached the new one after 70.0 s" in results(log)
+
+
+def test_a_loss_after_the_recovery_is_not_charged_to_the_fault():
+    log = killed_leader()
+    log.start(1_000, 1)
+    log.set_isr(1_100, [1, 2, 3])
+    log.check(1_200)
+    lose_records(log, 30_000, 5, 9)
+    assert log.report()["users"]["lost"] == []
+    assert "no acknowledged record until the recovery after the recovery, 5 acknowledged records" in results(log)
+    assert "5 acknowledged records" in log.summary()["harm"]
+    assert answers.worst_of({1: [log.report()]})[0][1].records == 5
+
+
+def test_a_dead_broker_does_not_leave_the_isr_of_a_new_partition():
+    log, written = killed_leader(), {"replicas": [["late", 0, [1, 2, 3]]], "changes": [["late", 0, 2, 0]]}
+    log.add(1_000, "assignment_written", 4, controller_epoch=1, partitions=["late/0"], **written)
+    log.add(1_010, "leader_started", 2, topic="late", partition=0, leader_epoch=0, isr=[2, 3])
+    assert "ISR of late/0" not in log.text()
+
+
+def test_a_follower_that_stops_is_detected_before_it_closes_its_session():
+    log = Log()
+    log.inject(0, "kill", 3, signal="TERM")
+    log.elect(10, 1, [1, 2])
+    log.lose(400, 3, by="goodbye")
+    (detected,) = (line for line in log.text().splitlines() if "DETECTED" in line)
+    assert (detected.split()[0], detected.endswith("by its controlled shutdown")) == ("+10.0", True)
+
+
 def test_a_reassignment_is_one_row():
     log = killed_leader()
     assign(log, 10_000, [4, 2, 3, 1])
     log.set_isr(10_400, [2, 3, 4])
     log.elect(10_500, 4, [2, 3, 4])
     assign(log, 10_600, [4, 2, 3])
-    assert "all partitions take writes\n   +10.6 s      t/0: replicas 1,2,3 -> 4,2,3\n\n" in log.text()
+    assert "all partitions take writes\n   +10.6 s      t/0: replicas 1,2,3 -> 4,2,3, leader 2 -> 4\n\n" in log.text()
     assert "broker 4 joins the ISR of t/0" in log.text(verbose=True)
 
 

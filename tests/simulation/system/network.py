@@ -122,6 +122,9 @@ class Socket:
         self._transmit(data)
         return len(data)
 
+    def before_next_send(self, _callback: object) -> None:
+        """Ignore the callback, which only measures a wait for the supervisor's samples."""
+
     def send_file(self, fd: int, position: int, length: int) -> int:
         data = os.pread(fd, length, position)
         return self.send(data) if data else 0

@@ -3,6 +3,7 @@
 Kafka counterpart: KafkaApis.handleProduceRequest, DelayedProduce.
 """
 
+import struct
 from collections.abc import Awaitable
 from functools import partial
 from typing import NamedTuple
@@ -13,7 +14,7 @@ from brokerdemo.broker.metadata.metadata_cache import is_current_epoch
 from brokerdemo.broker.replicas.replica import FlushWaiter
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import ELECTION_WAIT_S, KafkaApis
-from brokerdemo.broker.serving.producer_activity import Producer
+from brokerdemo.broker.serving.producer_activity import Batch, Exchange
 from brokerdemo.broker.timers import Timer, wall_ms
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.metadata import NodeEndpoint
@@ -31,7 +32,7 @@ from brokerdemo.kafka.api.produce import (
 )
 from brokerdemo.kafka.errors import ErrorCode, InvalidRecordsError, KafkaError
 from brokerdemo.kafka.message_set import to_batch
-from brokerdemo.kafka.record_batch import HEADER_BYTES, Buffer, is_transactional, read_header
+from brokerdemo.kafka.record_batch import HEADER_BYTES, Buffer, CorruptBatchError, is_transactional, read_header
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.kafka.transaction_versions import V2, transaction_version
 from brokerdemo.replication.partition import Role
@@ -85,8 +86,6 @@ def _awaits_election(apis: KafkaApis, topic: str, number: int) -> bool:
 class _Appended(NamedTuple):
     offsets: range
     leader_epoch: int
-    timestamp_ms: int
-    """The timestamp that the producer has given the first record."""
 
 
 class _Produce:
@@ -107,11 +106,12 @@ class _Produce:
         self._partitions: list[PartitionProduceResponse] = []
         self._endpoints: dict[int, NodeEndpoint] = {}
         self._response = ProduceResponse(responses=[])
-        self._producer = Producer(request.client_id or "", self._body.acks, pending.connection)
+        self._exchange = Exchange(request.client_id or "", self._body.acks, pending.connection, pending.arrived_ns)
         self._appended: dict[tuple[str, int], _Appended] = {}  # by topic and partition
 
     def run(self) -> Awaitable[None] | None:
         """Append the batches. If an awaitable is returned, the response depends on it, so run it in a task."""
+        self._apis.producer_activity.begin(self._exchange)
         for topic in self._body.topic_data:
             answers = [self._append(topic.name, data) for data in topic.partition_data]
             self._response.responses.append(TopicProduceResponse(name=topic.name, partition_responses=answers))
@@ -149,6 +149,7 @@ class _Produce:
             self._check(topic, data)
             if self._has_message_sets:
                 records = to_batch(records)
+            self._note_batch(topic, data.index, records)
             if replica is None:
                 raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
             manager.check_append(replica, self._body.acks)
@@ -174,8 +175,7 @@ class _Produce:
             return answer
         answer.base_offset, answer.log_start_offset = written.first_offset, log.log_start_offset
         offsets = range(written.first_offset, written.last_offset + 1)
-        timestamp_ms = read_header(records).base_timestamp_ms
-        self._appended[topic, data.index] = _Appended(offsets, replica.partition.leader_epoch, timestamp_ms)
+        self._appended[topic, data.index] = _Appended(offsets, replica.partition.leader_epoch)
         if log.settings.log_append_time:
             answer.log_append_time_ms = written.max_timestamp_ms
         acknowledge = None
@@ -187,6 +187,15 @@ class _Produce:
             replica.flush_waiters.append(FlushWaiter(log.log_end_offset, partial(self._acknowledge, number)))
         manager.appended(replica, written, acknowledge)
         return answer
+
+    def _note_batch(self, topic: str, number: int, records: Buffer) -> None:
+        """Note the producer's timestamps, before the log may replace them."""
+        try:
+            header = read_header(records)
+        except (CorruptBatchError, struct.error):
+            return  # the log rejects it
+        batch = Batch(header.record_count, header.base_timestamp_ms, header.max_timestamp_ms)
+        self._exchange.batches[topic, number] = batch
 
     def _check(self, topic: str, data: PartitionProduceData) -> None:
         """Raise `KafkaError` for errors that do not depend on the replica's state."""
@@ -244,14 +253,16 @@ class _Produce:
             self._pending.complete([])
 
     def _count(self, response: ProduceResponse) -> None:
-        activity, producer = self._apis.producer_activity, self._producer
+        exchange = self._exchange
         for topic in response.responses:
             for answer in topic.partition_responses:
                 key = topic.name, answer.index
                 if answer.error_code:
-                    activity.note_error(producer, key, answer.error_code)
-                    continue
-                offsets, leader_epoch, timestamp_ms = self._appended[key]
-                activity.note_ack(producer, key, len(offsets), timestamp_ms)
-                if producer.acks != ACKS_NONE:
-                    self._apis.channel.ack_table.note(key, leader_epoch, offsets, producer.acks)
+                    exchange.errors[key] = answer.error_code
+                elif exchange.acks != ACKS_NONE:
+                    offsets, leader_epoch = self._appended[key]
+                    self._apis.channel.ack_table.note(key, leader_epoch, offsets, exchange.acks)
+        if exchange.acks == ACKS_NONE:
+            self._apis.producer_activity.end(exchange)
+        else:
+            self._pending.on_sent = partial(self._apis.producer_activity.end, exchange)

@@ -4,7 +4,7 @@ from collections.abc import Awaitable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -49,6 +49,7 @@ def apis_of(manager: ReplicaManager, nursery: trio.Nursery) -> Any:
     transactions = TransactionCoordinatorService(manager, Timers(), nursery, brokers, topics, LiveSettings({}, 1))
     verifier = TransactionVerifier(manager, transactions, brokers)
     return SimpleNamespace(
+        producer_activity=Mock(),
         metadata=manager.metadata,
         replica_manager=manager,
         verifier=verifier,
@@ -85,7 +86,7 @@ async def test_requests_of_a_connection_keep_their_order_whatever_task_runs_firs
         data = TopicProduceData(name="t", partition_data=[PartitionProduceData(index=0, records=None)])
         request = Request(PRODUCE, 9, number, "client", ProduceRequest(acks=-1, timeout_ms=1000, topic_data=[data]))
         pending = SimpleNamespace(
-            connection=connection, listener="PLAINTEXT", answer=lambda response: served.append(number)
+            arrived_ns=0, connection=connection, listener="PLAINTEXT", answer=lambda response: served.append(number)
         )
         return produce(apis, request, cast("PendingResponse", pending))
 
@@ -174,7 +175,7 @@ class Leader:
     async def send(self, sequence: int, *, may_serve: bool = True) -> int:
         self.manager.may_serve = lambda: may_serve
         answers: list[ProduceResponse] = []
-        pending = SimpleNamespace(connection=None, listener="PLAINTEXT", answer=answers.append)
+        pending = SimpleNamespace(arrived_ns=0, connection=None, listener="PLAINTEXT", answer=answers.append)
         data = TopicProduceData(
             name="t", partition_data=[PartitionProduceData(index=0, records=memoryview(batch(sequence)))]
         )

@@ -1,143 +1,184 @@
-"""A producer's rate, errors and longest gap, from the responses that brokers have counted."""
+"""A producer's rate, errors, longest wait and silence, from the responses that brokers have counted."""
 
 from types import SimpleNamespace
 
 import pytest
 
 from brokerdemo.broker.serving import producer_activity
-from brokerdemo.broker.serving.producer_activity import Producer, ProducerActivity
+from brokerdemo.broker.serving.producer_activity import Batch, Exchange, ProducerActivity
 from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.observe.model.disruptions import Disruptions
 from brokerdemo.observe.model.producers import Producers
+from brokerdemo.observe.statements import answers
+from brokerdemo.observe.statements.types import ProducerGap, ProducerSilent
+from brokerdemo.observe.statements.wording import say
 from tests.brokerdemo.observe.recorded import MS, Log, t_ns
 
 STEADY = -60, -40, -20
 
 
 class Connection:
-    is_open = True
+    is_open, is_client_gone = True, False
+
+
+class Shop:
+    """A producer, the broker that counts its writes, and the supervisor that samples them."""
+
+    def __init__(self):
+        self.log, self.activity, self.producers, self.connection = Log(), ProducerActivity(), Producers(), Connection()
+        self.now_ms = 0
+
+    def send(self, ms, stamp=None, newest=None, partition=0, client="shop"):
+        self.now_ms, stamp = ms, ms if stamp is None else stamp
+        exchange = Exchange(client, -1, self.connection, t_ns(ms))
+        exchange.batches["t", partition] = Batch(10, t_ns(stamp) // MS, t_ns(newest or stamp) // MS)
+        self.activity.begin(exchange)
+        return exchange
+
+    def write(self, *times_ms, error=None, **options):
+        """Have a batch answered at each of these times, 2 ms after its arrival."""
+        for ms in times_ms:
+            exchange, self.now_ms = self.send(ms - 2, **options), ms
+            exchange.errors = dict.fromkeys(exchange.batches, error) if error else {}
+            self.activity.end(exchange)
+
+    def inject(self, ms, kind, *targets, connected=("shop",), **fields):
+        self.sample(ms)
+        self.log.inject(ms, kind, *targets, **fields)
+        self.producers.begin(self.log.model.latest[0].period, connected)
+
+    def outage(self, ms, **options):
+        """Kill the leader of t/0 at 0 ms, and have the next one serve after `ms`."""
+        self.inject(0, "kill", 1, **options)
+        self.log.lose(ms - 20, 1)
+        self.log.elect(ms - 10, 2, [2, 3])
+        self.log.check(ms + 50)
+
+    def sample(self, ms, departed=()):
+        self.now_ms, model = ms, self.log.model
+        measured = [Disruptions(fault, model.state, model.outages, t_ns(ms)) for fault in model.latest[:1]]
+        self.producers.add(self.activity.collect(), measured)
+        return self.producers.sample(t_ns(ms), measured, self.activity.unanswered(), departed)
+
+    def said(self, ms, **options):
+        self.log.add(ms, "brokers_sampled", logs=[], groups={}, producers=self.sample(ms, **options))
+        statements = answers.answers([self.log.report()])
+        return [say(one) for one in statements if isinstance(one, ProducerGap | ProducerSilent)]
 
 
 @pytest.fixture
-def report(monkeypatch):
-    def of_one_broker(*times_ms, partition=0, client="shop", error=0, created_ms=None):
-        """Return the counts for responses at these times. A record is new, unless all were created at `created_ms`."""
-        activity, producer, key = ProducerActivity(), Producer(client, -1, Connection()), ("t", partition)
-        for ms in times_ms:
-            clock = SimpleNamespace(monotonic_ns=lambda ms=ms: t_ns(ms), time_ns=lambda ms=ms: t_ns(ms))
-            monkeypatch.setattr(producer_activity, "time", clock)
-            if error:
-                activity.note_error(producer, key, error)
-            else:
-                activity.note_ack(producer, key, 10, t_ns(ms if created_ms is None else created_ms) // MS)
-        return activity.collect()
-
-    return of_one_broker
+def shop(monkeypatch):
+    shop = Shop()
+    clock = SimpleNamespace(monotonic_ns=lambda: t_ns(shop.now_ms), time_ns=lambda: t_ns(shop.now_ms))
+    monkeypatch.setattr(producer_activity, "time", clock)
+    return shop
 
 
-def after_a_failover(before, connected=("shop",)):
-    """Return the producers after t/0 was out from 0 to 30 ms."""
-    log = Log()
-    producers = Producers(log.model.outages)
-    producers.add(before)
-    log.fail_over(0, 1, 2, [2, 3])
-    log.check(100)
-    producers.measure_gaps_after(log.model.fault("f1"), connected)
-    return producers
+def test_a_wait_counts_although_a_new_record_overtakes_the_retries(shop):
+    shop.write(*STEADY)
+    shop.outage(3_000)
+    shop.write(3_400)
+    shop.write(3_505, stamp=5)
+    shop.write(*range(4_000, 20_000, 500))  # no sample is taken meanwhile
+    assert shop.said(20_000) == ["longest wait of shop: 3.50 s, on t/0"]
 
 
-def gap_at(ms, producers):
-    return producers.sample(t_ns(ms))["shop"]["longest_gap"]
+def test_a_wait_names_the_other_partitions_that_kept_the_producer_waiting(shop):
+    shop.outage(30)
+    for partition, ms in (2, 900), (1, 1_500), (0, 3_005):
+        shop.write(ms, partition=partition, stamp=5)
+    assert shop.said(3_100) == ["longest wait of shop: 3.00 s, on t/0; over 1 s also on t/1"]
 
 
-def test_a_gap_spans_two_leaders_although_another_partition_is_written_meanwhile(report):
-    producers = after_a_failover(report(-20) + report(-20, partition=1))
-    producers.add(report(10, 20, 30, partition=1) + report(700, 710, created_ms=5))
-    producers.add(report(60_000, partition=1, client="another") + report(60_000))  # long after the recovery
-    assert gap_at(60_000, producers) == {"fault": "f1", "partition": "t/0", "ms": 695}
+def test_a_silence_is_no_wait(shop):
+    shop.write(*STEADY)
+    shop.outage(30)
+    assert shop.said(35) == []
+    assert shop.said(4_000) == ["no write from shop for 4.00 s so far"]
+    assert shop.sample(4_000)["shop"]["ongoing_gaps"] == {"t/0": 4_000}
+    assert shop.said(90_000) == ["no write from shop for 90.0 s so far"]
+    assert shop.said(91_000, departed=["shop"]) == ["shop has disconnected"]
 
 
-def test_a_gap_names_the_other_partitions_that_kept_the_producer_waiting(report):
-    producers = after_a_failover([])
-    producers.add(report(3_000, created_ms=5) + report(1_500, partition=1, created_ms=5))
-    producers.add(report(900, partition=2, created_ms=5))
-    assert gap_at(3_000, producers)["others"] == ["t/1"]
+def test_a_wait_is_not_final_while_a_partition_that_was_out_is_silent(shop):
+    shop.write(*STEADY)
+    shop.outage(30)
+    shop.write(25, 2_900, partition=1)
+    assert shop.said(3_000) == [
+        "longest wait of shop: 2.0 ms so far, on t/1",
+        "no write from shop to t/0 for 3.00 s so far",
+    ]
+    shop.write(3_105, stamp=3_100)  # it had nothing to write until then
+    assert shop.said(3_200) == ["longest wait of shop: 5.0 ms, on t/0"]
 
 
-def test_a_gap_counts_while_it_lasts_unless_the_producer_may_have_exited(report):
-    producers = after_a_failover(report(*STEADY))
-    gaps = [gap_at(ms, producers) for ms in (35, 4_000, 100_000)]
-    assert gaps == [None, {"fault": "f1", "partition": "t/0", "ms": 4_000, "is_ongoing": True}, None]
+def test_a_producer_that_gave_up_on_its_records_has_a_silence_beyond_its_wait(shop):
+    shop.write(*STEADY)
+    shop.outage(9_000)
+    shop.write(500, error=ErrorCode.NOT_LEADER_OR_FOLLOWER)
+    shop.write(9_100, stamp=8_100)
+    silence = "no acknowledged write from shop to t/0 for 9.10 s"
+    assert shop.said(9_200) == ["longest wait of shop: 1.00 s, on t/0", silence]
 
 
-def test_a_sample_has_the_gaps_that_have_not_ended(report):
-    producers = after_a_failover(report(*STEADY) + report(*STEADY, partition=1))
-    assert producers.sample(t_ns(4_000))["shop"]["ongoing_gaps"] == {"t/0": 4_000}
-    producers.add(report(4_100))
-    assert "ongoing_gaps" not in producers.sample(t_ns(4_100))["shop"]
+def test_an_unanswered_batch_waits_for_as_long_as_its_producer_listens(shop):
+    shop.inject(0, "cut", 1, peers=[2])
+    exchange = shop.send(100)
+    assert shop.said(2_100) == ["longest wait of shop: 2.00 s so far, on t/0"]
+    shop.connection.is_client_gone = True
+    assert shop.said(3_000) == []
+    shop.activity.end(exchange)
+    assert shop.said(3_100) == []
 
 
-def test_a_producer_that_had_closed_its_connection_does_not_wait(report):
-    assert gap_at(4_000, after_a_failover(report(*STEADY), connected=())) is None
+@pytest.mark.parametrize("offset_ms", [-90_000, -5_000, 60_000])
+def test_a_record_with_its_own_timestamp_waits_from_its_first_arrival(offset_ms, shop):
+    shop.outage(3_000)
+    shop.write(2_502, stamp=2_500 + offset_ms, error=ErrorCode.NOT_LEADER_OR_FOLLOWER)
+    shop.write(3_100, stamp=2_500 + offset_ms)
+    assert shop.said(3_200) == ["longest wait of shop: 600 ms, on t/0, from its arrival at the leader"]
 
 
-def test_a_producer_that_had_stopped_writing_does_not_wait(report):
-    assert gap_at(4_000, after_a_failover(report(-3_040, -3_020, -3_000))) is None
+def test_timestamps_that_were_old_before_the_fault_are_not_times_of_creation(shop):
+    for ms in (-8_000, -2_000):
+        shop.write(ms, stamp=ms - 3_000)
+    shop.outage(30)
+    shop.write(4_000, stamp=1_000)
+    assert shop.said(4_100) == ["longest wait of shop: 2.0 ms, on t/0, from its arrival at the leader"]
 
 
-def test_a_gap_within_one_brokers_report_counts_from_the_fault(report):
-    producers = after_a_failover([])
-    producers.add(report(-300, -290, 400, 410, created_ms=-280))
-    assert gap_at(420, producers)["ms"] == 400
-
-
-@pytest.mark.parametrize("before_ms", [(-60_000,), (-9_000, -3_000)])
-def test_the_time_in_which_a_producer_had_nothing_to_write_is_no_gap(before_ms, report):
-    producers = after_a_failover(report(*before_ms))
-    assert gap_at(2_000, producers) is None
-    producers.add(report(3_000, created_ms=2_995))
-    assert gap_at(3_000, producers)["ms"] == 5
-
-
-def test_a_rare_writer_waits_from_its_write_and_not_from_the_fault(report):
-    producers = after_a_failover(report(-7_980, -3_980))
-    producers.add(report(520, created_ms=20))
-    assert gap_at(520, producers)["ms"] == 500
-
-
-def test_a_gap_is_not_final_while_the_producer_has_yet_to_write_to_a_partition_that_was_out(report):
-    producers = after_a_failover(report(-7_000, -3_000))
-    producers.add(report(25, partition=1, created_ms=5))
-    assert gap_at(500, producers) == {"fault": "f1", "partition": "t/1", "ms": 20, "may_grow": True}
-    producers.add(report(1_005, created_ms=1_000))
-    assert gap_at(1_005, producers) == {"fault": "f1", "partition": "t/1", "ms": 20}
+def test_a_retry_that_has_gained_newer_records_counts_from_its_creation(shop):
+    shop.outage(3_000)
+    shop.write(500, stamp=100, error=ErrorCode.NOT_ENOUGH_REPLICAS)
+    shop.write(3_100, stamp=100, newest=3_090)
+    assert shop.said(3_200) == ["longest wait of shop: 3.00 s, on t/0"]
 
 
 @pytest.mark.parametrize("before_ms", [(), STEADY])
-def test_a_producer_that_is_started_after_the_recovery_has_no_gap(before_ms, report):
-    producers = after_a_failover(report(*before_ms), connected=())
-    producers.add(report(52_500, created_ms=52_000))
-    assert gap_at(53_000, producers) is None
+def test_a_producer_that_was_not_running_during_the_fault_is_not_mentioned(before_ms, shop):
+    shop.write(*before_ms)
+    shop.outage(30, connected=())
+    assert shop.said(4_000) == []
+    shop.write(52_500, stamp=52_000)
+    assert shop.said(53_000) == []
 
 
-def test_a_gap_that_an_earlier_fault_has_begun_counts_whole(report):
-    log = Log()
-    producers = Producers(log.model.outages)
-    producers.add(report(*STEADY))
-    log.inject(0, "cut", 1, peers=["clients"])
-    producers.measure_gaps_after(log.model.fault("f1"), ["shop"])
-    log.inject(10_000, "kill", 4)
-    producers.measure_gaps_after(log.model.fault("f2"), [])
-    assert gap_at(12_000, producers) == {"fault": "f2", "partition": "t/0", "ms": 12_000, "is_ongoing": True}
-    log.heal(15_000, "f1")
-    producers.add(report(15_100))  # it has given up on its earlier records
-    assert gap_at(15_100, producers) == {"fault": "f2", "partition": "t/0", "ms": 15_100}
+def test_a_wait_that_an_earlier_fault_has_begun_counts_whole(shop):
+    shop.write(*STEADY)
+    shop.inject(0, "cut", 1, peers=["clients"])
+    shop.inject(10_000, "kill", 4, connected=())
+    assert shop.said(12_000) == ["no write from shop for 12.0 s so far"]
+    shop.log.heal(15_000, "f1")
+    shop.write(15_100, stamp=-10)
+    assert shop.said(15_200) == ["longest wait of shop: 15.1 s, on t/0"]
 
 
-def test_a_rate_needs_two_samples_and_counts_only_acknowledged_records(report):
-    producers = Producers(Log().model.outages)
-    producers.add(report(-5_000, -4_000) + report(0, client="prober"))
-    shop = {"records_per_s": None, "errors": {}, "longest_gap": None, "acks": "all", "partitions": ["t/0"]}
-    assert producers.sample(t_ns(0)) == {"shop": shop}
-    producers.add(report(100, 200, 300) + report(400, 500, error=ErrorCode.NOT_ENOUGH_REPLICAS))
-    shown = producers.sample(t_ns(2_000))["shop"]
+def test_a_rate_needs_two_samples_and_counts_only_acknowledged_records(shop):
+    shop.write(-5_000, -4_000)
+    shop.write(0, client="prober")
+    expected = {"records_per_s": None, "errors": {}, "longest_gap": None, "acks": "all", "partitions": ["t/0"]}
+    assert shop.sample(0) == {"shop": expected}
+    shop.write(100, 200, 300)
+    shop.write(400, 500, error=ErrorCode.NOT_ENOUGH_REPLICAS)
+    shown = shop.sample(2_000)["shop"]
     assert (shown["records_per_s"], shown["errors"]) == (15, {"NOT_ENOUGH_REPLICAS": 2})

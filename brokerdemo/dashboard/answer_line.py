@@ -1,0 +1,43 @@
+"""Selects the answers that fit into the line below the grid, and builds the page's value for a stop."""
+
+from collections.abc import Iterable
+
+from brokerdemo.dashboard.page_state import Values
+from brokerdemo.observe.broker_stops import cells
+from brokerdemo.observe.fault_kinds import processes_name
+from brokerdemo.observe.fault_report import StopReport
+from brokerdemo.observe.statements import answers
+from brokerdemo.observe.statements import types as t
+from brokerdemo.observe.statements.wording import as_sentence, say
+from brokerdemo.observe.timeline import role_of
+
+USUAL_ANSWERS = 3
+"""The loss, the longest outage and the longest wait."""
+
+
+def answer_line(statements: Iterable[t.Statement]) -> list[tuple[str, str]]:
+    """Return the text and the colour role of each answer. Of those about clients, keep the worst of each type."""
+    kept: list[t.Statement] = []
+    for one in statements:
+        is_of_client = isinstance(one, t.ProducerGap | t.ProducerSilent | t.GroupsOut)
+        is_brief = isinstance(one, t.GroupsOut) and one.longest_ms < answers.NOTABLE_MS
+        if not is_brief and not (is_of_client and type(one) in map(type, kept)):
+            kept.append(one)
+    if len(kept) > USUAL_ANSWERS:  # the font would get too small
+        kept = [one._replace(others=()) if isinstance(one, t.ProducerGap) else one for one in kept]
+    return [(as_sentence(one), role_of(one)) for one in kept]
+
+
+def stop_summary(report: StopReport) -> Values:
+    """Return the value `stop ID`. It has the fields of a fault's summary that the line and the banner need."""
+    statements = answers.of_stop(report)
+    losses = [one for one in statements if isinstance(one, t.RecordsLost)]
+    return {
+        "name": f"{report['action']} {processes_name([row['broker'] for row in report['stops']])}",
+        "faults": [report["stop"]],
+        "t_ms": round(report["t_ns"] / 1e6, 3),
+        "answers": answer_line(statements),
+        "harm": "; ".join(map(say, losses)),
+        "lost": sum(one.records for one in losses) or None,
+        "table": cells(report["stops"], most_topics=1),
+    }

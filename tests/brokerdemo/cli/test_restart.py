@@ -1,0 +1,116 @@
+"""The result of `restart`, its options, and a pause by another program, on real clusters."""
+
+import os
+import re
+import signal
+import time
+from contextlib import ExitStack
+
+import pytest
+
+from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.cluster.processes.security_files import read_client_settings
+from tests.brokerdemo.cli.test_witness import Lecture, no_cluster_is_left  # noqa: F401 (fixture)
+from tests.brokerdemo.cli.witness_producers import Writer
+
+
+@pytest.fixture
+def run(cli):
+    def run(line):
+        ran = cli(line, COLUMNS="200")
+        assert ran.code == 0, (line, ran.err)
+        return ran
+
+    return run
+
+
+def up(run, options):
+    run(f"up -d --base-port auto --wait 90s --session-timeout 8s {options}")
+    return run("status --json").json
+
+
+def await_event(name, **fields):
+    return ControlClient.find().call("await", event={"event": name, **fields}, since=0)
+
+
+def test_a_restart_has_a_result_and_takes_no_fault_id(run, cli):
+    status = up(run, "-n 2 --load 0 --topic demo:1:1")
+    (leader,) = status["topics"][0]["partitions"][0]["replicas"]
+    with ExitStack() as stack:
+        stack.callback((writer := Writer(status["bootstrap"], "steady")).stop)
+        writer.wait_for_record_after(0)
+        restarted = run(f"restart {leader} --down-for 1s --new-port")
+        writer.wait_for_record_after(time.monotonic())  # only the broker at its new port can acknowledge that
+        assert run("status --json").json["bootstrap"] != status["bootstrap"]
+        assert f"restarting broker {leader} will block writes with acks=all to demo/0" in restarted.err
+        for text in (restarted.out, run("timeline").out):
+            assert re.search(rf"^{leader} +restart .* demo offline for [\d.]+ s$", text, re.MULTILINE), text
+            assert "your topics lost no acknowledged record\ndemo/0 took no writes" in text
+        (row,) = run("timeline --json").json["stops"]
+        assert row["down_ms"] + 1_000 < row["back_ms"] <= row["in_sync_ms"]
+
+        run("cut client:steady")
+        deadline = time.monotonic() + 20
+        while "steady is cut off: no " not in (text := run("timeline").out):
+            assert time.monotonic() < deadline, text
+        run("heal")
+    last = run("status --json").json["last_fault"]
+    run("timeline f1")
+    run("restart all --rolling")
+    report, text = run("timeline --json").json, run("timeline").out
+    assert (report["fault"], report["last_stop"], "fault f1" in text, "stop s2" in text) == (last, "s2", True, True)
+    assert run("kill 1 --no-wait --json").json["fault"] == f"f{int(last[1:]) + 1}"
+    assert "stops" not in run("restart dead --json").json
+    assert cli("restart coordination --new-port").code == 2
+    run("down")
+    assert run("timeline s1 --json").json["stops"] == [row]
+    assert "demo/0 took no writes" in run("timeline s1 --svg -").out
+
+
+def test_a_pause_by_another_program_has_a_result(run):
+    pid = up(run, "-n 1 --load 0 --topic demo:1:1")["brokers"][0]["pid"]
+    os.kill(pid, signal.SIGSTOP)
+    await_event("stop_began")
+    assert re.search("no acknowledged record so far\ndemo/0 has taken no writes.*\n.*resume 1", run("timeline").out)
+    os.kill(pid, signal.SIGCONT)
+    await_event("broker_in_sync")
+    assert "lost no acknowledged record\ndemo/0 took no writes" in run("timeline").out
+    for number in range(1, 11):  # the supervisor must not take its own signals for another program's
+        run("pause 1 --for 1ms --no-wait")
+        await_event("fault_healed", fault=f"f{number}")
+    assert "last_stop" not in run("timeline f1 --json").json
+
+
+@pytest.mark.long
+def test_a_rolling_restart_of_five_brokers_fits_on_a_screen(cli):
+    with Lecture(cli, "-n 5"):
+        for ran in (cli("restart all --rolling", COLUMNS="80"), cli("timeline", COLUMNS="80")):
+            assert (ran.code, "group witness" in ran.out, "wait of witness" in ran.out) == (0, True, True), ran.out
+            assert len((ran.out + ran.err).splitlines()) <= 25, ran.out
+
+
+@pytest.mark.long
+def test_the_prober_the_secure_settings_and_a_cut_follow_new_ports(run, cli):
+    up(run, "-n 3 --tls")
+    client, directory = ControlClient.find(), state_dir.select().security_dir
+    client.call("load", rate_per_s=20)
+    before = read_client_settings(directory)["bootstrap.servers"].split(",")
+    run("restart all --new-port")
+    assert set(before).isdisjoint(read_client_settings(directory)["bootstrap.servers"].split(","))
+    check = client.call("check")
+    assert (check["lost"], check["unreadable"]) == (0, 0)
+    run("cut 1,2 3")
+    assert cli("restart 3 --new-port").code == 5
+    since = client.call("events")["last_seq"]
+    run("heal")
+    client.call("await", event={"event": "broker_in_sync", "broker": 3}, since=since)
+    assert run("timeline s2 --json").json["is_over"]
+
+
+@pytest.mark.long
+def test_an_interrupted_restart_starts_its_broker_at_once(run):
+    up(run, "-n 2 --load 0")
+    with ControlClient.find().request("restart", targets=2, down_for_ms=600_000):
+        await_event("process_exited", broker=2)
+    await_event("broker_in_sync", broker=2)
