@@ -1,5 +1,6 @@
 """The simulated cluster: broker processes, their disks and the coordination service. It starts and kills them."""
 
+from collections import Counter
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -39,8 +40,9 @@ def host_of(broker_id: int) -> str:
     return f"broker {broker_id}"
 
 
-def port_of(broker_id: int, listener: str = PLAINTEXT) -> int:
-    return (9000 if listener == PLAINTEXT else 9100) + broker_id
+def port_of(broker_id: int, listener: str = PLAINTEXT, moves: int = 0) -> int:
+    """Return a broker's port, after it has returned at a new port `moves` times."""
+    return (9000 if listener == PLAINTEXT else 9100) + broker_id + 200 * moves
 
 
 class Observer:
@@ -89,10 +91,12 @@ class BrokerProcess(TrioProcess):
         self.session: tuple[int, bytes] | None = None
         self._cluster = cluster
         self._stop = trio.Event()
+        port, outside_port = (cluster.ports_of(broker_id, listener)[-1] for listener in (PLAINTEXT, OUTSIDE))
+        network.hosts[port] = network.hosts[outside_port] = host_of(broker_id)
         start = StartSettings(
             broker_id=broker_id,
-            port=port_of(broker_id),
-            advertise=f"{OUTSIDE}://outside:{port_of(broker_id, OUTSIDE)}",
+            port=port,
+            advertise=f"{OUTSIDE}://outside:{outside_port}",
             connect=coordination_server.ADDRESS,
             session_timeout_ms=int(cluster.parameters.session_s * 1000),
             data_dir=str(self.disk.path),
@@ -192,6 +196,7 @@ class Cluster:
         self.service = service
         self.stored = StoredState(service.commits)
         self.brokers: dict[int, BrokerProcess] = {}
+        self._restarts = Counter[int]()
         self.disks: dict[int, BrokerDisk] = {}
         self.data_losses: dict[int, int] = {}
         self.unclean_elections: set[Key] = set()
@@ -214,13 +219,18 @@ class Cluster:
     def add_broker(self) -> None:
         broker_id = len(self.disks) + 1
         self.disks[broker_id] = BrokerDisk(Path(f"disk{broker_id}"))
-        network.hosts[port_of(broker_id)] = network.hosts[port_of(broker_id, OUTSIDE)] = host_of(broker_id)
         self.brokers[broker_id] = BrokerProcess(self, broker_id)
+
+    def ports_of(self, broker_id: int, listener: str = PLAINTEXT) -> list[int]:
+        """Return the ports that a broker has had, the present one last. It gets a new one at every other restart."""
+        moves = (self._restarts[broker_id] + broker_id % 2) // 2
+        return [port_of(broker_id, listener, number) for number in range(moves + 1)]
 
     def start(self, broker_id: int) -> None:
         """Start a broker, unless it is running or has been removed."""
         if broker_id in self.brokers and not self.brokers[broker_id].is_alive:
-            kernel.note(host_of(broker_id), "starts")
+            self._restarts[broker_id] += 1
+            kernel.note(host_of(broker_id), f"starts on port {self.ports_of(broker_id)[-1]}")
             self.brokers[broker_id] = BrokerProcess(self, broker_id)
 
     def kill(self, broker: BrokerProcess) -> None:

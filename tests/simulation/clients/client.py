@@ -17,7 +17,7 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.listeners import PLAINTEXT
 from coordination.faults.sockets import TcpStream
 from tests.simulation.checks.committed_log import NAME
-from tests.simulation.cluster import OUTSIDE, Cluster, port_of
+from tests.simulation.cluster import OUTSIDE, Cluster
 from tests.simulation.system.kernel import kernel
 from tests.simulation.system.network import network
 
@@ -107,7 +107,8 @@ class Client:
             case Leader(topic, number):
                 request = MetadataRequest(topics=[MetadataRequestTopic(name=topic)], allow_auto_topic_creation=False)
                 for response in await self.attempt(ANY_BROKER, METADATA, request):
-                    if any(each.port != port_of(each.node_id, self._listener) for each in response.brokers):
+                    ports_of = self.cluster.ports_of
+                    if any(each.port not in ports_of(each.node_id, self._listener) for each in response.brokers):
                         kernel.fail(f"{self.name} uses the listener {self._listener}, but got {response.brokers}")
                     leaders = {each.partition_index: each.leader_id for each in response.topics[0].partitions}
                     return leaders.get(number, -1)
@@ -125,7 +126,8 @@ class Client:
         with trio.move_on_after(self.timeout_s):
             try:
                 if broker_id not in self._connections:
-                    stream = TcpStream(await network.connect("127.0.0.1", port_of(broker_id, self._listener)))
+                    port = self.cluster.ports_of(broker_id, self._listener)[-1]
+                    stream = TcpStream(await network.connect("127.0.0.1", port))
                     self._connections[broker_id] = stream, ClientConnection(self.name)
                 stream, connection = self._connections[broker_id]
                 await stream.send_all(b"".join(connection.request(api, body, version) for body in bodies))
