@@ -369,7 +369,8 @@ def _run_one(one: "Scenario", wanted: "RunOptions", as_json: bool, results: "lis
         kafka = f" --kafka-version {one.kafka_version}" if one.kafka_version and wanted.cluster is None else ""
         if one.like_kafka and wanted.cluster is None:
             kafka += " --like-kafka"
-        print_line(f"rerun    {opt.command('scenario', 'run', word, '--seed', result.seed)}{only}{kafka}")
+        on = () if wanted.cluster is None else ("--on", wanted.cluster)
+        print_line(f"rerun    {opt.command('scenario', 'run', word, '--seed', result.seed, *on)}{only}{kafka}")
     if not wanted.self_test:
         print_line(report.verdict_line(result, paint))
     if as_json:

@@ -277,6 +277,7 @@ def test_a_threshold_of_the_command_line_counts(home: Path, call: Call, shared: 
     code, out, _ = call(*shared, str(file), "--threshold", "leader_moves:count>0")
     assert code == 10
     assert "FAIL  leader_moves" in out
+    assert f" --on {SHARED}" in out, "the suggested rerun keeps the cluster"
 
 
 @pytest.mark.parametrize("flag", ["recovery:max<1", "recovery_ms:max<1s", "recovery_ms"])
