@@ -15,12 +15,8 @@ from brokerdemo.external.witness import Witness
 from brokerdemo.kafka.api.metadata import (
     ALTER,
     DESCRIBE_CLUSTER,
-    METADATA,
     DescribeClusterRequest,
-    MetadataRequest,
-    MetadataRequestTopic,
 )
-from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.observe.model.state import MIN_ISR
 
 READ_AGAIN_S = 0.5
@@ -85,7 +81,8 @@ class Inspector:
     async def limits(self) -> list[str]:
         """Return a sentence for each thing that the guards or the cleanup need, and the client may not see or do."""
         limits = []
-        if await self._has_hidden_topics():
+        # Kafka omits forbidden topics from a listing without an error, so ask for a name that only a wildcard matches.
+        if await self._admin.is_forbidden(f"{secrets.token_hex(8)}.brokerdemo"):
             limits.append("a stop may block topics that the client cannot see (it lacks Describe on all topics)")
         if self._observer.is_quorum_hidden:
             limits.append(
@@ -99,10 +96,3 @@ class Inspector:
     async def _may_elect(self) -> bool:
         request = DescribeClusterRequest(include_cluster_authorized_operations=True)
         return bool((await self._admin.ask(DESCRIBE_CLUSTER, request)).cluster_authorized_operations & ALTER)
-
-    async def _has_hidden_topics(self) -> bool:
-        """Return True if the client may not describe every topic. Kafka then omits the others without an error."""
-        unused = MetadataRequestTopic(name=f"{secrets.token_hex(8)}.brokerdemo")
-        request = MetadataRequest(topics=[unused], allow_auto_topic_creation=False)
-        response = await self._admin.ask(METADATA, request, lambda _: ())
-        return any(topic.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED for topic in response.topics)

@@ -210,6 +210,9 @@ class FakeKafka:
         await self.kill(broker)
         await self.start(broker)
 
+    async def sleep(self, seconds):
+        await trio.sleep(seconds)
+
     async def nothing(self, broker):
         pass
 

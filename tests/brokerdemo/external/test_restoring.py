@@ -4,6 +4,7 @@ import pytest
 import trio
 
 from brokerdemo.errors import Code
+from brokerdemo.external import observer
 from tests.brokerdemo.external.fake_kafka import SESSION_S
 
 MODES = pytest.mark.parametrize("voters", [(1, 2, 3), ()], ids=["KRaft", "ZooKeeper"])
@@ -38,10 +39,49 @@ async def test_a_broker_that_is_slow_to_start_is_not_bounced(drill, autojump_clo
 
 
 async def test_a_start_is_not_repeated_while_it_runs_in_the_background(drill, autojump_clock):
-    drill.kafka.voters, drill.kafka.linger_s = (), 45
-    await drill.begin(stop="term {broker}", restart="restart {broker} &")
+    drill.kafka.voters = ()
+    await drill.begin(stop="term {broker}", restart="sleep 45; start {broker} &")
     await drill("restart", 1)
-    assert drill.ran == ["term 1", "restart 1 &"]
+    assert drill.ran == ["term 1", "sleep 45; start 1 &"]
+
+
+@pytest.mark.parametrize(("fault", "repair"), [("kill", "restart"), ("pause", "resume")])
+async def test_the_cleanup_retries_a_command_that_has_failed(drill, autojump_clock, fault, repair):
+    await drill.begin(**{repair: "false {broker}"})
+    await drill(fault, 1)
+    await drill.fails(repair, 1)
+    with trio.fail_after(20):
+        await drill.cluster.leave()
+    assert drill.ran[1:] == ["false 1", "false 1"]
+
+
+async def test_a_restart_command_that_has_hit_another_broker_is_not_repeated(drill, autojump_clock):
+    await drill.begin(stop="term {broker}", restart="restart 3 # {broker}")
+    await drill.fails("restart", 1)
+    await drill.cluster.leave()
+    assert drill.kafka.nodes[3].starts == 1
+
+
+async def test_a_broker_is_not_back_before_its_start_command_has_exited(drill, autojump_clock):
+    await drill.begin(restart="start {broker}; sleep 10; bounce {broker}")
+    await drill("kill", 1)
+    await drill("restart", 1)
+    assert drill.kafka.nodes[1].starts == 2
+
+
+async def test_a_command_that_still_runs_in_the_background_is_reported(drill, autojump_clock):
+    await drill.begin(kill="sleep 600; kill {broker} &")
+    await drill.fails("kill", 1)
+    assert (await drill.cluster.leave())[0].startswith("broker 1 may still stop")
+
+
+async def test_a_command_that_acts_during_the_cleanup_is_undone(drill, autojump_clock):
+    await drill.begin(kill="nothing {broker}")
+    await drill("topics_create", name="mine", partitions=1, rf=1)
+    await drill.fails("kill", 2)
+    delete = drill.kafka._delete
+    drill.kafka._delete = lambda request: drill.kafka._lose(2, "dead") or delete(request)
+    await drill.leaves_it_healthy()
 
 
 async def test_a_killed_broker_that_starts_by_itself_is_not_bounced(drill, autojump_clock):
@@ -139,7 +179,55 @@ async def test_a_colleagues_stop_does_not_keep_a_lost_start_from_being_repeated(
     assert drill.kafka.down() == [3]
 
 
+async def test_a_broker_that_hung_before_a_command_is_not_blamed_on_it(drill, autojump_clock):
+    drill.kafka.voters, drill.kafka.denied, drill.kafka.start_s = (), {"settings"}, 20
+    await drill.begin()
+    await drill("kill", 1)
+    await trio.sleep(SESSION_S + 1)
+    drill.kafka._fence = lambda broker: None
+    await drill.kafka.pause(3)
+    await trio.sleep(5)
+    await drill("restart", 1)
+    assert await drill.warnings() == ["broker 3 has stopped responding while no command of the run was at work"]
+
+
 # --- fresh readings
+
+
+async def test_a_broker_is_not_stopped_twice(drill, autojump_clock):
+    await drill.begin()
+    await drill("pause", 1)
+    assert (await drill.fails("kill", 1)).what == "broker 1 is already killed or paused"
+
+
+async def test_the_runs_own_topics_and_outages_do_not_make_the_cluster_unhealthy(drill, autojump_clock):
+    drill.kafka.voters = ()
+    drill.kafka.add_topic("pair", [1, 3])
+    await drill.begin()
+    await drill("topics_create", name="mine", partitions=2, rf=3)
+    await drill("kill", 1)
+    for partition in (drill.kafka.topics["pair"][0], drill.kafka.topics["mine"][1]):
+        partition.isr.remove(3)
+    await drill("kill", 2)
+    assert drill.kafka.down() == [1, 2]
+
+
+async def test_a_single_voter_is_not_stopped_once_the_quorum_is_hidden(drill, autojump_clock):
+    drill.kafka.voters = (1,)
+    await drill.begin(away=0)
+    drill.kafka.denied.add("quorum")
+    assert "could leave 0 of 1 controllers" in (await drill.fails("kill", 1)).what
+
+
+async def test_a_stop_waits_for_a_replica_that_is_briefly_behind(drill, autojump_clock, monkeypatch):
+    monkeypatch.setattr(observer, "FEW_PARTITIONS", 0)
+    monkeypatch.setattr(observer, "OTHER_PARTITIONS_PER_S", 0.001)
+    await drill.begin()
+    isr = drill.kafka.topics["payments"][0].isr
+    isr.remove(3)
+    drill.kafka._later(5, lambda: isr.append(3))
+    await drill("kill", 1)
+    assert 5 < drill.kafka.nodes[1].lost_s < 10
 
 
 async def test_a_replica_that_has_fallen_behind_since_the_start_is_noticed(drill, autojump_clock):
