@@ -7,7 +7,6 @@ import os
 import re
 import time
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
@@ -180,8 +179,8 @@ def _show_events(events: list[Any], t0_ns: int) -> None:
 
 
 def _find_stop(name: str, recorded: list[Any] | None, verbose: bool) -> "StopReport | None":
-    """Return the report of a stop, or None if there is no such stop, or the supervisor is of an earlier release."""
-    with suppress(ClusterError):
+    """Return the report of a stop, or None if there is none. Raise ClusterError if an id such as `s9` is unknown."""
+    try:
         if recorded is None:
             return opt.client().call(verbs.stop_report(stop=name, verbose=verbose))
         from brokerdemo.observe.incident import stop_with_changes
@@ -189,7 +188,10 @@ def _find_stop(name: str, recorded: list[Any] | None, verbose: bool) -> "StopRep
 
         model = ClusterModel(recorded)
         return stop_with_changes(model, model.stop(name), verbose=verbose)
-    return None
+    except ClusterError as error:  # a supervisor of an earlier release has another code
+        if error.code == Code.NOT_FOUND and re.fullmatch(r"s\d+", name):
+            raise
+        return None
 
 
 _Found: TypeAlias = tuple["FaultReport", list["FaultReport"], "Incident | None"]

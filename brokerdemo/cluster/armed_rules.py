@@ -139,6 +139,12 @@ class RequestFaults:
         ]  # fmt: skip
         await self._table.announce("requests", {EVERY_PROCESS: rows})
 
+    @property
+    def may_kill_broker(self) -> bool:
+        """True while a rule can make a broker stop itself with SIGSTOP, or such a broker has yet to be killed."""
+        killing = (armed for armed in self._known.values() if armed.rule.point.kills_broker)
+        return any(armed.name in self._armed or len(armed.faults) < armed.strikes for armed in killing)
+
     def listen(self, event: Event, _update: Update) -> None:
         """Start the supervisor's part of a request fault when a broker reports it.
 

@@ -87,7 +87,7 @@ class ClusterContext:
         self.request_faults = RequestFaults(
             paths.state_dir / "request-faults", log, forks.fault_table, self.faults, nursery
         )
-        self.stops = Stops(self.brokers, self.faults, nursery)
+        self.stops = Stops(self.brokers, self.faults, self.request_faults, nursery)
         self.remote_brokers = RemoteBrokers(self.brokers)
         self.partition_checks = PartitionChecks(log, self.coordination, self.prober)
         self.sampler = Sampler(self.brokers)

@@ -4,6 +4,7 @@ from itertools import count
 from math import inf
 from typing import Literal
 
+from brokerdemo.cluster.armed_rules import RequestFaults
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.fault_injection import FaultInjector
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, LocalBrokers
@@ -14,10 +15,11 @@ from brokerdemo.observe.model.stop import Absence, Stop
 class Stops:
     """Records the stops of one cluster's brokers."""
 
-    def __init__(self, brokers: LocalBrokers, faults: FaultInjector, nursery: Background) -> None:
+    def __init__(self, brokers: LocalBrokers, faults: FaultInjector, rules: RequestFaults, nursery: Background) -> None:
         self._brokers = brokers
         self._log = brokers.log
         self._faults = faults
+        self._rules = rules
         self._nursery = nursery
         self._ids = (f"s{number}" for number in count(1))
         brokers.note_outside_signal = self._note_outside_signal
@@ -48,8 +50,11 @@ class Stops:
                 return
             await self._log.wait_change()
 
-    def _note_outside_signal(self, broker: LocalBroker, t_ns: int) -> None:
-        if not broker.paused:
+    def _note_outside_signal(self, broker: LocalBroker, is_stopped: bool, t_ns: int) -> None:
+        if broker.child is None or (is_stopped and self._rules.may_kill_broker):
+            return
+        broker.child.stopped = is_stopped
+        if not is_stopped:
             self._faults.note_resumed(broker.broker_id, t_ns)
         elif stop := self.begin("pause", [broker.broker_id], t_ns):
             self.follow(stop)

@@ -145,7 +145,7 @@ class LocalBroker(Process):
         )
         self._previous = self._run if self._run is not None and not self._run.loss_reported else None
         run = self._run = _Run(child, channel)
-        child.on_outside_signal = lambda t_ns: self._brokers.note_outside_signal(self, t_ns)
+        child.on_outside_signal = lambda is_stopped, t_ns: self._brokers.note_outside_signal(self, is_stopped, t_ns)
         self.child = child
         self.registered_ns = None
         self._brokers.log.emit(
@@ -348,8 +348,8 @@ class LocalBrokers:
         """A callback set by `Sampler`, which gets a broker's id and its sample."""
         self.receive_writes: Callable[[list[Writes]], None]
         """Another one, which gets the last counts of a broker that shuts down."""
-        self.note_outside_signal: Callable[[LocalBroker, int], None]
-        """A callback set by `Stops`, which gets a broker that another program has paused or resumed, and the time."""
+        self.note_outside_signal: Callable[[LocalBroker, bool, int], None]
+        """A callback set by `Stops`, which gets a broker and the arguments of its `Child.on_outside_signal`."""
         self.service_up = trio.Event()
 
     @property

@@ -45,8 +45,8 @@ class Child:
         """True once a terminating signal was sent, even if the process has not exited yet."""
         self.expected_end = False
         """True if the supervisor itself is stopping the process, so that its exit is not a fault."""
-        self.on_outside_signal: Callable[[int], None] | None = None
-        """If set, `stopped` also follows the signals of other programs, and this is called with the time of each."""
+        self.on_outside_signal: Callable[[bool, int], None] | None = None
+        """If set, called when another program has stopped (True) or continued the process. It may set `stopped`."""
         self._signalled_ns = 0
         self._is_stop_confirmed = False
         self._pidfd = pidfd
@@ -106,8 +106,7 @@ class Child:
         was_stopped, self._is_stop_confirmed = self._is_stop_confirmed, is_stopped
         is_news = is_stopped != self.stopped and t_ns > self._signalled_ns and (is_stopped or was_stopped)
         if is_news and self.alive and self.on_outside_signal is not None:
-            self.stopped = is_stopped
-            self.on_outside_signal(t_ns)
+            self.on_outside_signal(is_stopped, t_ns)
 
     def note_end(self) -> None:
         if self.ended_ns is None:

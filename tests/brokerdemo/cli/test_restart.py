@@ -7,6 +7,7 @@ import time
 from contextlib import ExitStack
 
 import pytest
+from confluent_kafka import Producer
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
@@ -63,6 +64,7 @@ def test_a_restart_has_a_result_and_takes_no_fault_id(run, cli):
     assert run("kill 1 --no-wait --json").json["fault"] == f"f{int(last[1:]) + 1}"
     assert "stops" not in run("restart dead --json").json
     assert cli("restart coordination --new-port").code == 2
+    assert "stops of this cluster: s1, s2" in cli("timeline s9").err
     run("down")
     assert run("timeline s1 --json").json["stops"] == [row]
     assert "demo/0 took no writes" in run("timeline s1 --svg -").out
@@ -79,6 +81,10 @@ def test_a_pause_by_another_program_has_a_result(run):
     for number in range(1, 11):  # the supervisor must not take its own signals for another program's
         run("pause 1 --for 1ms --no-wait")
         await_event("fault_healed", fault=f"f{number}")
+    run("on Produce#1:after:kill_leader_ahead --topic demo")  # the broker stops itself until it is killed
+    producer = Producer({"bootstrap.servers": run("status --json").json["bootstrap"], "acks": 1, "log_level": 0})
+    producer.produce("demo", b"paid")
+    await_event("process_exited", broker=1)
     assert "last_stop" not in run("timeline f1 --json").json
 
 
