@@ -40,9 +40,9 @@ async def test_a_broker_that_is_slow_to_start_is_not_bounced(drill, autojump_clo
 
 async def test_a_start_is_not_repeated_while_it_runs_in_the_background(drill, autojump_clock):
     drill.kafka.voters = ()
-    await drill.begin(stop="term {broker}", restart="sleep 45; start {broker} &")
-    await drill("restart", 1)
-    assert drill.ran == ["term 1", "sleep 45; start 1 &"]
+    await drill.begin(stop="term {broker}", restart="sleep 220; start {broker} &")
+    await drill.fails("restart", 1)
+    assert drill.ran == ["term 1", "sleep 220; start 1 &"]
 
 
 @pytest.mark.parametrize(("fault", "repair"), [("kill", "restart"), ("pause", "resume")])
@@ -56,8 +56,11 @@ async def test_the_cleanup_retries_a_command_that_has_failed(drill, autojump_clo
 
 
 async def test_a_restart_command_that_has_hit_another_broker_is_not_repeated(drill, autojump_clock):
-    await drill.begin(stop="term {broker}", restart="restart 3 # {broker}")
+    drill.kafka.voters = (101,)
+    await drill.begin(restart="restart 3 # {broker}")
+    await drill("kill", "1,2")
     await drill.fails("restart", 1)
+    await trio.sleep(10)
     await drill.cluster.leave()
     assert drill.kafka.nodes[3].starts == 1
 
