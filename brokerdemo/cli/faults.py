@@ -8,7 +8,7 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.health import paused_servers
-from brokerdemo.observe.fault_kinds import lasting_fault, processes_are
+from brokerdemo.observe.fault_kinds import lasting_fault, processes_are, without_further_parts
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import FaultsReply
@@ -213,7 +213,7 @@ def _inject(call: "verbs.Call[FaultsReply]", as_json: bool) -> None:
     if as_json:
         screen.emit({"faults": faults}, schema="brokerdemo.faults/1")
         return
-    lines = [f"{fault['fault']}  {lasting_fault(fault)}" for fault in faults]
+    lines = [f"{fault['fault']}  {lasting_fault(fault)}" for fault in without_further_parts(faults)]
     if faults:  # they share one timeline
         lines[-1] += screen.typeable(f"   brokerdemo timeline {faults[0]['fault']}")
     for line in lines:

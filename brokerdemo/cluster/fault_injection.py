@@ -85,11 +85,12 @@ class FaultInjector:
         t0_ns: int | None = None,
         for_ms: int | None = None,
         fields: Mapping[Target, FaultCause] = MappingProxyType({}),
+        as_one: bool = False,
     ) -> list[Fault]:
         """Send a signal to all targets at once, and return a new fault for each.
 
         `fields` adds details to each target's `fault_injected` event. Pass `t0_ns` to record a fault that has already
-        happened.
+        happened. With `as_one`, the faults are the parts of one fault of a client.
 
         Raises ClusterError (CONFLICT), without sending any signal, if a target is dead, already paused, or being
         stopped by another command.
@@ -113,6 +114,8 @@ class FaultInjector:
             event["fault"], event["t_ns"] = fault_id, t_ns
             if len(ids) > 1:
                 event["injected_with"] = ids
+            if as_one:
+                event["part_of"] = ids[0]
             is_crash = signum == signal.SIGKILL and isinstance(event["target"], int)
             self._prober.watch(fault_id, t_ns, killed_broker=int(event["target"]) if is_crash else None)
             self._log.emit(event)
@@ -231,12 +234,14 @@ class FaultInjector:
 
     # --- network and disk faults
 
-    async def begin(self, kind: str, fields: Mapping[Target, FaultCause], for_ms: int | None = None) -> list[Fault]:
+    async def begin(
+        self, kind: str, fields: Mapping[Target, FaultCause], for_ms: int | None = None, *, as_one: bool = False
+    ) -> list[Fault]:
         """Inject a network or disk fault into each target in `fields`, and wait until the faults are in effect.
 
         Raises ClusterError (CONFLICT) if a target is dead.
         """
-        faults = self.inject(list(fields), kind, None, for_ms=for_ms, fields=fields)
+        faults = self.inject(list(fields), kind, None, for_ms=for_ms, fields=fields, as_one=as_one)
         if for_ms is not None:
             # Use the supervisor's nursery, so that the fault is healed even if the client disconnects.
             self._nursery.start_soon(self._heal_after, for_ms / 1000, [fault.id for fault in faults])

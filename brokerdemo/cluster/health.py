@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, cast
 
 from brokerdemo.observe.events import JSON, in_display_order, partition_name
-from brokerdemo.observe.fault_kinds import are_cut
+from brokerdemo.observe.fault_kinds import are_cut, without_further_parts
 from brokerdemo.observe.model.entities import Broker, Leadership, Partition, Process, Server, ServerRole
 from brokerdemo.observe.model.outages import Cause, cause_of
 from brokerdemo.observe.model.state import MIN_ISR, TOPIC_CONFIGS, State
@@ -74,7 +74,7 @@ def outages(status: "Status") -> dict[TopicPartition, Cause]:
 
 def unhealthy(status: "Status", state: State) -> Iterator[t.Condition]:
     """Yield the reasons why a cluster is not healthy, apart from under-replication. `state` is from `as_model`."""
-    yield from map(t.FaultActive, status.get("faults", ()))
+    yield from map(t.FaultActive, without_further_parts(status.get("faults", ())))
     yield from conditions.of_processes(state)
     yield from conditions.offline(state)
     yield from conditions.unwritable(state)

@@ -138,6 +138,7 @@ KINDS: Final = {
 """The kinds of faults, keyed by a fault's `kind`, its `damage`, or its `kind` followed by a variant."""
 DETAILS: Final = (
     "peers", "direction", "delay_ms", "jitter_ms", "disk", "rule", "at", "strike", "damage", "exit", "znode",
+    "part_of",
 )  # fmt: skip
 """The names of the fields in `FaultDetails`."""
 
@@ -185,6 +186,14 @@ def named_clients(fault: JSON) -> str:
     return listed(peers) if all(str(peer).startswith("client:") for peer in peers) else ""
 
 
+def without_further_parts(faults: Iterable[JSON]) -> list[JSON]:
+    """Return the faults to display, with only one part of each client's fault."""
+    first_parts: dict[str, JSON] = {}
+    for fault in faults:
+        first_parts.setdefault(fault.get("part_of", fault["fault"]), fault)
+    return list(first_parts.values())
+
+
 def processes_are(targets: Collection[object]) -> str:
     """Return the subject and the verb of a sentence about these processes, such as `brokers 1,2 are`."""
     return f"{processes_name(targets)} {noun_for(len(targets), 'is', 'are')}"
@@ -222,6 +231,9 @@ def are_cut(faults: Iterable[JSON], one: object, other: object) -> bool:
 
 def lasting_fault(fault: JSON) -> str:
     """Describe an active fault in a sentence, such as `broker 2 is cut from 1, 3`."""
+    if "part_of" in fault:  # describe the links from the client's end
+        direction = "out" if fault["direction"] == "in" else "both"
+        fault = {**fault, "target": named_clients(fault), "peers": ["all brokers"], "direction": direction}
     text = fill(kind_of(fault).sentences[fault.get("direction", "both")], fault)
     # `status` gives `left_ms` only for a fault that is healed automatically after a set time.
     return text + (f" for another {fault['left_ms'] / 1000:.0f} s" if "left_ms" in fault else "")

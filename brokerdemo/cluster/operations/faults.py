@@ -280,6 +280,8 @@ async def disk(context: ClusterContext, request: Request) -> FaultsReply:
 
 async def heal(context: ClusterContext, request: Request) -> HealReply:
     names = [str(name) for name in request.targets("faults")] if request.get("faults") is not None else None
+    if names is not None:
+        names += _other_parts(context, names)
     others = None if names is None else [name for name in names if name not in context.request_faults]
     ending = (fault for fault in context.faults.present if names is None or fault["fault"] in names)
     ends = [peer for fault in ending for peer in fault.get("peers", ())]
@@ -288,6 +290,13 @@ async def heal(context: ClusterContext, request: Request) -> HealReply:
     if warning:
         reply["warning"] = f"the fault may have had no effect: {warning}"
     return reply
+
+
+def _other_parts(context: ClusterContext, names: list[str]) -> list[str]:
+    """Return the ids of the remaining parts of the clients' faults that these ids belong to."""
+    whole_of = {fault["fault"]: fault["part_of"] for fault in context.faults.present if "part_of" in fault}
+    named = {whole_of.get(name, name) for name in names}
+    return [part for part, whole in whole_of.items() if whole in named and part not in names]
 
 
 def _client_ids(ends: list[Target]) -> list[str]:
@@ -301,6 +310,9 @@ async def _begin_on_links(context: ClusterContext, request: Request, fields: Fau
     peers = await _find_ends(context, request.targets("peers")) if request.get("peers") is not None else []
     direction = OUT if request.flag("one_way") else BOTH
     brokers = sorted(context.brokers.by_id)
+    is_of_client = not peers and len(_client_ids(targets)) == len(targets)
+    if is_of_client:
+        peers = _without_dead(context, list(brokers))
     if all(map(is_client_end, targets)) or (peers and not brokers_among(targets) and brokers_among(peers)):
         # Record the fault against the brokers at either end, because it is brokers that fail over.
         targets, peers = peers or list(brokers), targets
@@ -325,7 +337,9 @@ async def _begin_on_links(context: ClusterContext, request: Request, fields: Fau
             raise ClusterError(Code.USAGE, what, why, f"brokerdemo {kind} 1 2")
         links[target] = {"peers": known, "direction": direction, **fields}
     warning = await context.sampler.explain_absence(_client_ids([*targets, *peers]))
-    reply: FaultsReply = {"faults": _reports(context, await context.faults.begin(kind, links, for_ms))}
+    reply: FaultsReply = {
+        "faults": _reports(context, await context.faults.begin(kind, links, for_ms, as_one=is_of_client))
+    }
     if warning:
         reply["warning"] = warning
     return reply

@@ -9,6 +9,7 @@ row whenever a part changes. It gets the first row before it starts to run, so a
 affected from the beginning.
 """
 
+import itertools
 import json
 import socket
 import threading
@@ -49,12 +50,15 @@ def network_rows(faults: Iterable[FaultInjected], ports: Mapping[Target, Sequenc
     `ports` lists the ports of every broker and coordination server. A fault without `delay_ms` cuts its links. The peer
     `clients` means all Kafka clients, including the prober. If a link has several faults, the worst one applies.
     """
+    # A broker that is added later gets the row `EVERY_PROCESS`. No other process has a link to a single client.
+    all_brokers: list[Target] = [*(name for name in ports if isinstance(name, int)), EVERY_PROCESS]
     delays: dict[tuple[Target, Target], _Delay] = {}
     for fault in faults:
         cut = fault.get("delay_ms") is None
         delay = (network.FOREVER if cut else fault["delay_ms"] / 1000, fault.get("jitter_ms", 0) / 1000)
-        for peer in fault["peers"]:
-            for link, missing in (((fault["target"], peer), IN), ((peer, fault["target"]), OUT)):
+        targets = all_brokers if "part_of" in fault else [fault["target"]]
+        for target, peer in itertools.product(targets, fault["peers"]):
+            for link, missing in (((target, peer), IN), ((peer, target), OUT)):
                 if fault["direction"] != missing:
                     delays[link] = max(delay, delays.get(link, _NONE))
     rows: dict[Target, list[dict[str, Any]]] = {}

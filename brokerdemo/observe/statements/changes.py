@@ -196,6 +196,8 @@ def _of_truncation(event: LogTruncated, state: State) -> t.Truncated:
 def _of_event(event: Event, state: State) -> Listed | None:
     """Return the statement that an event makes by itself, whatever it has changed in the state."""
     match event["event"]:
+        case "fault_injected" if event.get("part_of", event["fault"]) != event["fault"]:
+            return None  # the first part of a client's fault stands for all
         case "fault_injected":
             return t.FaultBegan((event["target"],), event)
         case "stop_began":

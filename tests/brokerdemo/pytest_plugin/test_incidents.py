@@ -1,5 +1,7 @@
 """Incidents that change a cluster's members, staged with the `brokers` fixture and noticed by stock clients."""
 
+import subprocess
+import sys
 import warnings
 from dataclasses import replace
 
@@ -105,3 +107,31 @@ def test_one_client_is_cut_off(brokers):
         brokers.kill("client:shop")
     with pytest.raises(ClusterError, match="cannot be restarted without its data"):
         brokers.restart("coordination", clean=True)
+
+
+@IN_RACKS
+def test_a_clients_cut_is_one_fault_and_covers_brokers_that_start_later(brokers):
+    def command(line):
+        words = [sys.executable, "-m", "brokerdemo", "--cluster", brokers.name, *line.split()]
+        return subprocess.check_output(words, text=True)
+
+    def list_topics(client_id, timeout_s):
+        settings = {"bootstrap.servers": brokers.bootstrap, "client.id": client_id, "log_level": 0}
+        # Connect to all brokers at once, so that any one that lacks the fault would respond.
+        return Producer(settings | {"enable.sparse.connections": False}).list_topics(timeout=timeout_s)
+
+    brokers.recovered(brokers.kill(2))
+    (line,) = command("cut client:shop").splitlines()
+    fault = line.split()[0]
+    assert command("timeline").count("client:shop is cut from all brokers") == 1
+    command("add")
+    brokers.restart(2)
+    assert [line for line in command("status").splitlines() if "shop" in line] == [
+        f"! client:shop is cut from all brokers ({fault})"
+    ]
+    assert len(list_topics("mailer", 30).brokers) == len(brokers.bootstrap.split(",")) == 4
+    with pytest.raises(KafkaException):
+        list_topics("shop", 1)
+    command(f"heal {fault}")
+    assert brokers.view().status["faults"] == []
+    list_topics("shop", 30)
