@@ -105,7 +105,7 @@ class FaultDetails(TypedDict, total=False):
     """The affected traffic, seen from the target: `both`, `out` or `in`."""
     part_of: str
     """The id of the client's fault that this is a part of. `cut client:shop` has a part for each live broker, and the
-    id of the first part. The parts are healed together, and also apply to brokers that start later."""
+    id of the first part. It also applies to brokers that start later, unless a part is healed separately."""
     delay_ms: int
     """The latency added to a slow link."""
     jitter_ms: int

@@ -293,10 +293,8 @@ async def heal(context: ClusterContext, request: Request) -> HealReply:
 
 
 def _other_parts(context: ClusterContext, names: list[str]) -> list[str]:
-    """Return the ids of the remaining parts of the clients' faults that these ids belong to."""
-    whole_of = {fault["fault"]: fault["part_of"] for fault in context.faults.present if "part_of" in fault}
-    named = {whole_of.get(name, name) for name in names}
-    return [part for part, whole in whole_of.items() if whole in named and part not in names]
+    """Return the ids of the further parts of those clients' faults that have these ids."""
+    return [one["fault"] for one in context.faults.present if one.get("part_of") in names and one["fault"] not in names]
 
 
 def _client_ids(ends: list[Target]) -> list[str]:

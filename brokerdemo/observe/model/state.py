@@ -641,6 +641,11 @@ class State:
 
     def _on_fault_healed(self, event: "FaultHealed") -> None:
         healed = self.faults.pop(event["fault"], None)
+        if healed is not None and "part_of" in healed:
+            # The rest of a client's fault no longer covers all brokers, so each part becomes a fault of its own.
+            for name in self.faults.keys() & healed.get("injected_with", ()):
+                self.faults[name] = self.faults[name].copy()
+                del self.faults[name]["part_of"]
         # Only the end of a pause resumes a process. Example: healing a cut of a paused broker leaves it paused.
         was_signal = event.get("kind", "pause") in ("pause", "kill")
         was_on_link_or_disk = healed is not None and kind_of(healed).part

@@ -1,5 +1,6 @@
 """Incidents that change a cluster's members, staged with the `brokers` fixture and noticed by stock clients."""
 
+import json
 import subprocess
 import sys
 import warnings
@@ -115,10 +116,9 @@ def test_a_clients_cut_is_one_fault_and_covers_brokers_that_start_later(brokers)
         words = [sys.executable, "-m", "brokerdemo", "--cluster", brokers.name, *line.split()]
         return subprocess.check_output(words, text=True)
 
-    def list_topics(client_id, timeout_s):
-        settings = {"bootstrap.servers": brokers.bootstrap, "client.id": client_id, "log_level": 0}
-        # Connect to all brokers at once, so that any one that lacks the fault would respond.
-        return Producer(settings | {"enable.sparse.connections": False}).list_topics(timeout=timeout_s)
+    def list_topics(client_id, broker, timeout_s):
+        settings = {"bootstrap.servers": brokers.bootstrap.split(",")[broker - 1], "client.id": client_id}
+        return Producer(settings | {"log_level": 0}).list_topics(timeout=timeout_s)
 
     brokers.recovered(brokers.kill(2))
     (line,) = command("cut client:shop").splitlines()
@@ -129,9 +129,15 @@ def test_a_clients_cut_is_one_fault_and_covers_brokers_that_start_later(brokers)
     assert [line for line in command("status").splitlines() if "shop" in line] == [
         f"! client:shop is cut from all brokers ({fault})"
     ]
-    assert len(list_topics("mailer", 30).brokers) == len(brokers.bootstrap.split(",")) == 4
-    with pytest.raises(KafkaException):
-        list_topics("shop", 1)
+    assert len(list_topics("mailer", 4, 30).brokers) == len(brokers.bootstrap.split(",")) == 4
+    for started_later in (2, 4):
+        with pytest.raises(KafkaException):
+            list_topics("shop", started_later, 1)
     command(f"heal {fault}")
     assert brokers.view().status["faults"] == []
-    list_topics("shop", 30)
+    list_topics("shop", 4, 30)
+
+    _, second, *_ = json.loads(command("cut client:shop --json"))["faults"]
+    command(f"heal {second['fault']}")
+    assert command("status").count("is cut from client:shop") == 3
+    list_topics("shop", 2, 30)
