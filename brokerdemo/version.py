@@ -10,7 +10,7 @@ import subprocess
 from datetime import UTC, datetime
 from pathlib import Path
 
-SERIES = "0.6"
+SERIES = "0.7"
 _FORMAT = "%ct %h"
 _ARCHIVED = "$Format:%ct %h$"  # `git archive` puts the values here
 
