@@ -130,6 +130,12 @@ def unset(
     as_json: opt.Json = False,
 ) -> None:
     """Remove settings, restoring their inherited or default values."""
+    from brokerdemo.settings.definitions import SETTINGS
+
+    # `config set` stores `retention=1h` as `retention.ms`. A short name that is itself stored is meant literally.
+    if short := {key for key in keys if f"{key}.ms" in SETTINGS}:
+        stored = ask(verbs.config_get(scope=scope), bootstrap, client_config)["config"]
+        keys = [f"{key}.ms" if key in short and key not in stored and f"{key}.ms" in stored else key for key in keys]
     _write(scope, dict.fromkeys(keys), within, bootstrap, client_config, as_json)
 
 

@@ -119,6 +119,7 @@ class BrokerControl:
 
     async def _run_repair(self, command: Command) -> None:
         broker, text = self.states[command.broker], self._options.command(command.name, command.broker)
+        self.stops.note_start(broker.id)
         await self._run_command(command)
         if command.error is not None:
             self._warnings.add(f"broker {broker.id} was not restored by this command, which has failed: {text}")
@@ -285,7 +286,7 @@ class BrokerControl:
         self._want_back(broker, within_ms)
         what = f"the effect of the command for broker {broker}"
         await self._until(lambda: state.phase is not Phase.STOPPING, what, known_surprises)
-        what = f"a response from broker {broker}"
+        what = f"broker {broker} to return"
         await self._until(is_decided, what, known_surprises)
         if state.failure is not None:
             raise state.failure

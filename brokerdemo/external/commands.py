@@ -31,7 +31,7 @@ Apache Kafka takes 9 s or 18 s to notice a dead broker, and up to two minutes to
 COMMANDS = ("kill", "restart", "pause", "resume", "stop")
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True, repr=False)  # a traceback of pytest would show the secrets in the commands
 class ExternalOptions:
     """An external cluster: its bootstrap addresses, and shell commands in which `{broker}` stands for a broker id.
 

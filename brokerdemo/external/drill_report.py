@@ -5,6 +5,7 @@ from typing import TypedDict
 
 from brokerdemo.external.guards import Reading
 from brokerdemo.external.stop_log import DatedStop
+from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.observe import broker_stops
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import processes_name
@@ -107,18 +108,29 @@ def health_lines(health: ClusterHealth) -> list[str]:
     return [f"  {line}" for line in lines]
 
 
-def stop_lines(reports: Sequence[DrillReport], most_topics: int) -> list[str]:
+def lines(reports: Sequence[DrillReport], most_topics: int = 3) -> list[str]:
+    """Format what some runs have done to a cluster, and the state in which the last one has left it."""
+    return [*_stop_lines(reports, most_topics), *final_lines(reports[-1]["after"])] if reports else []
+
+
+def _stop_lines(reports: Sequence[DrillReport], most_topics: int) -> list[str]:
     """Format the setup and the stops of a scenario's runs."""
-    stops = [stop for report in reports for stop in report["stops"]]
+    stops = [_others_first(stop, report["run_topics"]) for report in reports for stop in report["stops"]]
     lines = ["DRILL", *setup_lines(reports[0])]
     if not stops:
         return [*lines, "  no broker was stopped"]
     clock = ["time", *(stop["at"].partition("T")[2][: len("00:00:00")] for stop in stops)]
     lines.append("STOPS, timed from each command, with the outages of all visible topics")
     lines += [f"  {at:<11}{row}" for at, row in zip(clock, broker_stops.table(stops, most_topics), strict=True)]
+    lines += [f"  the start of broker {s['broker']} was run {s['starts']} times" for s in stops if s["starts"] > 1]
     if (resolution_s := max(report["outage_resolution_ms"] for report in reports) / 1000) >= 1:
         lines.append(f"  with this many partitions, an outage may have ended up to {resolution_s:.0f} s earlier")
     return lines
+
+
+def _others_first(stop: DatedStop, run_topics: Sequence[str]) -> DatedStop:
+    """Order a stop's outages so that a short row names other people's topics."""
+    return {**stop, "outages": sorted(stop["outages"], key=lambda one: one["topic"] in (*run_topics, *INTERNAL_TOPICS))}
 
 
 def final_lines(after: FinalState | None) -> list[str]:

@@ -14,6 +14,7 @@ from brokerdemo.external.drill_report import ClusterHealth, Setup
 from brokerdemo.external.external_cluster import ExternalCluster
 from brokerdemo.external.supervisor import Needs
 from brokerdemo.kafka.errors import KafkaError
+from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.model.state import MIN_ISR
 
 SCHEMA = "brokerdemo.dry_run/1"
@@ -57,6 +58,8 @@ async def _foresee(cluster: ExternalCluster, needs: Needs, topics: Sequence[str]
     health, refused = drill_report.health_of(reading), None
     try:
         cluster.check_fit(needs.brokers, needs.away, needs.controller)
+        if refusal := guards.check_quorum(reading, set()):
+            raise refusal.error
         await cluster.check_creatable(topics)
     except (ClusterError, KafkaError) as error:
         refused = str(error)
@@ -90,7 +93,8 @@ def lines(result: DryRun) -> Iterator[str]:
             f"unknown without their {MIN_ISR}": stop["unknown"],
         }
         blocked = "; ".join(f"{kind}: {', '.join(topics)}" for kind, topics in kinds.items() if topics)
-        verdict = "refused" if stop["refused"] or result["refused"] else "allowed"
-        yield f"  broker {stop['broker']:<3} {verdict}  {blocked or 'no visible topic is blocked'}"
+        yield f"  broker {stop['broker']:<3} {blocked or 'no visible topic is blocked'}"
+    if refused := [stop["broker"] for stop in result["stops"] if stop["refused"]]:
+        yield f"  the guards would not stop {processes_name(refused)}"
     if why := refusal_of(result):
         yield f"WOULD BE REFUSED  {why}"

@@ -47,7 +47,7 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.broker_stops import StopAction
 from brokerdemo.observe.event_types import Event, RecordsChecked
 from brokerdemo.observe.events import JSON, partition_name, some
-from brokerdemo.observe.fault_kinds import processes_name
+from brokerdemo.observe.fault_kinds import processes_are, processes_name
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import BrokerState
 from brokerdemo.observe.model.state import MIN_ISR
@@ -110,7 +110,7 @@ class ExternalCluster:
         try:
             reading = await inspector.read()
             self._limits = await inspector.limits()
-            settings = await self._resources.read_broker_settings(min(reading.serving or reading.brokers))
+            settings = await self._resources.read_broker_settings(min(reading.serving or self._metadata.live))
         except KafkaError as error:
             raise _unfit("the cluster cannot be inspected", str(error)) from None
         unseen += self._limits
@@ -125,11 +125,13 @@ class ExternalCluster:
     def check_fit(self, brokers: int, away: int, controller: bool) -> None:
         """Raise ClusterError if the cluster is unhealthy, or does not meet the run's `Needs`."""
         live, partitions = self._metadata.live, self._metadata.state.partitions
+        listed = f"its metadata lists {processes_name(sorted(live))}"
+        if down := sorted({broker for partition in partitions.values() for broker in partition.replicas} - live):
+            listed = f"{processes_are(down)} down"
         if len(live) < brokers:
-            listed = f"its metadata lists {processes_name(sorted(live))}"
             raise _unfit(f"this needs {brokers} brokers, and the cluster has {len(live)}", listed)
         if short := [partition_name(*key) for key, p in partitions.items() if set(p.replicas) - set(p.isr)]:
-            raise _unfit(f"the cluster is not healthy: {some(short, 3)} are under-replicated")
+            raise _unfit(f"the cluster is not healthy: {some(short, 3)} are under-replicated", listed)
         guards.check_planned_stops(self._observer.voters, live, away, is_hidden=self._observer.is_quorum_hidden)
         if controller:
             self._check_controller_is_broker()

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import some
-from brokerdemo.observe.fault_kinds import processes_name
+from brokerdemo.observe.fault_kinds import processes_are, processes_name
 from brokerdemo.observe.model.entities import Partition
 from brokerdemo.observe.model.state import MIN_ISR
 from brokerdemo.plurals import plural
@@ -119,8 +119,8 @@ def check_stop(reading: Reading, brokers: AbstractSet[int], *, is_shared: bool) 
 def check_health(reading: Reading) -> Refusal | None:
     """Refuse a stop if a broker is down, or a replica is behind, for a reason other than the run's own faults."""
     if down := sorted(reading.brokers - reading.serving - reading.stopped_by_run):
-        what = f"the cluster is not healthy: {processes_name(down)} {'is' if len(down) == 1 else 'are'} down"
-        why = "the run stops no broker beside one that it has not stopped itself"
+        what = f"the cluster is not healthy: {processes_are(down)} down"
+        why = "the run has not caused that, and does not take a further broker down"
         return Refusal(ClusterError(Code.UNHEALTHY, what, why), RECOVERS_WITHIN_S)
     behind = [
         key

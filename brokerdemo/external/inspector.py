@@ -44,7 +44,8 @@ class Inspector:
         serving = await self._witness.serving(metadata.addresses.keys() - self._absent())
         foreign = {broker.id for broker in self._reconciler.brokers.values() if broker.phase is Phase.FOREIGN}
         return Reading(
-            brokers=set(metadata.addresses),
+            # A broker that was down before the run is known only by its replicas.
+            brokers=set(metadata.addresses).union(*(one.replicas for one in metadata.state.partitions.values())),
             serving=serving - self._absent(),
             stopped_by_run=self._absent() - foreign,
             controllers=controllers,

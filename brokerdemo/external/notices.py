@@ -6,6 +6,7 @@ from contextlib import suppress
 import trio
 
 from brokerdemo.external.guards import Harm
+from brokerdemo.observe.visible_text import visible_lines
 
 REPORT_AFTER_S = 1.0
 INTERRUPTED = "interrupted; restoring the cluster"
@@ -14,7 +15,7 @@ INTERRUPTED = "interrupted; restoring the cluster"
 def say(text: str) -> None:
     """Print a line on the user's terminal now."""
     with suppress(OSError):  # a closed terminal must not keep the cluster from being restored
-        print(text, file=sys.stderr, flush=True)
+        print(visible_lines(text), file=sys.stderr, flush=True)
 
 
 class Progress:

@@ -394,5 +394,5 @@ def _not_ours(broker: Broker) -> ClusterError:
         why = "it has stopped responding while no command of the run was at work"
     else:
         during = f"during the {suspect.name} command for broker {suspect.broker}"
-        why = f"it has stopped {during}, and the run cannot know who has stopped it"
+        why = f"it has stopped {during}, and the run cannot know who has stopped it; ask your colleagues first"
     return ClusterError(Code.UNHEALTHY, f"broker {broker.id} is down, and the run does not start it", why)

@@ -20,6 +20,8 @@ class DatedStop(BrokerStop):
 
     at: str
     """When its command was run, in ISO 8601."""
+    starts: int
+    """How often the restart or resume command was run after that command."""
 
 
 @dataclass(slots=True, eq=False)
@@ -41,6 +43,7 @@ class Stop:
     down_s: float | None = None
     back_s: float | None = None
     in_sync_s: float | None = None
+    starts: int = 0
     outages: set[_Outage] = field(default_factory=set)
 
 
@@ -58,6 +61,11 @@ class StopLog:
         """Add a stop whose command is about to run."""
         self._stops.append(stop)
         self._open[stop.broker] = stop
+
+    def note_start(self, broker: int) -> None:
+        """Count a command that is to bring a broker back."""
+        if broker in self._open:
+            self._open[broker].starts += 1
 
     def note_broker(self, broker: Broker) -> bool:
         """Note when a broker has stopped or returned. Return True if that is new."""
@@ -126,6 +134,7 @@ class StopLog:
             row["is_ongoing"] |= self._ongoing.get(outage.key) is outage
         return DatedStop(
             at=stop.at,
+            starts=stop.starts,
             broker=stop.broker,
             action=stop.action,
             down_ms=after_ms(stop.down_s),

@@ -247,15 +247,22 @@ class ExternalClusters(Clusters):
         return self.get(**shape)
 
     def _supervise(self, seed: int, *, is_dedicated: bool) -> "ExternalBrokers":
+        from brokerdemo.external import drill_report
         from brokerdemo.external.supervisor import Needs, supervised
         from brokerdemo.harness.fixtures.external_brokers import ExternalBrokers, one_at_a_time
         from brokerdemo.observe.events import some
+
+        def report(drill: drill_report.DrillReport) -> None:
+            if drill["stops"]:
+                summary.add(self._config, "\n".join(drill_report.lines([drill])))
 
         name = f"pytest-external-{os.getpid()}"
         state_dir.pin(name)
         # The supervisor inherits the terminal, so that its warnings and steps appear while they matter.
         with one_at_a_time(self._options), summary.uncaptured(self._config):
-            self._stack.enter_context(supervised(self._options, Needs(owns_new_topics=is_dedicated), name, seed))
+            self._stack.enter_context(
+                supervised(self._options, Needs(owns_new_topics=is_dedicated), name, seed, report)
+            )
         brokers = ExternalBrokers(name, seed, self._options)
         if topics := cast("list[str]", brokers.view().status.get("unreplicated_topics")):
             self._warn(f"these topics have one replica, and are offline while its broker is down: {some(topics)}")
@@ -265,7 +272,7 @@ class ExternalClusters(Clusters):
         return brokers.clean_up()
 
     def close(self) -> None:
-        """Restore the cluster to its original state. Raise `NotRestored` if that fails."""
+        """Restore the cluster to its original state. Fail the last test's teardown if that is not possible."""
         from brokerdemo.harness.fixtures.external_brokers import one_at_a_time
 
         if self._brokers is not None:
@@ -273,5 +280,8 @@ class ExternalClusters(Clusters):
             with suppress(ClusterError):  # the supervisor has ended, which is reported below
                 warnings = cast("list[str]", self._brokers.view().status.get("warnings"))
                 summary.add(self._config, *(f"warning: {sentence}" for sentence in warnings))
-        with stable_home(), one_at_a_time(self._options):
-            self._stack.close()
+        try:
+            with stable_home(), one_at_a_time(self._options):
+                self._stack.close()
+        except ClusterError as error:
+            raise pytest.fail.Exception(str(error), pytrace=False) from None

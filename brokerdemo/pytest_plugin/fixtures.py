@@ -203,8 +203,9 @@ def _naming_the_marker(shape: Mapping[str, Any]) -> Iterator[None]:
     except InvalidArguments as error:
         raise pytest.fail.Exception(f"@pytest.mark.brokers({error.named}): {error.reason}", pytrace=False) from None
     except (ClusterError, TypeError, ValueError) as error:
-        is_of_machine = isinstance(error, ClusterError) and error.code == Code.ENVIRONMENT
-        message = str(error) if is_of_machine else f"@pytest.mark.brokers({describe(shape)}): {error}"
+        # Neither the machine nor the state of an external cluster is the fault of the marker.
+        is_unrelated = isinstance(error, ClusterError) and error.code in (Code.ENVIRONMENT, Code.SCENARIO_BROKEN)
+        message = str(error) if is_unrelated else f"@pytest.mark.brokers({describe(shape)}): {error}"
         raise pytest.fail.Exception(message, pytrace=False) from None
 
 

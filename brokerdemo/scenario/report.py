@@ -423,7 +423,7 @@ def html(result: Result) -> str:
         list(runs.values()),
         status=result.status,
         message="\n".join(filter(None, messages)),
-        comparison="\n".join([*result.changes(), *_drill(result, most_topics=sys.maxsize)]),
+        comparison="\n".join([*result.changes(), *drill_report.lines(result.drills(), most_topics=sys.maxsize)]),
         external="bootstrap" in result.environment,
         thresholds=[verdict.as_json() for verdict in result.verdicts] + result.skipped_json(),
     )
@@ -490,16 +490,9 @@ def lines(result: Result, paint: Paint) -> list[str]:
         *_answers(result, paint),
         *_troubles(result, paint),
         *_not_applied(result),
-        *_drill(result, most_topics=3),
+        *drill_report.lines(result.drills()),
         *_not_restored(result, paint),
     ]
-
-
-def _drill(result: Result, most_topics: int) -> list[str]:
-    """Report what the runs have done to an external cluster, and the state in which the last one has left it."""
-    if not (drills := result.drills()):
-        return []
-    return [*drill_report.stop_lines(drills, most_topics), *drill_report.final_lines(drills[-1]["after"])]
 
 
 def _thresholds(result: Result, paint: Paint) -> list[str]:

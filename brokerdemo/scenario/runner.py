@@ -33,12 +33,13 @@ from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient, ControlClient
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.external import notices
+from brokerdemo.external import drill_report, notices
 from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
 from brokerdemo.harness.control.cluster import Cluster
 from brokerdemo.harness.control.fresh_cluster import fresh_cluster
 from brokerdemo.harness.fixtures.evidence_folder import keep_logs
 from brokerdemo.observe.metrics import BUILT_IN
+from brokerdemo.observe.visible_text import displayed
 from brokerdemo.scenario import external_run, mistakes
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.measurement import Measurement
@@ -123,6 +124,8 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
         for path in [directory / "junit.xml", *([options.junit] if options.junit else [])]:
             path.write_text(junit(result), encoding="utf-8")
         (directory / "report.html").write_text(html(result), encoding="utf-8")
+        if sys.exception() is not None and result.drills():  # the caller gets no result to print
+            notices.say(displayed([*drill_report.lines(result.drills()), f"results  {directory}"]))
     return result
 
 
@@ -185,7 +188,7 @@ async def _run_story(result: Result, one: Run, cluster: ScenarioCluster, patienc
     finally:
         one.story_ms = round((trio.current_time() - began) * 1000, 1)
         if cluster.external and sys.exception() is not None:
-            notices.say(notices.INTERRUPTED)  # its supervisor does that, and a measurement could take minutes
+            # Its supervisor restores the cluster, and a measurement could take minutes.
             one.trouble = Trouble("could_not_run", "story", "interrupted")
         else:
             await measurement.finish(patience_ms)

@@ -370,6 +370,8 @@ class Cluster(ClusterObserver):
                     await self._ask(verbs.restart(targets=gone, at_once=at_once, within_ms=step_ms))
             return (await self.refresh()).not_steady()
 
+        if self.external:  # its supervisor limits this wait, and may repeat a start after our timeout would have ended
+            await look()
         # Repeat after every event, because the last signal may not have taken effect yet.
         await self._waiter.view(look, since=self._since, within_ms=within_ms)
 

@@ -229,6 +229,8 @@ def test_config(cli: Cli, up: Ran) -> None:
     assert cli("config unset cluster reassign.delay.ms").code == 0
     assert cli("config get cluster reassign.delay.ms").out == "10000\n"
     assert cli("config unset cluster reassign.delay.ms").code == 3
+    assert cli("config set cluster reassign.delay=9s").code == cli("config unset cluster reassign.delay").code == 0
+    assert cli("config get --json").json["config"] == {}
 
 
 def test_topics(cli: Cli, up: Ran) -> None:

@@ -84,6 +84,16 @@ async def test_a_dry_run_names_what_is_hidden_and_what_each_stop_would_block(dri
     assert "with 2 of 3 brokers down" in result["refused"]
 
 
+async def test_a_dry_run_names_a_broker_that_is_down_and_a_quorum_without_a_leader(drill, autojump_clock):
+    options = ExternalOptions(bootstrap=drill.kafka.bootstrap)
+    drill.kafka.voters, drill.kafka.dead_voters = (101,), {101: 0}
+    assert "quorum cannot be read" in (await dry_run.inspect(options, Needs()))["refused"]
+    await drill.kafka.stop(1)
+    result = await dry_run.inspect(options, Needs(brokers=3))
+    assert result["health"]["down"] == [1]
+    assert result["refused"].endswith("broker 1 is down")
+
+
 @pytest.mark.parametrize(
     "command",
     [
@@ -120,7 +130,7 @@ async def test_a_command_gets_its_secret_and_its_error_does_not():
     with pytest.raises(ClusterError) as caught:
         await options.run("kill", 2)
     assert caught.value.why == "bad [hidden] 8"
-    assert "hunter22" not in str(caught.value)
+    assert "hunter22" not in str(caught.value) + repr(options)
 
 
 async def test_the_end_of_a_commands_background_processes_is_seen(tmp_path):

@@ -123,7 +123,7 @@ def test_a_dry_run_foresees_what_a_shared_run_refuses(elsewhere, capsys):
     options = options | {"restart": "TOKEN=hunter22 false {broker}"}
     client.call("topics_create", name="scratch", partitions=3, rf=1)
     assert main(["scenario", "run", "rolling_restart", *as_words(options), "--dry-run"]) == 0
-    assert "broker 1   allowed  offline: scratch" in capsys.readouterr().out
+    assert "broker 1   offline: scratch" in capsys.readouterr().out
     dry_code, foreseen = run(capsys, options, "rolling_restart", "--shared", "--dry-run")
     assert client.call("status")["internal_topics"] == []
     code, result = run(capsys, options, "rolling_restart", "--shared")
@@ -275,6 +275,7 @@ def test_a_broker_that_stays_dead_is_reported_with_its_command(elsewhere, tmp_pa
     assert done.returncode == code, done.stdout
     assert "the cluster could not be restored" in done.stdout
     assert f"try: false {restarted['broker']}" in done.stdout
+    assert ("2 of 3 brokers serving" in done.stdout) == (code != -9)
     assert "as it was" not in done.stdout
     assert ("interrupted; restoring the cluster\nrunning the restart command" in done.stdout) == (code == 130)
 
@@ -368,6 +369,7 @@ def test_the_tests_of_a_user(elsewhere: tuple[ControlClient, dict[str, str]], tm
     assert code == 0, out
     assert "3 passed, 3 skipped" in out
     assert "faults of the network" in out
+    assert "VERIFIED AFTER THE RUN" in out
     assert "this test needs 5 brokers, and the cluster has 3" in out
     left = client.call("status")
     assert [topic["name"] for topic in left["topics"]] == ["demo"]

@@ -16,7 +16,7 @@ MODES = pytest.mark.parametrize("voters", [(1, 2, 3), ()], ids=["KRaft", "ZooKee
 async def test_a_start_is_repeated_if_the_old_process_may_have_swallowed_it(drill, autojump_clock, voters):
     drill.kafka.voters, drill.kafka.linger_s = voters, 8
     await drill.begin(stop="term {broker}", restart="start {broker}")
-    await drill("restart", 1)
+    assert (await drill("restart", 1))["stops"][0]["starts"] == 2
     assert drill.ran == ["term 1", "start 1", "start 1"]
     await drill.leaves_it_healthy()
 
