@@ -1,6 +1,9 @@
 """Incidents that change a cluster's members, staged with the `brokers` fixture and noticed by stock clients."""
 
 import json
+import select
+import socket
+import struct
 import subprocess
 import sys
 import warnings
@@ -116,9 +119,13 @@ def test_a_clients_cut_is_one_fault_and_covers_brokers_that_start_later(brokers)
         words = [sys.executable, "-m", "brokerdemo", "--cluster", brokers.name, *line.split()]
         return subprocess.check_output(words, text=True)
 
-    def list_topics(client_id, broker, timeout_s):
-        settings = {"bootstrap.servers": brokers.bootstrap.split(",")[broker - 1], "client.id": client_id}
-        return Producer(settings | {"log_level": 0}).list_topics(timeout=timeout_s)
+    def responds(client_id, broker, timeout_s):
+        """Send Metadata to one broker. A stock client would choose the broker itself."""
+        host, port = brokers.bootstrap.split(",")[broker - 1].split(":")
+        request = struct.pack(">hhih", 3, 1, 1, len(client_id)) + client_id.encode() + bytes(4)
+        with socket.create_connection((host, port)) as connection:
+            connection.sendall(struct.pack(">i", len(request)) + request)
+            return bool(select.select([connection], [], [], timeout_s)[0] and connection.recv(1))
 
     brokers.recovered(brokers.kill(2))
     (line,) = command("cut client:shop").splitlines()
@@ -129,15 +136,15 @@ def test_a_clients_cut_is_one_fault_and_covers_brokers_that_start_later(brokers)
     assert [line for line in command("status").splitlines() if "shop" in line] == [
         f"! client:shop is cut from all brokers ({fault})"
     ]
-    assert len(list_topics("mailer", 4, 30).brokers) == len(brokers.bootstrap.split(",")) == 4
     for started_later in (2, 4):
-        with pytest.raises(KafkaException):
-            list_topics("shop", started_later, 1)
+        assert responds("mailer", started_later, 30)
+        assert not responds("shop", started_later, 0.5)
     command(f"heal {fault}")
     assert brokers.view().status["faults"] == []
-    list_topics("shop", 4, 30)
+    assert responds("shop", 4, 30)
 
     _, second, *_ = json.loads(command("cut client:shop --json"))["faults"]
     command(f"heal {second['fault']}")
     assert command("status").count("is cut from client:shop") == 3
-    list_topics("shop", 2, 30)
+    assert responds("shop", 2, 30)
+    assert not responds("shop", 3, 0.5)
