@@ -279,8 +279,10 @@ def reset_offsets(
     async def work(admin: AdminClient) -> dict[PartitionKey, int]:
         _, known = await admin.cluster()
         group = None
+        # Asking for a coordinator would create the offsets topic.
+        may_have_groups = (OFFSETS_TOPIC, 0) in known or await admin.is_forbidden(OFFSETS_TOPIC)
         try:  # a listing would omit a group that is forbidden, or whose coordinator is down
-            if not topic or (topic, 0) in known:
+            if may_have_groups and (not topic or (topic, 0) in known):
                 group = await admin.group(name)
         except KafkaError as error:
             if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:

@@ -99,7 +99,7 @@ class BrokerControl:
             notices.say(f"error: {surprise.what}")  # the report follows only after the cleanup
         for broker in self.states.values():
             self._tell_model(broker)
-            if self.stops.note_broker(broker):
+            if self.stops.note_broker(broker, trio.current_time()):
                 self._observer.ask_for_all_topics()
         self._stepped.set()
         self._stepped = trio.Event()

@@ -117,6 +117,8 @@ def _stop_lines(reports: Sequence[DrillReport], most_topics: int) -> list[str]:
     """Format the setup and the stops of a scenario's runs."""
     stops = [_others_first(stop, report["run_topics"]) for report in reports for stop in report["stops"]]
     lines = ["DRILL", *setup_lines(reports[0])]
+    if topics := sorted({topic for report in reports for topic in report["run_topics"]}):
+        lines.append(f"  {'metrics':<11}cover only the run's topics: {some(topics, most_topics)}")
     if not stops:
         return [*lines, "  no broker was stopped"]
     clock = ["time", *(stop["at"].partition("T")[2][: len("00:00:00")] for stop in stops)]

@@ -65,6 +65,8 @@ class Sighting:
     is_listed: bool = True
     fetched_s: float | None = None
     """When it last fetched from the KRaft controllers, as it does long before it opens its port. None if unknown."""
+    disconnected_s: float = -inf
+    """When an open connection last ended. Behind a proxy that retries, a quick restart shows nothing else."""
 
     def serves(self, since_s: float) -> bool:
         return self.is_listed and self.answered_s > max(since_s, self.refused_s)
@@ -223,7 +225,7 @@ class Reconciler:
                 self._enter(broker, Phase.SERVING)
             return
         broker.down_s, broker.repairs, broker.wanted_s, broker.timed_out_s = down_s, [], self._now_s, inf
-        if broker.phase is not Phase.SERVING:  # its own command has acted late
+        if broker.phase is Phase.MISSED:  # its own command has acted late
             self._take_over(broker)
             return
         broker.stop = self._suspect(broker)
@@ -241,7 +243,9 @@ class Reconciler:
     def _watch_stopping(self, broker: Broker) -> None:
         command = broker.stop
         assert command is not None
-        if broker.down_s is None or broker.seen.refused_s <= broker.since_s:  # keep the time of the first refusal
+        if ends_s := [t_s for t_s in (broker.seen.disconnected_s, broker.seen.refused_s) if t_s > broker.since_s]:
+            broker.down_s = min(ends_s) if broker.down_s is None else broker.down_s
+        else:
             # A kill that powers off the machine closes no connection. A shutdown must do more than hang.
             silence_s = {"pause": PAUSED_AFTER_S, "kill": MARGIN_S}.get(command.name, inf)
             broker.down_s = self._down_since(broker, silence_s)
@@ -339,8 +343,11 @@ class Reconciler:
         """Return False while the stop is still at work, as in `docker stop ... &`, or a process is seen."""
         stop = broker.stop
         assert stop is not None
+        # If the broker was down when the command exited, its background processes are others, such as a log collector.
+        acts_in_background = broker.down_s is not None and broker.down_s > stop.exited_s
         waits_until_s = broker.since_s + (SHUTDOWN_WITHIN_S if stop.name == "stop" else MARGIN_S)
-        return self._now_s >= min(stop.finished_s, waits_until_s) and not self._has_process(broker)
+        is_at_work = acts_in_background and self._now_s < min(stop.finished_s, waits_until_s)
+        return not is_at_work and not self._has_process(broker)
 
     def _repeated_repair(self, broker: Broker) -> CommandName | None:
         """Return the command to run if the last one for a starting broker must be taken to have had no effect.

@@ -67,7 +67,7 @@ class StopLog:
         if broker in self._open:
             self._open[broker].starts += 1
 
-    def note_broker(self, broker: Broker) -> bool:
+    def note_broker(self, broker: Broker, now_s: float) -> bool:
         """Note when a broker has stopped or returned. Return True if that is new."""
         if (stop := self._open.get(broker.id)) is None or stop.back_s is not None:
             return False
@@ -75,7 +75,7 @@ class StopLog:
             stop.down_s = broker.down_s
             return True
         if stop.down_s is not None and broker.seen.serves(stop.down_s):
-            stop.back_s = broker.seen.answered_s
+            stop.back_s = now_s
         return stop.back_s is not None
 
     def note_partitions(

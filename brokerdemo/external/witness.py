@@ -10,7 +10,7 @@ from math import inf
 
 import trio
 
-from brokerdemo.client.connection import ConnectionEnded, Connections
+from brokerdemo.client.connection import Connection, ConnectionEnded, Connections
 from brokerdemo.client.security_settings import Login
 from brokerdemo.external.observer import Observer
 from brokerdemo.external.reconciler import MARGIN_S, Sighting
@@ -32,6 +32,7 @@ class Witness:
         self._nursery = nursery
         self._answered_s: dict[int, float] = {}
         self._refused_s: dict[int, float] = {}
+        self._disconnected_s: dict[int, float] = {}
 
     def sightings(self) -> dict[int, Sighting]:
         """Return the latest evidence of each broker, and begin to watch the new ones."""
@@ -46,6 +47,7 @@ class Witness:
                 self._refused_s[broker],
                 broker in self._metadata.listed,
                 fetches.get(broker, -inf) if fetches else None,
+                self._disconnected_s.get(broker, -inf),
             )
             for broker, answered_s in self._answered_s.items()
         }
@@ -61,21 +63,22 @@ class Witness:
             await trio.sleep(POLL_S / 2)
 
     async def _watch(self, broker: int) -> None:
-        is_connected = False
+        answering: Connection | None = None
         while True:
             self._connections.learn_address(broker, self._metadata.addresses[broker])
             sent_s, connection = trio.current_time(), None
             try:
                 with trio.fail_after(ANSWER_WITHIN_S):
-                    connection = await self._connections.to_broker(broker)
+                    connection = answering or await self._connections.to_broker(broker)
                     await connection.request(METADATA, _PING)
-                self._answered_s[broker], is_connected = sent_s, True
+                self._answered_s[broker], answering = sent_s, connection
             except trio.TooSlowError:
+                answering = None
                 if connection is not None:  # after a reboot, TCP may take minutes to notice that it is dead
                     await connection.close()
             except ConnectionEnded:
-                if is_connected and connection is not None:
-                    is_connected = False
+                if answering is not None:
+                    answering, self._disconnected_s[broker] = None, trio.current_time()
                     continue  # a proxy may have closed it, so try a new connection at once
                 self._refused_s[broker] = trio.current_time()
                 self.on_refusal()

@@ -302,7 +302,10 @@ def session_zookeeper(request: pytest.FixtureRequest, brokers_arguments: Mapping
 
 @pytest.fixture(autouse=True)
 def _session_zookeeper_healed(request: pytest.FixtureRequest) -> Iterator[None]:
-    if (service := _session_value(request, "session_zookeeper", _SESSION_ZOOKEEPER)) is None:
+    service: object = _session_value(request, "session_zookeeper", _SESSION_ZOOKEEPER)
+    if service is None and "session_zookeeper" in request.fixturenames:
+        service = request.getfixturevalue("session_zookeeper")  # a suite's own fixture may return one of our servers
+    if not isinstance(service, ZooKeeper):
         yield
         return
     request.node.stash[ZOOKEEPER_IN_USE] = service

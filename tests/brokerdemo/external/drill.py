@@ -37,7 +37,10 @@ class Drill:
             if self.ran[-1].startswith("false"):
                 raise ClusterError(Code.ENVIRONMENT, "it ended with exit code 1")
             if self.ran[-1].endswith("&"):
-                return self.in_background(self.kafka.execute, self.ran[-1].removesuffix("&"))
+                *foreground, background = self.ran[-1].removesuffix("&").splitlines()
+                for line in foreground:
+                    await self.kafka.execute(line)
+                return self.in_background(self.kafka.execute, background)
             await self.kafka.execute(self.ran[-1])
             return None
 

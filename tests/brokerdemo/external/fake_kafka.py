@@ -94,6 +94,7 @@ class FakeKafka:
         """When each separate controller has died."""
         self.start_s, self.linger_s, self.boot_s = START_S, 0, 1
         """How long a start takes, a process outlives its port, and a new process needs to reach the controllers."""
+        self.is_behind_proxy = False
         self.bounced = []
         """The brokers that a command has stopped while they were starting."""
         self.most_down = 0
@@ -103,6 +104,8 @@ class FakeKafka:
         async def connect(_pool, address):
             await trio.sleep(0.001)
             node = self.nodes[address[1]]
+            while self.is_behind_proxy and node.state == "dead":  # noqa: ASYNC110 - the proxy retries its backend
+                await trio.sleep(0.2)
             if node.state == "dead":
                 raise ConnectionEnded("connection refused")
             versions = {metadata.DESCRIBE_QUORUM.key: 0} if self.voters else {}

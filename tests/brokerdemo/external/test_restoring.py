@@ -127,7 +127,29 @@ async def test_a_restart_keeps_a_broker_down_for_the_time_that_was_asked_for(dri
     assert stop["back_ms"] - stop["down_ms"] > 10_000
 
 
+async def test_a_start_does_not_wait_for_a_background_process_that_has_not_stopped_the_broker(drill, autojump_clock):
+    await drill.begin(stop="stop {broker}\nsleep 600 &")
+    with trio.fail_after(15):
+        await drill("restart", 1)
+
+
+async def test_a_restart_is_seen_behind_a_proxy_that_never_refuses_a_connection(drill, autojump_clock):
+    drill.kafka.is_behind_proxy, drill.kafka.start_s = True, 1
+    await drill.begin()
+    (stop,) = (await drill("restart", 1))["stops"]
+    assert stop["back_ms"] > stop["down_ms"] + 1000
+
+
 # --- other people's brokers
+
+
+async def test_a_broker_that_has_returned_by_itself_is_not_the_runs_to_start_again(drill, autojump_clock):
+    await drill.begin(kill="bounce {broker}")
+    await drill("kill", 2)
+    await trio.sleep(2 * SESSION_S)
+    await drill.kafka.kill(2)
+    assert (await drill.cluster.leave())[0].startswith("broker 2 is not back")
+    assert drill.ran == ["bounce 2"]
 
 
 async def test_a_broker_that_somebody_else_restarts_is_awaited(drill, autojump_clock):
