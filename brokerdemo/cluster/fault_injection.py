@@ -268,10 +268,14 @@ class FaultInjector:
 
     async def _end(self, names: Collection[str]) -> list[str]:
         events = [event for event in self.present if event["fault"] in names]
+        ended = [event["fault"] for event in events]
         for event in events:
-            self._log.emit(healed_event(event))
+            healed = healed_event(event)
+            if "part_of" in event and all(part in ended for part in event.get("injected_with", ())):
+                healed["part_of"] = event["part_of"]
+            self._log.emit(healed)
         await self._announce(events)
-        return [event["fault"] for event in events]
+        return ended
 
     async def announce_ports(self) -> None:
         """Make the network faults apply to the present ports of the brokers."""

@@ -19,6 +19,8 @@ def answer_line(statements: Iterable[t.Statement]) -> list[tuple[str, str]]:
     """Return the text and the colour role of each answer. Of those about clients, keep the worst of each type."""
     kept: list[t.Statement] = []
     for one in statements:
+        if isinstance(one, t.MoreProducers):
+            continue  # its numbers are for a report that names several producers
         is_of_client = isinstance(one, t.ProducerGap | t.ProducerSilent | t.GroupsOut)
         is_brief = isinstance(one, t.GroupsOut) and one.longest_ms < answers.NOTABLE_MS
         if not is_brief and not (is_of_client and type(one) in map(type, kept)):

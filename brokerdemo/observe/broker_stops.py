@@ -40,12 +40,12 @@ class BrokerStop(TypedDict):
 
 def table(stops: Sequence[BrokerStop], most_topics: int = 3) -> list[str]:
     """Format a heading, and a line for each stop that names up to `most_topics` topics."""
-    return ["{:<8}{:<8}{:>9}{:>10}{:>10}  {}".format(*row) for row in cells(stops, most_topics)]
+    return ["{:<8}{:<8}{:>9}{:>10}{:>12}  {}".format(*row) for row in cells(stops, most_topics)]
 
 
 def cells(stops: Sequence[BrokerStop], most_topics: int = 3) -> Sequence[tuple[str, ...]]:
     """Return the cells of each line of `table`."""
-    rows = [("broker", "action", "down", "back", "in sync", "outages")]
+    rows = [("broker", "action", "down at", "back at", "in sync at", "outages")]
     for stop in stops:
         down, back, in_sync = map(_time, (stop["down_ms"], stop["back_ms"], stop["in_sync_ms"]))
         outages = some(map(_outage, stop["outages"]), most_topics) or "none seen"

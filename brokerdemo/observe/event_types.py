@@ -427,6 +427,8 @@ class FaultHealed(Stamped):
     kind: str
     target: int | str
     broker: NotRequired[int]
+    part_of: NotRequired[str]
+    """The id of the client's fault that this is a part of, if all its parts are healed together."""
 
 
 class FaultUnnoticed(Stamped):
@@ -782,7 +784,7 @@ class IsrChanged(Attributable):
 
 
 class GroupResumed(Attributable):
-    """The first member of a consumer group has reached the group's new coordinator and can commit offsets again."""
+    """A group's new coordinator has accepted the first heartbeat of a member. A commit may have succeeded earlier."""
 
     event: Literal["group_resumed"]
     broker: int

@@ -112,7 +112,14 @@ def with_latest_answers(command: Sequence[FaultReport], incident: Incident | Non
 
 
 def _recovery(reports: Sequence[FaultReport], incident: Incident | None) -> t.Recovery:
-    return measurements.recovery(reports, [report["fault"] for report in incident["reports"]] if incident else ())
+    recovery = measurements.recovery(reports, [report["fault"] for report in incident["reports"]] if incident else ())
+    return recovery._replace(overlapping=_whole_faults(recovery.overlapping, incident))
+
+
+def _whole_faults(ids: Sequence[str], incident: Incident | None) -> t.Names:
+    """Return these ids of faults, with the parts of a client's fault replaced by its one id."""
+    whole = {one["fault"]: one["part_of"] for one in incident["reports"] if "part_of" in one} if incident else {}
+    return tuple(dict.fromkeys(whole.get(name, name) for name in ids))
 
 
 def _without_list(
@@ -125,7 +132,7 @@ def _without_list(
     is_charted = len(reports) == 1 and has_chart(fault) and is_of_brokers
     stages = stages_of(fault, _recovery(reports, incident)) if is_charted else []
     together = measurements.size_of_command(first)
-    later = [report["fault"] for report in reports[together:]]
+    later = _whole_faults([report["fault"] for report in reports[together:]], incident)
     tag = f"fault {first.get('fault', '?')}" + (f", then {some(later, 3)}" if later else "")
     return Timeline(fault, first.get("t_ns", 0), headline(reports[:together]), tag, stages, [], [], [*_repair(fault)])
 
@@ -147,7 +154,10 @@ def _with_results(timeline: Timeline, reports: Sequence[FaultReport], incident: 
             results.insert(0, t.FaultBegan((timeline.fault["target"],), timeline.fault))
     # The prober is the subject only while nobody else writes.
     has_writers = bool(answers.gaps(reports))
-    pending = measurements.pending(reports)
+    pending = [
+        one._replace(later_faults=_whole_faults(one.later_faults, incident)) if isinstance(one, t.Replicated) else one
+        for one in measurements.pending(reports)
+    ]
     results += [one for one in pending if not (has_writers and t.variant_of(one) is t.PartitionState.PROBER_WAITS)]
     results.append(answers.prober(reports, recovery.overlapping))
     return timeline._replace(results=[result for result in results if result])

@@ -17,7 +17,7 @@ from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.durations import format_ms
 from brokerdemo.harness.observation.view import View
 from brokerdemo.observe import event_line, waterfall
-from brokerdemo.observe.fault_report import FaultReport, Incident
+from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.timeline import timeline_of
 from brokerdemo.observe.visible_text import displayed, visible_lines
 
@@ -79,9 +79,9 @@ class NotRecovered(AssertionError):
         super().__init__(displayed([*why.split("\n"), *drawn(raw)]))
 
 
-def drawn(fault: FaultReport, incident: Incident | None = None) -> list[str]:
-    """Render a fault's chart and measurements, with the list of changes if its incident is given."""
-    return waterfall.render(timeline_of([fault], incident), width=100)
+def drawn(fault: FaultReport) -> list[str]:
+    """Render a fault's chart and measurements."""
+    return waterfall.render(timeline_of([fault]), width=100)
 
 
 def wants_view(holds: Condition) -> bool:

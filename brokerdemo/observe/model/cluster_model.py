@@ -148,7 +148,8 @@ class ClusterModel:
         self.open_stops = [stop for stop in self.open_stops if stop.next_ns == inf]
         if event["event"] != "stop_began":
             return
-        stop = self.stops.setdefault(event["stop"], Stop(event, self.state))
+        incident_ns = _in_effect_since([*self.latest, *self.stops.values()], event["t_ns"])
+        stop = self.stops.setdefault(event["stop"], Stop(event, self.state, incident_ns))
         stop.add(event, self.state)
         update.stops = [*update.stops, stop]
         if stop not in self.open_stops:
@@ -234,6 +235,7 @@ class ClusterModel:
         overlaps = is_same_command or self._awaiting_writable or other_lasting_faults
         fault = Fault(injected, self.state, self.latest[0].incident if overlaps else [])
         fault.incident.append(fault)
+        fault.incident_ns = min(fault.incident_ns, _in_effect_since(self.stops.values(), fault.t0_ns))
         if not is_same_command:
             preceding, self.latest = self.latest, []
             for earlier in preceding:
@@ -403,6 +405,12 @@ class ClusterModel:
         is_hit = any(fault.target == broker or isinstance(fault.target, str) for fault in faults)
         known = self.state.broker(broker)
         return is_hit or bool(self.state.faults_of(broker)) or known.is_fenced or known.state == "paused"
+
+
+def _in_effect_since(subjects: Iterable[Fault | Stop], t_ns: int) -> int:
+    """Return when the incidents began of those faults and stops that lasted until `t_ns`, or `t_ns` if none did."""
+    periods = (one.period for one in subjects)
+    return min([t_ns, *(period.incident_ns for period in periods if period.over_ns >= t_ns)])
 
 
 def _apply_to_named_fault(fault: Fault, event: Event, update: Update) -> None:

@@ -76,6 +76,8 @@ class Fault:
         self.moments = Moments()
         self.impact = Impact()
         self.clients = Clients(state.groups)
+        self.incident_ns: int = incident[-1].incident_ns if incident else self.t0_ns
+        """When its incident began, or a stop that was in effect at one of the incident's faults, if that is earlier."""
         self.next_stop_ns: float = inf
         """When the first stop began after this fault was over."""
         self.replica_moves = ReplicaMoves(self.target)
@@ -122,7 +124,8 @@ class Fault:
         # A loss can come to light for as long as a replica has yet to return, and to truncate its log.
         replicated_ns = (self.moments.replicated_ns or inf) if self.has_moments else 0
         harmless_ns = min(max(over_ns, replicated_ns) + LATE_NS, self.next_stop_ns)
-        return Period(self.id, self.t0_ns, self.incident[0].t0_ns, writable_ns, over_ns, harmless_ns, until_ns)
+        incident_ns = min(self.incident_ns, self.incident[0].t0_ns)  # the deletion of a znode is dated back later
+        return Period(self.id, self.t0_ns, incident_ns, writable_ns, over_ns, harmless_ns, until_ns)
 
     @property
     def recovered(self) -> bool:

@@ -13,7 +13,7 @@ class Period(NamedTuple):
     id: str
     t0_ns: int
     incident_ns: int
-    """When the first of the faults that overlap with it began."""
+    """When the first of the faults and stops that overlap with it began."""
     writable_ns: float
     """When clients could write again."""
     over_ns: float

@@ -145,7 +145,7 @@ def stop_report_of(stop: Stop, state: State, outages: Outages, now_ns: int) -> S
         "stop": stop.id,
         "action": stop.began["action"],
         "t_ns": stop.t0_ns,
-        "stops": [absence.row(shown) for absence in stop.absences],
+        "stops": [absence.row(shown, stop.t0_ns) for absence in stop.absences],
         "is_over": all(absence.in_sync_ns is not None for absence in stop.absences),
     }
     if state.has_user_topics:

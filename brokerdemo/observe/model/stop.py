@@ -50,10 +50,13 @@ class Absence:
             case "broker_in_sync":
                 self.ended_ns = self.in_sync_ns = t_ns
 
-    def row(self, outages: Sequence[ShownOutage]) -> BrokerStop:
-        """Return the broker's row in a report, with those of the `outages` that its partitions had in its absence."""
+    def row(self, outages: Sequence[ShownOutage], first_turn_ns: int) -> BrokerStop:
+        """Return the broker's row in a report, with those of the `outages` that its partitions had in its absence.
+
+        `first_turn_ns` is when the same command asked its first broker to stop.
+        """
         by_topic: dict[str, list[ShownOutage]] = {}
-        for outage in sorted(filter(self._overlaps, outages), key=lambda one: -one.ms):
+        for outage in sorted((one for one in outages if self._overlaps(one, first_turn_ns)), key=lambda one: -one.ms):
             by_topic.setdefault(outage.key.topic, []).append(outage)
         return {
             "broker": self.broker,
@@ -64,9 +67,10 @@ class Absence:
             "outages": [_topic_outage(of_topic) for of_topic in by_topic.values()],
         }
 
-    def _overlaps(self, outage: ShownOutage) -> bool:
+    def _overlaps(self, outage: ShownOutage, first_turn_ns: int) -> bool:
         # In a rolling restart, the previous broker's outage may end a moment after this broker was asked to stop.
-        is_leftover = outage.began_ns < self.asked_ns and outage.ended_ns < (self.down_ns or self.asked_ns)
+        is_of_earlier_turn = first_turn_ns <= outage.began_ns < self.asked_ns
+        is_leftover = outage.ended_ns < (self.down_ns if is_of_earlier_turn and self.down_ns else self.asked_ns)
         return outage.key in self.partitions and outage.began_ns < self.ended_ns and not is_leftover
 
     def _ms(self, t_ns: int | None) -> float | None:
@@ -87,10 +91,11 @@ def _topic_outage(longest_first: Sequence[ShownOutage]) -> TopicOutage:
 class Stop:
     """The brokers that one command or one signal has stopped."""
 
-    def __init__(self, began: StopBegan, state: State) -> None:
+    def __init__(self, began: StopBegan, state: State, incident_ns: int) -> None:
         self.began = began
         self.id = began["stop"]
         self.t0_ns = began["t_ns"]
+        self._incident_ns = incident_ns
         self.counts_acks = state.counts_all_acks
         self.absences: list[Absence] = []
         self.clients = Clients(state.groups)
@@ -127,4 +132,4 @@ class Stop:
     @property
     def period(self) -> Period:
         over_ns = max(one.ended_ns for one in self.absences)
-        return Period(self.id, self.t0_ns, self.t0_ns, over_ns, over_ns, over_ns + LATE_NS, self.next_ns)
+        return Period(self.id, self.t0_ns, self._incident_ns, over_ns, over_ns, over_ns + LATE_NS, self.next_ns)

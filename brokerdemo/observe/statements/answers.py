@@ -141,7 +141,9 @@ def _statements_of(
     total = max((one["partitions"] for one in users), default=0)
     written = {name for one in users for name in one.get("written", ())}
     return [
-        t.PartitionsOut(_important_first(names, led, written), one["ms"], one["is_ongoing"], len(names) == total)
+        t.PartitionsOut(
+            _important_first(names, outages, led, written), one["ms"], one["is_ongoing"], len(names) == total
+        )
         for one, names in _similar_outages(outages)
     ]
 
@@ -175,18 +177,26 @@ def written_partitions(reports: Reports) -> set[str]:
     return {name for report in reports if "users" in report for name in report["users"].get("written", ())}
 
 
-def _important_first(longest_first: list[str], led: frozenset[str], written: set[str]) -> t.Names:
+def _important_first(
+    longest_first: list[str], outages: Mapping[str, PartitionOutage], led: frozenset[str], written: set[str]
+) -> t.Names:
     """Order partitions by their importance to the user, because a report names only the first few.
 
     Partitions that a client has `written` to come before idle ones. Apart from that, the list begins with one that the
     failed broker has `led`, and then the one with the longest outage.
     Example: of t/0 to t/9, the target led t/8 and t/9, and t/7 was out longest. The order is t/8, t/7, t/9, t/0, ...
+
+    A statement gives only the longest time. If that is notably longer than the outage of the first partition in this
+    order, its partition comes before all others.
     """
     names = in_display_order(longest_first)
     of_target = [name for name in names if name in led]
     longest = longest_first[0]
     first = [longest] if longest in led else [*of_target[:1], longest]
-    return tuple(sorted(dict.fromkeys([*first, *of_target, *names]), key=lambda name: name not in written))
+    ordered = sorted([*first, *of_target, *names], key=lambda name: name not in written)
+    if outages[longest]["ms"] - outages[ordered[0]]["ms"] > SIMILAR_MS:
+        ordered.insert(0, longest)
+    return tuple(dict.fromkeys(ordered))
 
 
 def _severity(outage: PartitionOutage | GroupOutage) -> tuple[bool, float]:
@@ -264,9 +274,16 @@ def _silences(users: Sequence[UsersReport]) -> Iterator[t.ProducerSilent]:
 
 
 def _of_producers(users: Sequence[UsersReport], *, may_grow: bool = False) -> list[t.Measurement]:
-    """Return the longest waits, and then the longest silences."""
-    silences = sorted(_silences(users), key=lambda one: (one.state == "disconnected", -one.ms, one.producer))
-    return [*_gaps(users, may_grow=may_grow)[:STATEMENTS_MAX], *silences[:STATEMENTS_MAX]]
+    """Return the longest waits, the most important silences, and the numbers of the others."""
+    waits, silences = _gaps(users, may_grow=may_grow), sorted(_silences(users), key=_rank_of_silence)
+    more = t.MoreProducers(len(waits[STATEMENTS_MAX:]), len(silences[STATEMENTS_MAX:]))
+    return [*waits[:STATEMENTS_MAX], *silences[:STATEMENTS_MAX], *([more] if any(more) else [])]
+
+
+def _rank_of_silence(silent: t.ProducerSilent) -> tuple[bool, bool, float, str]:
+    """Return a key that sorts a producer that was kept from writing before one that may have had nothing to write."""
+    may_be_idle = not silent.has_tried and silent.state != "cut_off"
+    return silent.state == "disconnected", may_be_idle, -silent.ms, silent.producer
 
 
 def _groups_out(users: Sequence[UsersReport], resumed_ms: Mapping[str, float | None]) -> list[t.GroupsOut]:

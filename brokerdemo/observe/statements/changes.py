@@ -208,7 +208,7 @@ def _of_event(event: Event, state: State) -> Listed | None:
             return t.ProcessChanged((event["target"],), ProcessStep.RESUMED)
         # A request fault is healed at the instant at which it is triggered, so its end gets no row.
         case "fault_healed" if event["kind"] != "request":
-            return t.FaultHealed((event["fault"],))
+            return t.FaultHealed((event["fault"],), part_of=event.get("part_of", ""))
         # The exit of the prober gets no row: it is no part of the cluster that clients use.
         case "process_exited" if "broker" in event or event["process"].startswith("coordination"):
             return t.ProcessChanged((event.get("broker", event["process"]),), ProcessStep.EXITED)

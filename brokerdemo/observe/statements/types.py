@@ -45,6 +45,8 @@ class FaultHealed(NamedTuple):
 
     subjects: Names
     reports: tuple[JSON, ...] = ()
+    part_of: str = ""
+    """The id of a client's fault, if these are its parts and they were all healed together."""
 
 
 class ProcessChanged(NamedTuple):
@@ -240,6 +242,13 @@ class ProducerSilent(NamedTuple):
         return self.state in ("ongoing", "cut_off")
 
 
+class MoreProducers(NamedTuple):
+    """The numbers of producers' longest waits and silences that a report has, and that get no statement."""
+
+    waits: int
+    silences: int
+
+
 class GroupsOut(NamedTuple):
     """By the supervisor: for how long groups had no coordinator, and could commit no offsets. Either may be omitted."""
 
@@ -248,7 +257,7 @@ class GroupsOut(NamedTuple):
     no_commits_ms: float | None
     is_ongoing: bool
     resumed_ms: float | None = None
-    """When a member first reached the new coordinator, if that was much later."""
+    """When the first heartbeat of a member reached the new coordinator, if that was much later."""
 
     @property
     def longest_ms(self) -> float:
@@ -487,6 +496,7 @@ Change: TypeAlias = (
 Measurement: TypeAlias = (
     Rebalanced | SlowWrites | ProducerGap | OutageLasted | Recovery | Replicated | FirstAck | LongestWait
     | RecordsChecked | MachineBusy | Method | RecordsLost | NoLoss | PartitionsOut | Probed | ProducerSilent | GroupsOut
+    | MoreProducers
 )  # fmt: skip
 Condition: TypeAlias = (
     FaultActive | ProcessesAre | Missing | Offline | Unwritable | PartitionsAre | TopicUnplaced | KeepsFencing

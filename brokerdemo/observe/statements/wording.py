@@ -238,6 +238,8 @@ def _change(change: t.Change, most: int, written: Collection[str]) -> str:
             # The name of this kind is only "slow", which is no noun.
             broken = "slow link" if first["kind"] == "slow" else kind_of(first).name
             return f"the {broken} of {processes_name([report['target'] for report in reports])} is healed"
+        case t.FaultHealed(part_of=whole) if whole:
+            return f"{whole} is healed"
         case t.FaultHealed(faults):
             return f"{listed(faults)} {_inflect('[is|are]', faults)} healed"
         case t.ProcessChanged(processes, step):
@@ -358,6 +360,10 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
             return gap + (f"; over 1 s also on {partitions(others, most)}" if others else "")
         case t.ProducerSilent():
             return _silence(measurement, most)
+        case t.MoreProducers(waits, silences):
+            counts = {"more wait": waits, "more silence": silences}
+            omitted = listed([plural(count, noun) for noun, count in counts.items() if count])
+            return f"not shown: {omitted}; --json has all producers"
         case t.GroupsOut():
             return _groups_out(measurement, most)
         case t.OutageLasted(names, began_ms, ms, is_slow):
@@ -427,7 +433,9 @@ def _groups_out(out: t.GroupsOut, most: int) -> str:
     text = f"{noun_for(len(out.subjects), 'group')} {some(out.subjects, most)} {_inflect(facts, out.subjects)}"
     if out.is_ongoing:
         return f"{text} so far"
-    return text if out.resumed_ms is None else f"{text}; it reached the new one after {readable_ms(out.resumed_ms)}"
+    if out.resumed_ms is None:
+        return text
+    return f"{text}; its first heartbeat reached the new one after {readable_ms(out.resumed_ms)}"
 
 
 def _checked(check: t.RecordsChecked) -> str:

@@ -694,6 +694,11 @@ def _(silent, seen):
     return silent.producer == "witness" and silent.ms / 1000 <= (max if silent.partitions else min)(lengths_s) + LATE_S
 
 
+@checks(t.MoreProducers)
+def _(more, seen):
+    return False  # the witness is the only producer, so a report has none to omit
+
+
 @checks(t.GroupsOut)
 def _(out, seen):
     count = len(seen.partitions("__consumer_offsets"))

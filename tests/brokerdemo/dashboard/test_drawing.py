@@ -217,5 +217,6 @@ def test_a_restart_has_its_answers_and_a_row_for_each_broker(page: Any, tmp_path
     (tmp_path / "report.html").write_text(page_with("", [recording]))
     page.goto((tmp_path / "report.html").as_uri())
     assert page.locator("#stop td").all_inner_texts() == ["1", "300 ms", "400 ms", "not seen", "t offline for 30.0 ms"]
+    assert page.locator("#stop > div").evaluate("box => box.scrollWidth <= box.clientWidth")
     assert "After restart broker 1 (s1): 2 acknowledged records" in page.locator("#answers").inner_text()
     assert page.locator("#harm").is_visible()

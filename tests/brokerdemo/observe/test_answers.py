@@ -168,7 +168,7 @@ def test_the_summary_says_for_how_long_a_group_had_no_coordinator():
     log.add(45_000, "leader_started", 1, leader_epoch=2, isr=[1], **offsets)
     assert "group billing had no coordinator for 45.0 s all" in results(log)
     log.add(70_000, "group_resumed", 1, group="billing", protocol="classic", members=1)
-    assert "45.0 s; it reached the new one after 70.0 s" in results(log)
+    assert "45.0 s; its first heartbeat reached the new one after 70.0 s" in results(log)
 
 
 def test_a_loss_after_the_recovery_is_not_charged_to_the_fault():
@@ -373,3 +373,33 @@ def test_the_heading_of_a_cut_client_names_the_client():
     log.inject(0, "cut", 1, 2, 3, 4, peers=["client:shop"])
     assert log.text().startswith("cut -> client:shop (its links to brokers 1-4) ")
     assert log.summary()["name"] == "cut client:shop"
+
+
+def test_omitted_producers_are_counted_and_idle_ones_are_omitted_first():
+    report, silence = killed_leader().report(), {"ms": 9_000, "partitions": [], "state": "ended", "has_tried": False}
+    report["users"]["gaps"] = {name: {"fault": "f1", "partition": "t/0", "ms": 5} for name in "abcde"}
+    report["users"]["silences"] = dict.fromkeys("abc", silence) | {"d": silence | {"ms": 3_000, "has_tried": True}}
+    assert list(map(say, answers.answers([report])))[-4:] == [
+        "no acknowledged write from d for 3.00 s",
+        "no write from a for 9.00 s",
+        "no write from b for 9.00 s",
+        "not shown: 2 more waits and 1 more silence; --json has all producers",
+    ]
+
+
+def test_a_shortened_list_of_outages_names_a_notably_longer_one_even_if_its_partition_is_idle():
+    report, written = killed_leader().report(), [f"t/{number}" for number in range(6)]
+    lengths_ms = dict.fromkeys(written, 9_100) | {"u/0": 12_200}
+    outages = {name: {"began_ms": 0, "ms": ms, "is_ongoing": False} for name, ms in lengths_ms.items()}
+    report["users"] |= {"outages": outages, "written": written}
+    assert say(*answers.partitions_out([report])).startswith("u/0, t/0, t/1 and 4 more took no writes")
+
+
+def test_the_cut_of_a_client_has_one_id_in_the_timeline_of_an_earlier_fault():
+    log = Log()
+    log.inject(0, "cut", 1, peers=[2])
+    log.inject(100, "cut", 1, 2, 3, 4, peers=["client:shop"], part_of="f2")
+    log.heal(2_000, "f1")
+    log.check(9_000)
+    assert "fault f1, then f2\n" in log.text("f1")
+    assert "f3" not in log.text("f1") + log.text("f1", brief=True) + log.text("f2", brief=True)

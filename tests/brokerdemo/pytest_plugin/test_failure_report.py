@@ -37,6 +37,9 @@ def test_reads(brokers):
     producer = Producer(settings)
     producer.produce("orders", b"paid")
     producer.flush(10)
+    brokers.restart(3)
+    with brokers.cut("client:billing"):
+        pass
     consumer = Consumer({**settings, "group.id": "billing"})
     consumer.subscribe(["orders"])
     brokers.until(lambda: consumer.poll(0.1) or consumer.assignment(), "the assignment")
@@ -65,6 +68,8 @@ def test_a_failed_test_explains_itself(project: Path) -> None:
         assert re.search(r"client shop was rejected \d+ times: Produce of orders/0 got NOT_ENOUGH_REPLICAS", out)
         assert "delivery.timeout.ms: 1 record was given up" in out
         assert re.search(r"What watch\(\) found:\n  not judged\n    no client wrote or read a record", out)
+        assert out.count("cut -> client:billing (its links to brokers 1-3)") == out.count("cut ->") == 1
+        assert re.search(r"(?s)restart -> broker 3 .* down at +back at +in sync at .*cut ->.*  f\d+ is healed", out)
         assert "next:" not in out
         folder = project / "brokers-report" / "test_shop.py-test_paid"
         assert {"report.html", "brokers.txt", "events.ndjson", "brokers"} <= {path.name for path in folder.iterdir()}

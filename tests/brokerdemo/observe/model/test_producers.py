@@ -47,6 +47,12 @@ class Shop:
         self.log.inject(ms, kind, *targets, **fields)
         self.producers.begin(self.log.model.latest[0].period, connected)
 
+    def stop(self, ms, action, broker):
+        self.sample(ms)
+        name = f"s{len(self.log.model.stops) + 1}"
+        self.log.add(ms, "stop_began", stop=name, action=action, brokers=[broker], counts_acks=True)
+        self.producers.begin(self.log.model.stop(name).period, ["shop"])
+
     def outage(self, ms, **options):
         """Kill the leader of t/0 at 0 ms, and have the next one serve after `ms`."""
         self.inject(0, "kill", 1, **options)
@@ -56,7 +62,8 @@ class Shop:
 
     def sample(self, ms, departed=()):
         self.now_ms, model = ms, self.log.model
-        measured = [Disruptions(fault, model.state, model.outages, t_ns(ms)) for fault in model.latest[:1]]
+        subjects = sorted([*model.latest[:1], *model.open_stops], key=lambda one: one.t0_ns)
+        measured = [Disruptions(one, model.state, model.outages, t_ns(ms)) for one in subjects]
         self.producers.add(self.activity.collect(), measured)
         return self.producers.sample(t_ns(ms), measured, self.activity.unanswered(), departed)
 
@@ -171,6 +178,41 @@ def test_a_wait_that_an_earlier_fault_has_begun_counts_whole(shop):
     shop.log.heal(15_000, "f1")
     shop.write(15_100, stamp=-10)
     assert shop.said(15_200) == ["longest wait of shop: 15.1 s, on t/0"]
+
+
+@pytest.mark.parametrize("earlier", ["pause", "cut"])
+def test_a_restart_reports_the_whole_wait_and_outage_that_it_ends(earlier, shop):
+    log = shop.log
+    shop.write(*STEADY)
+    if earlier == "pause":
+        shop.stop(0, "pause", 1)
+    else:
+        shop.inject(0, "cut", 1, peers=[2, 3])
+    shop.stop(2_000, "restart", 1)
+    log.elect(2_090, 2, [2, 3])
+    shop.write(2_205, stamp=5)
+    log.add(
+        2_400, "process_exited", process="broker 1", broker=1, pid=log.model.state.broker(1).pid, certainty="proven"
+    )
+    log.add(2_500, "brokers_sampled", logs=[], groups={}, producers=shop.sample(2_500))
+    report = log.model.stop_report(log.model.last_stop)
+    assert report["users"]["gaps"]["shop"]["ms"] == 2_200
+    assert [one["ms"] for one in report["stops"][0]["outages"]] == [2_100]
+
+
+def test_a_fault_during_a_stop_reports_the_whole_wait(shop):
+    shop.stop(-2_000, "pause", 1)
+    shop.outage(30)
+    shop.write(100, stamp=-1_900)
+    assert shop.said(200) == ["longest wait of shop: 2.00 s, on t/0"]
+
+
+def test_a_stop_does_not_count_from_a_fault_or_a_stop_that_was_over(shop):
+    shop.outage(30)
+    shop.stop(1_000, "restart", 4)
+    shop.log.add(2_000, "broker_in_sync", broker=4)
+    shop.stop(3_000, "restart", 4)
+    assert shop.log.model.last_stop.period.incident_ns == t_ns(3_000)
 
 
 def test_a_rate_needs_two_samples_and_counts_only_acknowledged_records(shop):
