@@ -88,6 +88,24 @@ class TestExtended:
         assert ":" in session_zookeeper
 
 
+class TestOwnServer:
+    @pytest.fixture(scope="class")
+    @staticmethod
+    def session_zookeeper():
+        from brokerdemo.pytest_plugin.fixtures import zookeeper_server
+
+        with zookeeper_server() as server, server.behind_proxy() as proxied:
+            yield proxied
+
+    @pytest.mark.parametrize("again", range(2))
+    def test_it_is_healed(self, session_zookeeper, again):
+        client = KazooClient(session_zookeeper.hosts)
+        client.start()
+        client.stop()
+        client.close()
+        session_zookeeper.cut().__enter__()
+
+
 def test_a_secret_outside_the_chroot(zookeeper):
     client = KazooClient(zookeeper.hosts.partition("/")[0])
     client.start()
@@ -101,7 +119,7 @@ def test_neither_a_suites_own_fixtures_nor_the_check_of_the_chroot_fail_a_test(p
     (project / "pyproject.toml").write_text("")
     (project / "test_it.py").write_text(OVERRIDES)
     code, out = run(project, *PLAIN, "--brokers-explore")
-    assert (code, "4 passed" in out) == (0, True), out
+    assert (code, "6 passed" in out) == (0, True), out
 
 
 def test_the_fixtures_in_a_users_suite(project):
