@@ -170,6 +170,11 @@ class Reconciler:
         self._is_shared = is_shared
         self._now_s = 0.0
 
+    @property
+    def _acts_within_s(self) -> float:
+        """How long after its exit a command may still show an effect, unless it is a controlled shutdown."""
+        return self.session_s + MARGIN_S
+
     def stop(self, name: StopAction, broker: int, now_s: float) -> Command:
         """Begin to stop a broker that the guards have just seen serving."""
         assert self.brokers[broker].is_up
@@ -256,7 +261,7 @@ class Reconciler:
             self._take_over(broker)
             return
         is_shutdown = command.name in ("stop", "restart") and not command.has_failed
-        within_s = SHUTDOWN_WITHIN_S if is_shutdown else self.session_s + MARGIN_S
+        within_s = SHUTDOWN_WITHIN_S if is_shutdown else self._acts_within_s
         if broker.seen.answered_s > min(command.finished_s, command.exited_s + SHUTDOWN_WITHIN_S) + within_s:
             command.settled_s = self._now_s
             self._enter(broker, Phase.MISSED)
@@ -283,6 +288,8 @@ class Reconciler:
     def _watch_absent(self, broker: Broker) -> None:
         # A restart command that is still running may yet stop the broker, and so may its timeout.
         since_s = max([broker.since_s, *(command.exited_s for command in broker.repairs)])
+        if len(broker.repairs) > 1:  # an earlier command may have started it, and the latest may have yet to act
+            since_s += self._acts_within_s
         suspect = broker.stop if broker.phase is Phase.COLLATERAL else None
         if broker.seen.serves(since_s):
             for command in broker.repairs:
@@ -358,7 +365,9 @@ class Reconciler:
         last = broker.repairs[-1]
         if last.finished_s == inf or self._has_process(broker):
             return None
+        # A command may fail after it has started a process, which then needs a moment to become visible.
         is_retry = last.has_failed and last.began_s < broker.wanted_s
+        is_retry &= self._now_s > last.exited_s + self._acts_within_s
         is_overdue = self._now_s >= last.finished_s + SLOW_START_S * len(broker.repairs) and broker.timed_out_s == inf
         is_last_resort = last.began_s < broker.timed_out_s < inf
         if last.name == "resume":

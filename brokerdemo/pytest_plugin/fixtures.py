@@ -302,7 +302,7 @@ def session_zookeeper(request: pytest.FixtureRequest, brokers_arguments: Mapping
 
 @pytest.fixture(autouse=True)
 def _session_zookeeper_healed(request: pytest.FixtureRequest) -> Iterator[None]:
-    service: object = _session_value(request, "session_zookeeper", _SESSION_ZOOKEEPER)
+    service = _session_value(request, "session_zookeeper", _SESSION_ZOOKEEPER)
     if service is None and "session_zookeeper" in request.fixturenames:
         service = request.getfixturevalue("session_zookeeper")  # a suite's own fixture may return one of our servers
     if not isinstance(service, ZooKeeper):

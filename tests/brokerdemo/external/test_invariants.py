@@ -173,3 +173,19 @@ def check(plan):
 @pytest.mark.parametrize("examples", [15, pytest.param(600, marks=pytest.mark.long)])
 def test_a_drill_keeps_its_invariants(examples):
     settings(max_examples=examples, deadline=None)(given(PLANS)(check))()
+
+
+@given(st.sampled_from([2, 40]))
+def test_a_retry_does_not_stop_a_broker_after_the_run(start_s):
+    check(
+        Plan(
+            voters=(),
+            shared=False,
+            has_stop=False,
+            start_bounces=True,
+            start_s=start_s,
+            linger_s=8,
+            behaviours=["acts and fails", "times out"],
+            steps=[Step("restart", 2, None)] * 2,
+        )
+    )

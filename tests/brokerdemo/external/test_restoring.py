@@ -55,6 +55,15 @@ async def test_the_cleanup_retries_a_command_that_has_failed(drill, autojump_clo
     assert drill.ran[1:] == ["false 1", "false 1"]
 
 
+async def test_a_command_that_has_failed_after_starting_its_broker_is_not_retried(drill, autojump_clock):
+    await drill.begin(restart="false {broker}")
+    await drill("kill", 1)
+    await drill.fails("restart", 1)
+    await drill.kafka.start(1)
+    await drill.leaves_it_healthy()
+    assert drill.ran == ["kill 1", "false 1"]
+
+
 async def test_a_restart_command_that_has_hit_another_broker_is_not_repeated(drill, autojump_clock):
     drill.kafka.voters = (101,)
     await drill.begin(restart="restart 3 # {broker}")
