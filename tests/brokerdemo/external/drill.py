@@ -76,6 +76,6 @@ class Drill:
         return (await self("status"))["warnings"]
 
     async def leaves_it_healthy(self):
-        assert await self.cluster.leave() == []
+        assert (problems := await self.cluster.leave()) == [], problems
         assert self.kafka.down() == []
         assert [(p.leader, len(p.isr)) for p in self.kafka.topics["payments"]] == [(1, 3), (2, 3), (3, 3)]
