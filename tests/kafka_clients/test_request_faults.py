@@ -374,6 +374,8 @@ def test_a_commit_gets_rebalance_in_progress_only_while_a_rebalance_is_completin
                     brokers.until(lambda: member.poll(0) or revoked, within="60s")
         assert [(one.offset, one.error) for one in revoked] == [(1, None)]
         member.subscribe([topic])
+        # librdkafka's close can hang for good in the callback of an assignment that arrives meanwhile.
+        brokers.until(lambda: member.poll(0) is None and member.assignment(), within="60s")
 
 
 def test_an_expired_transaction_is_aborted_and_its_producer_fenced(brokers):
