@@ -26,6 +26,7 @@ Response = TypeVar("Response")
 # Per broker. Further requests wait, so that thousands of stalled transactions cannot use up the file descriptors.
 CONNECTIONS_MAX = 32
 RESPONSE_TIMEOUT_S = 30.0  # Kafka's request.timeout.ms
+TIMEOUT_GROWTH_MAX = 4
 # The value of SO_LINGER with which closing a socket discards its unsent data.
 DISCARD_ON_CLOSE = struct.pack("ii", 1, 0)
 
@@ -47,16 +48,21 @@ class BrokerRequests:
         api: Api[Request, Response],
         request: Request,
         version: int | None = None,
+        retried_for_s: float = 0,
     ) -> Response | None:
         """Send a request to the leader of `partitions`, and return its response.
 
         Return None if the connection fails, the request times out, or the leadership moves, since a hung broker would
         never respond. The request may then still have been executed, or may be executed when that broker resumes.
+
+        The timeout grows with `retried_for_s`, the time since the first attempt. A leader with a slow link to the
+        coordination service may need longer for every attempt, and a fixed timeout would let none succeed.
         """
+        timeout_s = max(RESPONSE_TIMEOUT_S, min(retried_for_s, TIMEOUT_GROWTH_MAX * RESPONSE_TIMEOUT_S))
         response: Response | None = None
 
         async def until_another_leads() -> None:
-            await self._metadata.until(lambda: not self._leads(leader, partitions), RESPONSE_TIMEOUT_S)
+            await self._metadata.until(lambda: not self._leads(leader, partitions), timeout_s)
             nursery.cancel_scope.cancel()
 
         async with trio.open_nursery() as nursery:

@@ -192,7 +192,7 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
         stored = transaction.stored
         assert stored is not None
         left = set(stored.partitions)
-        pause_s = RETRY_FIRST_S
+        pause_s, began_s = RETRY_FIRST_S, trio.current_time()
         while left and self._log_of(shard) is not None:
             by_leader: dict[int, set[PartitionKey]] = {}
             for where in left:
@@ -200,7 +200,7 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
                 by_leader.setdefault(partition.leader if partition is not None else -1, set()).add(where)
             async with trio.open_nursery() as nursery:
                 for leader, partitions in by_leader.items():
-                    nursery.start_soon(self._mark_at, shard, stored, leader, partitions, left)
+                    nursery.start_soon(self._mark_at, shard, stored, leader, partitions, left, began_s)
             if left:
                 await trio.sleep(pause_s)
                 pause_s = min(2 * pause_s, RETRY_MAX_S)
@@ -216,6 +216,7 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
         leader: int,
         partitions: set[PartitionKey],
         left: set[PartitionKey],
+        began_s: float,
     ) -> None:
         """Send WriteTxnMarkers to one leader, and remove the partitions that succeeded from `left`."""
         log = self._log_of(shard)
@@ -236,7 +237,9 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
         )
         request = WriteTxnMarkersRequest(markers=[marker])
         version = V2_SINCE[WRITE_TXN_MARKERS.name] if stored.marker_version == V2 else None
-        response = await self._brokers.ask_leader(leader, partitions, WRITE_TXN_MARKERS, request, version)
+        response = await self._brokers.ask_leader(
+            leader, partitions, WRITE_TXN_MARKERS, request, version, retried_for_s=trio.current_time() - began_s
+        )
         for result in response.markers if response is not None else ():
             for topic_result in result.topics:
                 for one in topic_result.partitions:

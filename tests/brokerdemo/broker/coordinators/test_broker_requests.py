@@ -82,6 +82,18 @@ async def test_a_request_without_a_response_times_out_and_resets_its_connection(
         await was_reset.wait()
 
 
+async def test_a_retry_outlasts_a_leader_that_is_slower_than_the_timeout(nursery, monkeypatch) -> None:
+    monkeypatch.setattr("brokerdemo.broker.coordinators.broker_requests.RESPONSE_TIMEOUT_S", 0.05)
+    monkeypatch.setattr("brokerdemo.broker.coordinators.broker_requests.TIMEOUT_GROWTH_MAX", 1000)
+
+    async def serve(stream: trio.SocketStream) -> None:
+        await trio.sleep(0.3)  # the leader's latency
+        await answer(stream)
+
+    ask = await requests_to(serve, nursery)
+    assert await ask(retried_for_s=20) is not None
+
+
 async def test_a_connection_counts_as_hanging_until_a_cancelled_request_gets_its_response(
     nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
 ) -> None:
